@@ -88,7 +88,10 @@ class WorkflowGate:
     """The state of one scope's gate. A child scope has one even without checks, to pass its parent's gate first."""
 
     def __init__(self, gate: Gate | None, scope: Scope, runtime: Runtime, parent: WorkflowGate | None) -> None:
-        self._gate, self._scope, self._runtime, self._parent = gate, scope, runtime, parent
+        self._gate = gate
+        self._scope = scope
+        self._runtime = runtime
+        self._parent = parent
         self._lock = threading.Lock()
         self._changed = SharedCondition()  # not the scope's, on which a sandbox skips time
         self._has_started = self._is_preliminary = self._has_run_undeclared = False
@@ -209,7 +212,8 @@ class WorkflowGate:
 
     def _run(self, gate: Gate, call: Call | None) -> None:
         active_runner.set(_ReadOnly())
-        terms, status = self._scope.terms, self._scope.latest_status
+        terms = self._scope.terms
+        status = self._scope.latest_status
         parent_id = "" if status is None else status.parent_id or ""
         request = GateRequest(terms.workflow_id, parent_id, terms.tenant, call, self._runtime, self._is_preliminary)
         try:
@@ -229,8 +233,10 @@ class WorkflowGate:
         with self._lock:
             if self._failures is None and not scope.is_left:
                 if failures and (status := scope.latest_status) is not None:
-                    asked, reason = WorkflowStatus.ROLLBACK_REQUESTED, redacted(describe_failures(failures), ())
-                    terms, now_ms = scope.terms, clock.wall_ms()
+                    asked = WorkflowStatus.ROLLBACK_REQUESTED
+                    reason = redacted(describe_failures(failures), ())
+                    terms = scope.terms
+                    now_ms = clock.wall_ms()
                     scope.events.queue(
                         workflow_event(terms, status, asked, now_ms, instance=terms.instance, reason=reason)
                     )
@@ -245,7 +251,9 @@ class _Wait:
     """
 
     def __init__(self, changed: SharedCondition, look: Callable[[], bool | None], within_ms: int) -> None:
-        self._changed, self._look, self._within_ms = changed, look, within_ms
+        self._changed = changed
+        self._look = look
+        self._within_ms = within_ms
         self._thread = threading.get_ident()
 
     def __call__(self) -> object:
@@ -278,5 +286,6 @@ def find_gate(scope: Scope) -> WorkflowGate | None:
 def gated_reference_flow(scope: Scope) -> ReferenceFlow:
     """Return the flow that builds a reference for other processes. The gate runs first, as it cannot hold them."""
     scope.events.note_reference()
-    gate, flow = find_gate(scope), scope.build_reference_flow()
+    gate = find_gate(scope)
+    flow = scope.build_reference_flow()
     return flow if gate is None or gate.is_open else gate.guard(None, flow)

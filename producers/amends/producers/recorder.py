@@ -164,7 +164,8 @@ class RecordedStep:
             scope = self._scope = runner.scope
             if isinstance(runner, ObservingRunner) and scope.started_offset is None:
                 return False
-            contract, contract_bytes = self._call.contract, self._call.contract_bytes
+            contract = self._call.contract
+            contract_bytes = self._call.contract_bytes
             try:
                 if scope.terms.sources.speak_of(contract.tool_name):
                     given = contract if self._declared else None

@@ -173,7 +173,8 @@ class MemoryLedger:
         """Simulate a rollback started by an operator or an expired lease, and publish the new status."""
         with self._lock:
             state = self._workflows[workflow_id]
-            state.phase, state.epoch = phase, state.epoch + 1
+            state.phase = phase
+            state.epoch = state.epoch + 1
             self._publish_status(workflow_id)
 
     def approve(self, workflow_id: str, *, by: str = "somebody", reason: str = "", stands_ms: int = 3_600_000) -> None:
@@ -249,10 +250,12 @@ class MemoryLedger:
             back_to = state.savepoints[fact.savepoint]
             state.savepoints = {name: at for name, at in state.savepoints.items() if at <= back_to}
             state.turns = (*(t for t in state.turns if t.offset < back_to), EndedEpoch(state.epoch, back_to))
-            state.savepoint, state.epoch = fact.savepoint, state.epoch + 1
+            state.savepoint = fact.savepoint
+            state.epoch = state.epoch + 1
             return True
         elif fact.status in _ENDING and state.phase in (Phase.RUNNING, Phase.FINISHING):
-            state.phase, state.epoch = Phase.TURNED, state.epoch + 1
+            state.phase = Phase.TURNED
+            state.epoch = state.epoch + 1
             return True
         if state.phase is Phase.FINISHING and not _OPEN & set(state.attempts.values()):
             state.phase = Phase.SUCCEEDED
@@ -260,7 +263,8 @@ class MemoryLedger:
         return fenced
 
     def _approval(self, state: _Workflow, fact: StepEvent, offset: int) -> None:
-        before, now_ms = state.approvals.get(fact.step_id), clock.wall_ms()
+        before = state.approvals.get(fact.step_id)
+        now_ms = clock.wall_ms()
         after: Approval | str | None = before
         if fact.status is StepStatus.REQUESTED and fact.approval is not None:
             after = approvals.request_approval(before, fact.approval, fact.agent_id, fact.epoch, offset, now_ms)

@@ -585,7 +585,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             raise rejection
 
     def _begin(self, parent: ParentReference | None, outer: Scope | None) -> OpenFlow | None:
-        flow, live = self._session.begin(parent, outer), self._session.live
+        flow = self._session.begin(parent, outer)
+        live = self._session.live
         if flow is None or live is None:
             return flow
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)

@@ -34,7 +34,8 @@ def _escape(record: logging.LogRecord) -> None:
     has_lines = bool(record.args) and "\n" in str(record.msg)
     escaped = escape_lines(message, "  ") if has_lines else escape_line(message)
     if escaped != message:
-        record.msg, record.args = escaped, ()
+        record.msg = escaped
+        record.args = ()
     if record.exc_info and record.exc_info[1] is not None:
         parts = [part.removesuffix("\n") for part in traceback.format_exception(record.exc_info[1])]
         # Frames are indented, and the sentences between chained exceptions start with an empty line.

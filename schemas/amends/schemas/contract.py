@@ -13,17 +13,28 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import NamedTuple
 
-PYTHON, HTTP, MCP = "python", "http", "mcp"
-"""The kinds of handler: Python code, or an HTTP or MCP request declared as data."""
+# The kinds of handler: Python code, or an HTTP or MCP request declared as data.
+PYTHON = "python"
+HTTP = "http"
+MCP = "mcp"
 
-PLAIN, COMPARE, HANDLER = "plain", "compare", "handler"
-"""Values of `Contract.restores`. With "handler", the undo compares and restores the before-image by itself."""
 
-RESULT, REFUSE, ALLOW = "result", "refuse", "allow"
-"""Values of `Contract.duplicates`."""
+# Values of `Contract.restores`. With "handler", the undo compares and restores the before-image by itself.
+PLAIN = "plain"
+COMPARE = "compare"
+HANDLER = "handler"
 
-ECHO, STRICT = "echo", "strict"
-"""Values of `Contract.fence`."""
+
+# Values of `Contract.duplicates`.
+RESULT = "result"
+REFUSE = "refuse"
+ALLOW = "allow"
+
+
+# Values of `Contract.fence`.
+ECHO = "echo"
+STRICT = "strict"
+
 
 NO_RESEND = "no_resend"
 """Contract attribute: the reason why the call cannot be re-sent from its recorded input."""

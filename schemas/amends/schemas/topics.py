@@ -22,8 +22,9 @@ TOMBSTONES_KEPT_MS = HOUR_MS
 
 A restore that took longer could read a value and miss its deletion.
 """
-TRANSACTIONS, FAUST = "transactions", "faust"
-"""The processor's engines. Each has its own changelog."""
+# The processor's engines. Each has its own changelog.
+TRANSACTIONS = "transactions"
+FAUST = "faust"
 
 
 def expiry_interval_ms(retention_ms: int) -> int:
@@ -164,7 +165,8 @@ class Topics:
             tuned = {"retention.ms": str(min(longest_ms, max(ledger_retention_ms, actual_retention_ms or 0)))}
             return TopicSpecification(name, {**settings, **kept}, tuning={**rolling, **tuned}, untuned=untuned)
 
-        undo, dead = {"cleanup.policy": "delete", **record_bytes}, {**by_time, **large}
+        undo = {"cleanup.policy": "delete", **record_bytes}
+        dead = {**by_time, **large}
         return (
             TopicSpecification(self.ledger, ledger, tuning=rolling),
             TopicSpecification(self.workflows, compacted, tuning=compacting),

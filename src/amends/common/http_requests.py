@@ -38,7 +38,8 @@ class NoResponseError(OSError):
 
     def __init__(self, cause: Exception, *, was_sent: bool) -> None:
         super().__init__((str(cause) if isinstance(cause, OSError) else "") or type(cause).__name__)
-        self.cause, self.was_sent = cause, was_sent
+        self.cause = cause
+        self.was_sent = was_sent
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,11 +120,13 @@ class _Deadline(AbstractHTTPHandler):
 
     def __init__(self, within_s: float, tls: ssl.SSLContext | None) -> None:
         super().__init__()
-        self.within_s, self._tls = within_s, tls
+        self.within_s = within_s
+        self._tls = tls
         self.has_passed = self.has_connected = False
         self._line: socket.socket | None = None
         self._timer = threading.Timer(within_s, self._cut)
-        self._timer.name, self._timer.daemon = "amends-deadline", True
+        self._timer.name = "amends-deadline"
+        self._timer.daemon = True
 
     def __enter__(self) -> Self:
         self._timer.start()
@@ -150,7 +153,8 @@ class _Deadline(AbstractHTTPHandler):
     ) -> http.client.HTTPResponse:
         def build_connection(host: str, *arguments: Any, **given: Any) -> http.client.HTTPConnection:
             connection: Any = kind(host, *arguments, **given)
-            connection.response_class, connection._create_connection = FinalResponse, self._connect
+            connection.response_class = FinalResponse
+            connection._create_connection = self._connect
             return cast("http.client.HTTPConnection", connection)
 
         return self.do_open(build_connection, request, **options)
@@ -158,7 +162,8 @@ class _Deadline(AbstractHTTPHandler):
     def _connect(self, *arguments: Any) -> socket.socket:
         line = socket.create_connection(*arguments)
         # TLS and urllib each take the original socket away. A duplicate can end the connection at any stage.
-        self._line, self.has_connected = line.dup(), True
+        self._line = line.dup()
+        self.has_connected = True
         if self.has_passed:
             self._cut()
         return line

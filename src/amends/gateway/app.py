@@ -37,16 +37,20 @@ class App:
     """
 
     def __init__(self, gateway: Gateway, find_outage: Callable[[], str] = str) -> None:
-        self._gateway, self._find_outage = gateway, find_outage
+        self._gateway = gateway
+        self._find_outage = find_outage
         self._tokens = [token.encode() for token in gateway.settings.tokens]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         kind = "application/json"
         if scope["path"] == "/metrics":
-            status, body, kind = 200, generate_latest(self._gateway.registry), CONTENT_TYPE_LATEST
+            status = 200
+            body = generate_latest(self._gateway.registry)
+            kind = CONTENT_TYPE_LATEST
         elif scope["path"] in ("/healthz", "/livez"):  # a restart does not help against an outage
             outage = await asyncio.to_thread(self._find_outage) if scope["path"] == "/healthz" else ""
-            status, body = 503 if outage else 200, json.dumps({"healthy": not outage, "reason": outage}).encode()
+            status = 503 if outage else 200
+            body = json.dumps({"healthy": not outage, "reason": outage}).encode()
         else:
             status, reply = await self._answer(scope, receive)
             body = reply.model_dump_json(exclude_unset=True, fallback=str).encode()

@@ -31,7 +31,11 @@ class RemoteCall:
     def __init__(
         self, run: Run, call: ToolCall, tickets: Tickets, permit_ms: int, done: tuple[str, Any] | None
     ) -> None:
-        self.call, self._run, self._tickets, self._permit_ms, self._done = call, run, tickets, permit_ms, done
+        self.call = call
+        self._run = run
+        self._tickets = tickets
+        self._permit_ms = permit_ms
+        self._done = done
         self.reply = asyncio.Future[Instruction]()
         self.start_by_s = 0.0
         self._outcomes: dict[str, asyncio.Future[Outcome]] = {}  # by ticket

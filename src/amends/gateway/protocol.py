@@ -143,4 +143,5 @@ class RefusalError(Exception):
 
     def __init__(self, status: int, error: str, message: str, **more: Any) -> None:
         super().__init__(message)
-        self.status, self.problem = status, Problem(error=error, message=message, **more)
+        self.status = status
+        self.problem = Problem(error=error, message=message, **more)

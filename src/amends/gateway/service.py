@@ -18,7 +18,8 @@ class Gateway:
     """Finds the session of each request. Use it from one event loop."""
 
     def __init__(self, settings: GatewaySettings) -> None:
-        self.settings, self._tickets = settings, Tickets(settings.tokens)
+        self.settings = settings
+        self._tickets = Tickets(settings.tokens)
         self._sessions: dict[str, Session] = {}  # an ended one stays for a lease, for a repeat of its `end`
         self._open: set[Session] = set()
         self._drops: set[asyncio.Task[None]] = set()
@@ -53,7 +54,8 @@ class Gateway:
 
     async def call(self, request: Call) -> Instruction:
         """Ask before a tool runs, and report what it did."""
-        session, succeeded_step = self._look_up(request), None
+        session = self._look_up(request)
+        succeeded_step = None
         if request.outcome is not None and (session is None or not session.take(request)):
             succeeded_step = await self._tickets.record(request.outcome)  # it counts even if the task is over
         instruction = await self._find(request).instruct(request, succeeded_step)

@@ -49,14 +49,17 @@ class Session:
     """
 
     def __init__(self, request: Open, tickets: Tickets) -> None:
-        self._protection, self._tickets, self._tools = contracts.protect(request), tickets, set(request.tools)
+        self._protection = contracts.protect(request)
+        self._tickets = tickets
+        self._tools = set(request.tools)
         lease = request.options.get("lease")
         self.lease_ms = default_runtime().settings.lease_ms if lease is None else duration_ms(lease)
         before = None if request.previous is None else parse_state("previous", request.previous, request.thread)
         task = hashlib.sha256(request.run_id.encode()).hexdigest()[:32]  # a repeat on another gateway finds it
         self._state = State(request.thread if before is None else before.thread, task)
         if request.resume is not None:
-            self._state, before = parse_state("resume", request.resume, request.thread), None
+            self._state = parse_state("resume", request.resume, request.thread)
+            before = None
         with nullcontext() if request.message is None else answering(request.message):
             self._run = self._protection.run(
                 thread=self._state.thread,
@@ -136,7 +139,9 @@ class Session:
 
     async def instruct(self, request: Call, succeeded_step: str | None) -> Instruction:
         """Return the next instruction for a call. `succeeded_step` is what `Tickets.record` made of its outcome."""
-        received_s, name, outcome = self.heard_at_s, (request.turn, request.id), request.outcome
+        received_s = self.heard_at_s
+        name = (request.turn, request.id)
+        outcome = request.outcome
         may_have_lost_permit = request.never_ran and outcome is None and name not in self._calls
         if may_have_lost_permit and self._handle is not None:
             history = await asyncio.to_thread(self._handle.read_earlier_events)
@@ -180,7 +185,8 @@ class Session:
             for turn, id in self._calls:
                 self._run.note_unanswered([id], turn, adds=True)
         await self._cancel_calls()  # their outcomes become unknown, and their tickets can still report them
-        run, why = self._run, request.reason
+        run = self._run
+        why = request.reason
         if request.how == "paused":
             run.pause(request.reason)
         try:
@@ -198,7 +204,8 @@ class Session:
     def _build_ended(self, outcome: Any, why: str = "", report: Story | None = None) -> Ended:
         state = replace(self._state, responses=self._state.responses + (outcome == "paused"))
         why = "" if report is not None and report.complete else why  # the report begins with it
-        message, is_undone = f"{why}\n{report or ''}".strip(), report is not None and report.is_undone
+        message = f"{why}\n{report or ''}".strip()
+        is_undone = report is not None and report.is_undone
         return Ended(outcome=outcome, message=message, is_undone=is_undone, state=str(state))
 
     async def drop(self) -> None:

@@ -57,7 +57,8 @@ class Mode:
         await self.either(manager.__exit__, manager.__aexit__, None if error is None else type(error), error, None)
 
 
-SYNC, ASYNC = Mode(is_async=False), Mode(is_async=True)
+SYNC = Mode(is_async=False)
+ASYNC = Mode(is_async=True)
 
 
 def complete(body: Coroutine[Any, Any, T]) -> T:

@@ -97,7 +97,8 @@ class _HeldResponse:
 
     def __init__(self, delivery: Delivery, send: _Send) -> None:
         self.is_withdrawn = False
-        self._delivery, self._send = delivery, send
+        self._delivery = delivery
+        self._send = send
         self._progress: ResponseProgress | None = None
         self._held: list[_Message] = []
         self._has_started = False

@@ -130,7 +130,8 @@ def _send(
 ) -> Any:
     options.update(zip(("countdown", "eta", "task_id"), rest, strict=False))
     task_id = options["task_id"] = options.get("task_id") or str(uuid.uuid4())
-    received, caller = _received.get(), Caller()
+    received = _received.get()
+    caller = Caller()
     if received is not None and received.is_postponed:  # it keeps its headers
         return send(name, args, kwargs, **options)
     issued: Issued | None
@@ -238,7 +239,9 @@ def _run(propagation: _Propagation, received: _Received, body: Callable[[], Any]
 
 
 def _open(propagation: _Propagation, received: _Received) -> Delivery | None:
-    service, name, request = propagation.service, received.task.name, received.request
+    service = propagation.service
+    name = received.task.name
+    request = received.request
     headers = received.headers
     try:
         ticket = service.read(headers[HEADER], f"task {request.id}") if HEADER in headers else None
@@ -296,7 +299,8 @@ def _postpone(received: _Received, error: Exception, reason: str) -> Any:
     if not isinstance(count, int) or not 0 <= count < len(POSTPONE_S):
         return error
     received.is_postponed = True
-    request, headers = received.request, {**received.headers, _POSTPONED: count + 1}
+    request = received.request
+    headers = {**received.headers, _POSTPONED: count + 1}
     again = received.task.signature_from_request(request, countdown=POSTPONE_S[count], retries=request.retries)
     again.apply_async(headers=headers)
     return Retry(reason, when=POSTPONE_S[count], sig=again)

@@ -348,7 +348,9 @@ class _PausableRunCall:
 
     def __init__(self, protection: Protection, *, is_new: bool, has_context: bool, is_child: bool) -> None:
         self._is_child = is_child
-        self._protection, self._is_new, self._has_context = protection, is_new, has_context
+        self._protection = protection
+        self._is_new = is_new
+        self._has_context = has_context
         self._run: Run | None = None
         self._lock = asyncio.Lock()
         self._is_open = False
@@ -378,7 +380,8 @@ class _PausableRunCall:
             if self._run is not None and self._is_open:
                 return self._run
             thread, last_task, last_id = await ctx.store.get(_IDS, default=None) or (name, None, None)
-            is_first, thread = not thread, thread or uuid.uuid4().hex
+            is_first = not thread
+            thread = thread or uuid.uuid4().hex
             # An earlier release did not record a child, so the Context that it saved for one has no ids.
             if not new_task and last_task is None and not self._is_child:
                 raise refuse_request("This Context was saved by a run that amends did not protect.")
@@ -393,14 +396,17 @@ class _PausableRunCall:
             if not self._has_context:
                 run.forbid_keeping("run() was given no Context, so no message could continue it")
             await run.start_async()
-            self._run, self._is_open, self._is_answered = run, True, False
+            self._run = run
+            self._is_open = True
+            self._is_answered = False
             self._began_task |= new_task
             await ctx.store.set(_IDS, [thread, run.task, run.workflow_id])
             return run
 
     async def ask_model(self, ctx: Any, event: Any, run_agent_step: Callable[..., Awaitable[Any]]) -> Any:
         """Run the step `run_agent_step`, and note the finish reason, which need not be in a stream's last chunk."""
-        write, self.bad_response = ctx.write_event_to_stream, ""
+        write = ctx.write_event_to_stream
+        self.bad_response = ""
 
         def observe(written: Any) -> None:
             if isinstance(written, AgentStream):
@@ -451,7 +457,8 @@ class _PausableRunCall:
     async def record(
         self, ctx: Any, tool: Any, given: dict[str, Any], call_tool: Callable[..., Awaitable[ToolOutput]]
     ) -> ToolOutput:
-        run, name = await self.open(ctx), tool.metadata.get_name()
+        run = await self.open(ctx)
+        name = tool.metadata.get_name()
         if getattr(tool, "real_fn", None) is handoff:
             run.skipped(_call_id.get(), name)
             return await call_tool(ctx, tool, given)
@@ -491,7 +498,8 @@ class _PausableRunCall:
 
     def supervise(self, handler: Any) -> Any:
         """Make the handler's result, and the last event of its stream, wait for the end of the workflow."""
-        inner, stream_events = handler._result_task, handler.stream_events
+        inner = handler._result_task
+        stream_events = handler.stream_events
         outer = handler._result_task = asyncio.create_task(self._end_after(inner))
         outer.add_done_callback(handler._handle_result_task_done)
         outer.add_done_callback(lambda _: inner.cancel())

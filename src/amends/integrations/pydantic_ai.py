@@ -127,7 +127,8 @@ def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) ->
     if isinstance(agent, _ProtectedAgent):
         raise NotProtected("This agent is already protected. Pass all options to one protect() call.")
     require_names("pydantic-ai", *FRAGILE_NAMES)
-    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
+    own = _describe(agent)
+    inner, sub_agents = find_inner(_find_called_agents(agent), _inspect)
     protection = Protection(
         _PydanticAIAdapter(),
         own.functions,
@@ -236,7 +237,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def __init__(self, agent: AbstractAgent[_Deps, _Output], protection: Protection, *, is_child: bool = False) -> None:
         super().__init__(agent)
-        self.protection, self._is_child = protection, is_child
+        self.protection = protection
+        self._is_child = is_child
 
     @property
     def last_run(self) -> Run | None:
@@ -267,7 +269,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             raise closed
 
     async def _end(self, recorder: _Recorder, agent_run: Any) -> None:
-        run, result = recorder.run, agent_run.result or recorder.answer
+        run = recorder.run
+        result = agent_run.result or recorder.answer
         if result is None:
             await run.end_async(asyncio.CancelledError("The caller left the run before its final message."))
             return
@@ -298,9 +301,11 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, results: Any, is_named: bool) -> None:
         messages = agent_run.all_messages()
-        earlier, thread = _last_marker(messages), agent_run.conversation_id
+        earlier = _last_marker(messages)
+        thread = agent_run.conversation_id
         if self._is_child:  # A tool may pass on its own conversation, whose tasks are those of the outer agents.
-            parent, thread = self.protection.current().workflow_id, None
+            parent = self.protection.current().workflow_id
+            thread = None
             if earlier and f"{parent}/".startswith(f"{earlier['workflow_id']}/"):
                 earlier = {}
         is_message = bool(earlier) and self.protection._settings.is_chat and prompt is not None
@@ -494,7 +499,8 @@ class _RecordingToolset(WrapperToolset[Any]):
         return tools
 
     async def call_tool(self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: Any) -> Any:
-        schema, requested = _function_schema(tool), tool_args
+        schema = _function_schema(tool)
+        requested = tool_args
         # The model sees the fields of a function's only parameter, if that is an object, as the tool's arguments.
         only = schema and schema.single_arg_name
         if only and only not in schema.json_schema.get("properties", ()):
@@ -512,7 +518,8 @@ class _RecordingToolset(WrapperToolset[Any]):
         if (waiting := run.waiting_calls.get(call.id or "")) is not None:
             # The application has answered the operator's pause, which approves nothing that the tool asks for itself.
             ctx = replace(ctx, tool_call_approved=waiting.is_confirmed)
-        call.can_pause, call.is_confirmed = self.recorder.can_pause, ctx.tool_call_approved
+        call.can_pause = self.recorder.can_pause
+        call.is_confirmed = ctx.tool_call_approved
         # If the toolset asked after the operator, it would use up the grant.
         gate = getattr(tool, "source_toolset", self.wrapped)
         asks = gate.approval_required_func if isinstance(gate, ApprovalRequiredToolset) else None

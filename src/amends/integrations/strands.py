@@ -134,7 +134,8 @@ def _protect(agent: Agent, options: Options, *, is_automatic: bool) -> None:
     for tool in agent.tool_registry.registry.values():
         if isinstance(sub_agent := _agent_of(tool), Agent) and not _in_place.is_protected(sub_agent):
             _protect(sub_agent, _in_place.sub_agent_options(options), is_automatic=True)
-    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
+    own = _describe(agent)
+    inner, sub_agents = find_inner(_find_called_agents(agent), _inspect)
     agent_protection = Protection(
         _Adapter(), own.functions, options, schemas=own.schemas, inner=inner, sub_agents=sub_agents
     )
@@ -156,7 +157,8 @@ def _protect(agent: Agent, options: Options, *, is_automatic: bool) -> None:
 
 
 def _add_hooks(agent: Agent, runs: AgentRuns) -> _Endings:
-    hooks, endings = _Hooks(runs), _Endings(runs)
+    hooks = _Hooks(runs)
+    endings = _Endings(runs)
     agent.hooks.add_callback([BeforeInvocationEvent, BeforeModelCallEvent], endings.note_denial, order=math.inf)
     agent.add_middleware(InvokeModelStage, endings.note_model_error)
     agent.hooks.add_callback(BeforeToolCallEvent, hooks.before)

@@ -87,7 +87,8 @@ class _HeldResponse:
     """The application's response. It ends the workflow before it yields the chunk that completes the body."""
 
     def __init__(self, delivery: Delivery, start_response: StartResponse) -> None:
-        self._delivery, self._start_response = delivery, start_response
+        self._delivery = delivery
+        self._start_response = start_response
         self._result: Iterable[bytes] = ()
         self._chunks: Iterator[bytes] | None = None  # None once they are exhausted
         self._held: list[bytes] = []
@@ -133,8 +134,10 @@ class _HeldResponse:
         if self._has_started and exc_info is not None:
             raise exc_info[1]
         length = next((value for name, value in headers if name.lower() == "content-length"), None)
-        self._start, self._progress = (status, headers), ResponseProgress(int(status[:3]), length)
-        self._held, self._is_complete = [], False
+        self._progress = ResponseProgress(int(status[:3]), length)
+        self._start = (status, headers)
+        self._held = []
+        self._is_complete = False
         return self._hold
 
     def _hold(self, chunk: bytes) -> None:
@@ -150,7 +153,8 @@ class _HeldResponse:
             self._delivery.close(error)
             raise
         if chunk is None:
-            self._chunks, self._is_complete = None, True
+            self._chunks = None
+            self._is_complete = True
         else:
             self._hold(chunk)
 
@@ -162,7 +166,8 @@ class _HeldResponse:
         try:
             self._end_if_complete()
         except AmendsError as error:
-            self._held, self._chunks = _refuse(withdraw_success(error), self._start_response), None
+            self._held = _refuse(withdraw_success(error), self._start_response)
+            self._chunks = None
         else:
             self._start_response(start[0], [*start[1], *self._delivery.response_headers])
         self._has_started = True

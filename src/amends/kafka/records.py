@@ -130,7 +130,9 @@ def by_partition(records: Iterable[Record]) -> Iterator[tuple[TopicPartition, li
 
 def record_from_message(message: Message) -> Record:
     """Convert a confluent-kafka message that is not an error to a `Record`."""
-    topic, partition, offset = message.topic(), message.partition(), message.offset()
+    topic = message.topic()
+    partition = message.partition()
+    offset = message.offset()
     assert topic is not None
     assert partition is not None
     assert offset is not None

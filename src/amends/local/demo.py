@@ -26,7 +26,8 @@ from amends.local.supervision.console import console_port
 app = typer.Typer(add_completion=False)
 
 LISTED_MAX = 12
-SQL, REWIND = "sql", "rewind"
+SQL = "sql"
+REWIND = "rewind"
 SCENES = (*DEMO_SCENARIOS, trip.NAME, SQL, REWIND)
 NAMES = ", ".join(SCENES)
 DEFAULT = "killed"

@@ -141,7 +141,9 @@ class SandboxRuntime(HostedRuntime):
         self.lanes: dict[str, set[str]] = {}
         super().__init__(settings, lambda: _Connection(processor, self.down), connections)
         self.encrypter = encode_secret
-        self._compensator, self._clock, self._faults = compensator, clock, faults
+        self._compensator = compensator
+        self._clock = clock
+        self._faults = faults
         self._open: dict[HostedWorkflow, _TimedCondition] = {}
         self._calls: dict[object, object] = {}  # each running call, and the identity of its workflow
         of_tool = self.sources.of_tool
@@ -197,7 +199,8 @@ class SandboxRuntime(HostedRuntime):
     @contextmanager
     def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> Iterator[ToolBody]:
         """Note that a tool is running, and let it suffer the next fault that is planned for it."""
-        fault, call = self._faults.take(name, OF_CALLS), object()
+        fault = self._faults.take(name, OF_CALLS)
+        call = object()
         self._calls[call] = workflow.identity
         try:
             yield body if fault is None else lambda key: self._call_with(fault, name, body, key)

@@ -81,7 +81,8 @@ class Processor:
         """Write an event. It is encoded and decoded as it is on Kafka."""
         value = encode(event)
         with self._lock:
-            key, read = event.workflow_id.encode(), cast("Fact", decode(value))
+            key = event.workflow_id.encode()
+            read = cast("Fact", decode(value))
             record = Record(len(self._records), self._clock.wall_ms(), key, value, read)
             self._records.append(record)
             self._partition.apply_record(record)

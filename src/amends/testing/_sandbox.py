@@ -107,7 +107,8 @@ class Sandbox:
             scheduler = Scheduler(clock, processor, compensator, runtime)
             cleanup.callback(scheduler.stop)
             cleanup.callback(use, use(runtime))
-            self._entered, self._is_open = _Running(clock, processor, runtime, scheduler), True
+            self._entered = _Running(clock, processor, runtime, scheduler)
+            self._is_open = True
             self._cleanup = cleanup.pop_all()
         return self
 
@@ -280,8 +281,10 @@ class Sandbox:
         Raises:
             ValueError: The decision does not apply. The message says why.
         """
-        scheduler, processor = self._scheduler, self._parts.processor
-        name, is_approval = decision.replace("_", "-"), incident.kind == APPROVAL_INCIDENT
+        scheduler = self._scheduler
+        processor = self._parts.processor
+        name = decision.replace("_", "-")
+        is_approval = incident.kind == APPROVAL_INCIDENT
         if is_approval and name not in (Action.APPROVE, Action.REJECT):
             raise ValueError("an approval request accepts only these decisions: approve, reject")
         if not is_approval and name not in DECISION_NAMES:
@@ -306,7 +309,8 @@ class Sandbox:
             ValueError: There is nothing to roll back.
         """
         scheduler = self._scheduler
-        target, request = rollback.target_from_status(self.status(id)), rollback.OperatorRequest(by, reason)
+        target = rollback.target_from_status(self.status(id))
+        request = rollback.OperatorRequest(by, reason)
         if why := rollback.reason_to_skip(target, request):
             raise ValueError(f"workflow {id!r}: {why}")
         self._parts.processor.append(rollback.build_rollback_event(target, request, self.now_ms))

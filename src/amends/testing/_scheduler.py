@@ -26,7 +26,10 @@ class Scheduler:
     def __init__(
         self, clock: SkippingClock, processor: Processor, compensator: Compensator, runtime: SandboxRuntime
     ) -> None:
-        self._clock, self._processor, self._compensator, self._runtime = clock, processor, compensator, runtime
+        self._clock = clock
+        self._processor = processor
+        self._compensator = compensator
+        self._runtime = runtime
         self._moving = threading.RLock()
         self._errors: list[Exception] = compensator.errors
         self._stopped = threading.Event()

@@ -214,7 +214,8 @@ def _caller(tool: Tool, options: CallOptions) -> AnyCallable:
                 return held[0].run(args, kwargs, held[1])
 
         caller = call
-    shape, target = tool.shape, underlying(tool.shape.function)
+    shape = tool.shape
+    target = underlying(tool.shape.function)
     # Copy the attributes of a function, but not the instance state of a callable object.
     attributes = functools.WRAPPER_UPDATES if inspect.isfunction(shape.function) else ()
     functools.update_wrapper(caller, shape.function, updated=attributes)
@@ -383,7 +384,8 @@ def options(
     )
     if (call.__func__ if type(call) is MethodType else call) is not tool.wrapper:
         return through(call, tool, chosen)
-    caller, bound_to = _caller(tool, chosen), getattr(call, "__self__", None)
+    caller = _caller(tool, chosen)
+    bound_to = getattr(call, "__self__", None)
     return cast("Callable[P, R]", caller if bound_to is None else functools.partial(caller, bound_to))
 
 

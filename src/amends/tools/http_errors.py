@@ -16,8 +16,10 @@ TRY_LATER = (425, 429)
 _INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
 _WRITES = ("POST", "PUT", "PATCH", "DELETE")
 _RESENT_BY_AIOHTTP = ("PUT", "DELETE")
-_REQUESTS, _HTTPX = "requests.exceptions.HTTPError", "httpx.HTTPStatusError"
-_AIOHTTP, _URLLIB = "aiohttp.client_exceptions.ClientResponseError", "urllib.error.HTTPError"
+_REQUESTS = "requests.exceptions.HTTPError"
+_HTTPX = "httpx.HTTPStatusError"
+_AIOHTTP = "aiohttp.client_exceptions.ClientResponseError"
+_URLLIB = "urllib.error.HTTPError"
 _THEIR_BASES = (
     "requests.exceptions.RequestException",
     "httpx.HTTPError",
@@ -68,14 +70,17 @@ def is_http_refusal(error: Any, class_name: str) -> bool:
     try:
         if class_name == _REQUESTS:
             retried = getattr(getattr(error.response.raw, "retries", None), "history", ())
-            method, earlier = error.response.request.method, error.response.history or retried
+            method = error.response.request.method
+            earlier = error.response.history or retried
         elif class_name == _HTTPX:
-            method, earlier = error.request.method, error.response.history
+            method = error.request.method
+            earlier = error.response.history
         elif class_name == _AIOHTTP and error.__cause__ is None:  # with a cause, the status is its parser's
             method = error.request_info.method
             earlier = method in _RESENT_BY_AIOHTTP or error.history or _has_aiohttp_redirected(error)
         elif class_name == _URLLIB:
-            method, earlier = error.fp._method, ()  # urllib follows the redirect of a write only with a GET
+            method = error.fp._method
+            earlier = ()  # urllib follows the redirect of a write only with a GET
         else:
             return False
     except Exception:  # the client did not build it, so it proves nothing

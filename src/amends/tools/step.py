@@ -66,7 +66,8 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
     written = started.written if outcome is None or outcome.written is None else outcome.written
     written_digest = ""
     if written is not None and is_cut(written):
-        written_digest, written = decode_payload(written).digest, None
+        written_digest = decode_payload(written).digest
+        written = None
     return Step(
         workflow_id=started.workflow_id,
         step_id=started.step_id,

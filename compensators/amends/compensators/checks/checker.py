@@ -91,7 +91,8 @@ class Checker:
     def _note(self, entry: _Entry, outcome: Outcome, interval_ms: int) -> None:
         outcome = outcome._replace(reason=publishable_reason(outcome.reason, self._settings.connections))
         before, entry.state = entry.state, after_outcome(entry.state, outcome, lease_clock_ms(), interval_ms)
-        status, reason = entry.state.status, entry.state.reason
+        status = entry.state.status
+        reason = entry.state.reason
         if (status, reason) != (before.status, before.reason):
             level = logging.WARNING if status in ("failed", "unknown") else logging.INFO
             found = f"{status}: {reason}" if reason else status

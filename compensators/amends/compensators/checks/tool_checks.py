@@ -70,7 +70,8 @@ class RequestCheck:
             return Outcome("failed", f"the connection {self.name} is unusable. {error.message}")
         if not isinstance(reply, Reply):
             return Outcome("unknown", f"{asked} failed: {reply.why}", retry_after_ms=reply.retry_after_ms)
-        why, status = why_response_fails(reply, asked, self.options, {}), int(reply.status)
+        why = why_response_fails(reply, asked, self.options, {})
+        status = int(reply.status)
         if why is None:
             return Outcome("passed")
         if status == 429 or (status == 403 and reply.retry_after_ms):  # GitHub throttles with either
@@ -119,7 +120,8 @@ def run_check(check: Check, tools: HandlerRegistry) -> Outcome:
     try:
         return check(tools)
     except BaseException as error:
-        status, reason = find_http_status(error), describe_exception(error)
+        status = find_http_status(error)
+        reason = describe_exception(error)
         if status in (401, 403):
             return Outcome("failed", f"{reason}, with the status {status}")
         return Outcome("unknown", reason, is_harmless=status == 429)
@@ -167,7 +169,8 @@ def _prepare_request(tool: Tool, spec: CheckSpec, connections: Mapping[str, Conn
     assert tool.contract.undo is not None
     if reads_input(spec):
         return _NEEDS_CALL
-    name, of_undo = connection_name(spec, tool.contract), parse_handler_name(tool.contract.undo.handler)
+    name = connection_name(spec, tool.contract)
+    of_undo = parse_handler_name(tool.contract.undo.handler)
     if not name:
         return Outcome("unchecked", "its undo has no connection: name one in `credentials`, or use a function")
     if name not in connections:

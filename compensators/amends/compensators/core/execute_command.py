@@ -202,5 +202,6 @@ def _settlement(member: ClaimedAttempt, outcome: UndoEvent) -> Settle:
     if outcome.status in CLOSING:
         evidence = outcome.evidence[:_EVIDENCE_CHARACTERS]
         closing = Closing(outcome.attempt, outcome.status, outcome.owner, outcome.verified, evidence)
-    entry, state = member.entry, _SETTLED_AS[outcome.status]
+    entry = member.entry
+    state = _SETTLED_AS[outcome.status]
     return Settle(entry.key, entry.attempt, member.fence, state, closing, member.command.workflow_id)

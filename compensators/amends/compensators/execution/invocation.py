@@ -67,7 +67,8 @@ def invoke(tools: HandlerRegistry, asked: Invocation) -> Answer:
     """Run a synchronous handler and classify its outcome. Never raises."""
     if lease_clock_ms() >= asked.begin_by_ms:
         return not_begun(asked.role, "its start deadline passed before it could begin")
-    outer, delays_ms = handled_step.set(asked.step), [0]
+    outer = handled_step.set(asked.step)
+    delays_ms = [0]
     try:
         with running(asked.step_running), lending_connection(asked, delays_ms):
             value = _call(tools, asked)
@@ -161,7 +162,8 @@ def _contract(asked: Invocation) -> Contract | None:
 
 def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer:
     """Add what the new output determines: the effect's origin, and the undo's arguments or why they are missing."""
-    contract, step = _contract(asked), asked.step
+    contract = _contract(asked)
+    step = asked.step
     if not isinstance(answer, Succeeded | ProbeAnswer) or contract is None or step is None:
         return answer
     if answer.origin is Origin.OWN:

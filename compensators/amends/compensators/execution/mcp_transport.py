@@ -93,7 +93,9 @@ class _ToolCall:
     """One exchange. It watches the HTTP responses, because the `mcp` client hides their statuses and headers."""
 
     def __init__(self, connection: Connection, send_by_ms: int, bytes_max: int) -> None:
-        self._connection, self._send_by_ms, self._bytes_max = connection, send_by_ms, bytes_max
+        self._connection = connection
+        self._send_by_ms = send_by_ms
+        self._bytes_max = bytes_max
         self._credentials = build_auth_headers(connection)
         self._is_sent = False
         self._status = 0  # of the response to the call or, before the call, to the latest request
@@ -115,14 +117,17 @@ class _ToolCall:
             async with self._limit, http, open_session(self._connection.url, http, call["tool"]) as call_tool:
                 if lease_clock_ms() < self._send_by_ms and not self._unreadable:
                     self._limit.reschedule(asyncio.get_running_loop().time() + seconds_until(end_by_ms))
-                    self._is_sent, self._status, self._retry_after_ms = True, 0, 0
+                    self._is_sent = True
+                    self._status = 0
+                    self._retry_after_ms = 0
                     known = self._reply((await call_tool(call["arguments"])).model_dump(by_alias=True))
         except Exception as error:  # for any error, the outcome depends only on how far the exchange got
             known = known or self._failure(error)
         return replace(known or NotSent("the session took too long to begin"), retry_after_ms=self._retry_after_ms)
 
     def _reply(self, result: Mapping[str, Any]) -> Reply:
-        text, spelt = mcp_text(result), mcp_result_json(result)
+        text = mcp_text(result)
+        spelt = mcp_result_json(result)
         body = parse_response_body(spelt, self._connection, self._credentials)
         return Reply(ERROR, body, error_text=self._quote(text or spelt)) if result["isError"] else Reply(OK, body)
 
@@ -147,7 +152,8 @@ class _ToolCall:
         method = _method_of(response.request)
         # Only the call's first response shows whether it ran. A 401 on resuming its stream, say, does not.
         if (method == "tools/call" and not self._status) if self._is_sent else method:
-            headers, self._status = response.headers, response.status_code
+            headers = response.headers
+            self._status = response.status_code
             self._retry_after_ms = header_delay_ms(
                 headers.get_list("retry-after"), headers.get("date"), datetime.now(UTC)
             )
@@ -171,7 +177,9 @@ def _method_of(request: httpx.Request) -> str | None:
 
 class _Bounded(httpx.AsyncByteStream):
     def __init__(self, stream: httpx.AsyncByteStream, bytes_max: int, give_up: Callable[[str], Exception]) -> None:
-        self._stream, self._bytes_max, self._give_up = stream, bytes_max, give_up
+        self._stream = stream
+        self._bytes_max = bytes_max
+        self._give_up = give_up
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         size_bytes = 0

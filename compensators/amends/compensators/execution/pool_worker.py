@@ -51,7 +51,8 @@ def main(arguments: list[str]) -> None:
         return
     continued_trace = _trace_continuation(is_wanted=logs_json or "opentelemetry.trace" in sys.modules)
     _send(channel, frozenset(find_sync_handlers(tools)))
-    own, timer = os.getpid(), LeaseTimer()
+    own = os.getpid()
+    timer = LeaseTimer()
     while (frame := _receive(channel)) is not None:
         asked: Invocation | Job = pickle.loads(frame)  # noqa: S301 - from the parent, over a private socket
         with timer.until(asked.end_by_ms), continued_trace(asked.traceparent):

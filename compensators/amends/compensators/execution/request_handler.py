@@ -96,7 +96,8 @@ def run_request_handler(asked: Invocation, contract: Contract | None, connection
             sent.
     """
     assert asked.step is not None, "the step comes with its contract"
-    request, root = _request(asked, contract, connection), build_expression_root(asked.step)
+    request = _request(asked, contract, connection)
+    root = build_expression_root(asked.step)
     then = _options(contract).undo_then if asked.role is Role.UNDO and request.kind == MCP else None
     # Prefer the undo's resolved arguments: they survive a truncated output, and an operator may have edited them.
     names = {} if contract is None or contract.undo is None else contract.undo.arguments

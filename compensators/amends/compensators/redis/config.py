@@ -15,7 +15,8 @@ from amends.compensators.settings import CompensatorSettings
 
 log = logging.getLogger(__name__)
 
-PORT, SENTINEL_PORT = 6_379, 26_379
+PORT = 6_379
+SENTINEL_PORT = 26_379
 FORMS = "redis://HOST:PORT/0, unix:///PATH or redis+sentinel://HOST:PORT,HOST:PORT/SERVICE/0, rediss… for TLS"
 PREFIX = "AMENDS_COMPENSATOR__REDIS_"
 URL = f"{PREFIX}URL"
@@ -83,7 +84,8 @@ def parse_redis_address(settings: CompensatorSettings) -> RedisAddress | None:
 
 def _made(parts: SplitResult, settings: CompensatorSettings) -> RedisAddress:
     """Build the address from a parsed URL. Raises ValueError, SettingsWrong."""
-    own, tls = _credentials(parts, settings), _tls(parts, settings)
+    own = _credentials(parts, settings)
+    tls = _tls(parts, settings)
     if parts.scheme == "unix" and parts.path and not parts.hostname:
         return RedisAddress((), path=unquote(parts.path), own=own)
     if parts.scheme in ("redis", "rediss"):

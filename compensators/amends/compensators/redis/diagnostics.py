@@ -133,7 +133,8 @@ def _speaks_tls(plain: socket.socket, host: str) -> bool:
 def _unverified_tls_context() -> ssl.SSLContext:
     """Return a TLS context that verifies nothing. It is only for diagnosis, and no secrets are sent over it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 

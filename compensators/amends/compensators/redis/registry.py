@@ -227,12 +227,14 @@ class RedisRegistry:
 
     async def _send_all(self) -> None:
         while self._waiting:
-            calls, self._waiting = self._waiting[:_BATCH_MAX], self._waiting[_BATCH_MAX:]
+            calls = self._waiting[:_BATCH_MAX]
+            self._waiting = self._waiting[_BATCH_MAX:]
             try:
                 answers = await self._send(calls)
             except (RedisError, RedisClusterException, OSError, TimeoutError) as error:
                 self._went_away(error)
-                calls, self._waiting = [*calls, *self._waiting], []
+                calls = [*calls, *self._waiting]
+                self._waiting = []
                 answers = [None for _ in calls]
             except BaseException:
                 for call in (*calls, *self._waiting):
@@ -307,7 +309,8 @@ class RedisRegistry:
 
     async def _try_verbs(self) -> None:
         """Run each script on a test entry that expires after a second. Redis errors propagate."""
-        key, owner = self._key(f"start-{uuid.uuid4().hex}", "start"), "start"
+        key = self._key(f"start-{uuid.uuid4().hex}", "start")
+        owner = "start"
         for script in _SCRIPTS:
             await cast("Awaitable[Any]", self._client.script_load(script))
         ((_, fence),) = await self._run_script(_CLAIM, key, TRIED_TTL_MS, 0, owner, 0)

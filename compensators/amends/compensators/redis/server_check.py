@@ -74,7 +74,8 @@ async def _ask_sentinels(client: Redis | RedisCluster) -> None:
 
     Raises RegistryUnusable if they do not, or the last sentinel's error if none of them answers.
     """
-    sentinel, service = sentinel_of(client), service_of(client)
+    sentinel = sentinel_of(client)
+    service = service_of(client)
     if sentinel is None:
         return
     known: set[str] = set()
@@ -100,7 +101,8 @@ async def _ask_sentinels(client: Redis | RedisCluster) -> None:
 async def _warnings(client: Redis | RedisCluster, node: ClusterNode | None = None) -> list[str]:
     policy = await setting_of(client, "maxmemory-policy", node)
     policy = policy or await _info_field(client, "memory", "maxmemory_policy", node)
-    append_only, save = await setting_of(client, "appendonly", node), await setting_of(client, "save", node)
+    append_only = await setting_of(client, "appendonly", node)
+    save = await setting_of(client, "save", node)
     if policy is not None and policy != "noeviction":
         raise RegistryUnusable(
             f"this Redis evicts keys (maxmemory-policy {policy}), so claims would vanish under load. Set "

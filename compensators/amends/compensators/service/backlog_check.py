@@ -117,5 +117,6 @@ def _waiting_range(
             # Retention may have deleted the records at the committed offset.
             start = max(committed.get(topic_partition, 0), reader.watermarks(topic_partition, deadline_ms)[0])
             if start < end:
-                starts[topic_partition], ends[topic_partition] = start, end
+                starts[topic_partition] = start
+                ends[topic_partition] = end
     return starts, ends

@@ -47,7 +47,8 @@ class CommandContext:
 
 async def carry_out(parts: CommandContext, delivery: Delivery) -> None:
     """Process one delivery. Its offset may be committed once this returns."""
-    record, command = delivery.record, delivery.command
+    record = delivery.record
+    command = delivery.command
     if isinstance(command, UnreadableCommand):
         parts.metrics.unreadable.labels(delivery.lane).inc()
         await dead_letter(parts.kafka, parts.publisher, delivery.lane, record, command.reason)

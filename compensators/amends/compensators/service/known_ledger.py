@@ -19,7 +19,8 @@ class LaneCheck:
     """
 
     def __init__(self, kafka: KafkaSettings, topic: str) -> None:
-        self._kafka, self._topic = kafka, topic
+        self._kafka = kafka
+        self._topic = topic
         self._unchecked: set[int] = set()
         self._backlog_ends: dict[int, int] = {}  # later commands come from a processor that has checked the ledger
 
@@ -38,7 +39,8 @@ class LaneCheck:
         """
         if not self._unchecked and not any(map(self._is_backlog, records)):
             return {}
-        foreign, confirmed = {}, dict[int, int]()
+        foreign = {}
+        confirmed = dict[int, int]()
         with open_offset_check(self._kafka) as check:
             if self._unchecked:
                 check.require_own_offsets(self._unchecked)

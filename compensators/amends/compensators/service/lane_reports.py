@@ -99,7 +99,8 @@ async def report_checks(
 
 
 async def _write(kafka: KafkaSettings, publisher: Publisher, report: Resolution, partition: int) -> bool:
-    lane, source = report.attributes[REPORTED_LANE], f"/amends/compensators/{report.by}"
+    lane = report.attributes[REPORTED_LANE]
+    source = f"/amends/compensators/{report.by}"
     try:
         await publisher.publish(
             kafka.topics.ledger,

@@ -91,7 +91,8 @@ class Worker:
                 self.ready.set()
                 await stop.wait()
             return
-        keyring, tools = load_keyring(self._kafka), loaded_tools(self._settings)
+        keyring = load_keyring(self._kafka)
+        tools = loaded_tools(self._settings)
         allowed = load_allowed_requests(self._settings)
         require_tokens(self._settings.modules, self._settings.connections)
         upkeep = prepare_upkeep(self._settings.modules)

@@ -143,8 +143,10 @@ def _shares_undo(workflow: Workflow, step: Step, other: Step) -> bool:
 
 def _builds_on(later: Step, step: Step, contract: Contract, target: set[str]) -> bool:
     """Whether a later call uses what `step` made, or writes to what it wrote."""
-    ours, theirs = step.flow or _NOT_ANALYSED, later.flow or _NOT_ANALYSED
-    given, used = _ids(ours.uses), _ids(theirs.uses)
+    ours = step.flow or _NOT_ANALYSED
+    theirs = later.flow or _NOT_ANALYSED
+    given = _ids(ours.uses)
+    used = _ids(theirs.uses)
     made = _ids(ours.makes or ()) - given
     if step.step_id in theirs.after or made & used or (made and UNKNOWN_ID in theirs.uses):
         return True

@@ -70,7 +70,8 @@ def cancellers(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> 
     if contract is None or contract.undo is None or not contract.undo.agent_tool:
         return []
     numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
-    calls, made_at = (workflow.steps[number] for number in sorted(numbers)), first_sent(step)
+    calls = (workflow.steps[number] for number in sorted(numbers))
+    made_at = first_sent(step)
     if vaguely:
         calls = (call for call in calls if workflow.coverage.may_mean(call, step.number))
     later = (call for call in calls if any(attempt.started_offset > made_at for attempt in effective_attempts(call)))

@@ -50,7 +50,9 @@ def _has_own_undo(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
 
 def _is_built_on_later(workflow: WorkflowView, step: Step, coverer: Step, at_ms: int) -> bool:
     """Whether the step depends on one that came after `coverer`, must be undone, and is not covered by it."""
-    order, waiting, seen = workflow.undo_order(), [step.number], set[int]()
+    order = workflow.undo_order()
+    waiting = [step.number]
+    seen = set[int]()
     while waiting:
         for base in (workflow.steps[number] for number in order.bases_of(waiting.pop())):
             if base.first_offset <= coverer.first_offset or base.number in seen:
@@ -76,7 +78,8 @@ class _Paths:
     def __init__(self, workflow: WorkflowView, order: DependencyGraph) -> None:
         in_order = [number for _, number in workflow.order]
         self.shapes = {step.number: _shape(step) for step in workflow.steps}
-        self.bases, self.built = _reached(in_order, order.bases_of), _reached(reversed(in_order), order.built_on)
+        self.bases = _reached(in_order, order.bases_of)
+        self.built = _reached(reversed(in_order), order.built_on)
         cancelling = (step for step in workflow.steps if agent_undo.may_have_undone_kept(workflow, step))
         # steps that any undo may have to wait for
         self.awaited = _union(self.built[step.number] for step in cancelling)
@@ -102,11 +105,15 @@ class HeldBackSteps:
         """Update the set for steps that have changed. The dependency graph must be up to date already."""
         stale = {number for number in changed if self._matters(workflow, workflow.steps[number])}
         if not self._coverers:
-            self._paths, self._kept = None, 0
+            self._paths = None
+            self._kept = 0
             return
         if self._paths is None:
-            self._paths, self._beside, stale = _Paths(workflow, self._order), {}, set(self._coverers)
-        bases, built = self._paths.bases, self._paths.built
+            self._paths = _Paths(workflow, self._order)
+            self._beside = {}
+            stale = set(self._coverers)
+        bases = self._paths.bases
+        built = self._paths.built
         for number in stale:
             self._beside.pop(number, None)
             coverer = self._coverers.get(number)
@@ -117,7 +124,8 @@ class HeldBackSteps:
 
     def _matters(self, workflow: WorkflowView, step: Step) -> bool:
         """Update one step, and return whether its covering step or its pending flag has changed."""
-        number, is_pending = step.number, self._order.is_pending(step.number)
+        number = step.number
+        is_pending = self._order.is_pending(step.number)
         if self._paths is not None and self._paths.shapes.get(number) != _shape(step):
             self._paths = None
         before = self._coverers.pop(number, None)

@@ -95,7 +95,9 @@ def covering_chain(workflow: WorkflowView, step: Step, *, alone_too: bool = Fals
 
 def may_cover(workflow: WorkflowView, step: Step) -> list[Step]:
     """Return the steps whose undo might also revert this one, directly or transitively, whatever their state."""
-    coverage, below, found = workflow.coverage, [step], set[int]()
+    coverage = workflow.coverage
+    below = [step]
+    found = set[int]()
     while below and len(found) < COVERERS_MAX:
         step = below.pop()
         for number in sorted((coverage.coverers_of(step, surely=False) | coverage.unseen_coverers_of(step)) - found):
@@ -136,7 +138,8 @@ def let_settle_first(workflow: WorkflowView, step: Step) -> None:
 
     That includes the sends of its call, and its own undo if that was abandoned with an unknown outcome.
     """
-    contract, own = workflow.contract_of(step), step.undo
+    contract = workflow.contract_of(step)
+    own = step.undo
     settled_ms = settles_at_ms(step, contract) if can_be_closed(workflow, step) else 0
     if own is not None and own.started and _may_have_taken(own) and contract is not None and contract.undo is not None:
         given_up_ms = max((incident.opened_at_ms for incident in step.incidents), default=0)
@@ -198,7 +201,8 @@ def _is_kept(workflow: WorkflowView, step: Step) -> bool:
 
 def _kept_above(workflow: WorkflowView, step: Step, *, surely: bool) -> Iterator[Step]:
     """Yield the kept steps that cover this one, directly or transitively."""
-    below, seen = [step], set[int]()
+    below = [step]
+    seen = set[int]()
     while below:
         for coverer in _coverers(workflow, below.pop(), surely=surely):
             if _is_kept(workflow, coverer) and coverer.number not in seen:

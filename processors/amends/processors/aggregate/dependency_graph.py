@@ -43,7 +43,8 @@ Rank = tuple[int, int, int]
 """The priority of a ready step, lowest first: the window that closes first, then the later step."""
 WINDOW_OPEN = 1 << 62
 """The closing time used for a step that has no undo window."""
-_FIRST, _LAST = (-2, -1), (1 << 62, 0)
+_FIRST = (-2, -1)
+_LAST = (1 << 62, 0)
 
 
 class ClaimRole(StrEnum):
@@ -207,12 +208,15 @@ class DependencyGraph:
 
     def build(self, steps: Iterable[tuple[Step, Collection[int], bool, int]]) -> None:
         """Build the graph from (step, declared dependencies, whether it is pending, when its undo window closes)."""
-        self._names, self._nodes, self.ready = {}, {}, {}
+        self._names = {}
+        self._nodes = {}
+        self.ready = {}
         for step, declared, pending, closes_at_ms in sorted(
             steps, key=lambda each: each[0].first_offset
         ):  # bases first
             node = self._node(step, closes_at_ms)
-            node.claims, node.pending = self._claims(step), pending
+            node.claims = self._claims(step)
+            node.pending = pending
             self._add(node.position, node.claims)
             if declared:
                 self._declare(step.number, declared)
@@ -221,7 +225,8 @@ class DependencyGraph:
 
     def put(self, step: Step, declared: Iterable[int], pending: bool, closes_at_ms: int = WINDOW_OPEN) -> None:
         """Bring one step up to date, or add it."""
-        number, position = step.number, (step.first_offset, step.number)
+        number = step.number
+        position = (step.first_offset, step.number)
         node = self._nodes.get(number)
         if node is None:
             node = self._node(step, closes_at_ms)
@@ -231,7 +236,8 @@ class DependencyGraph:
         rank = (closes_at_ms, -step.first_offset, number)
         if node.rank != rank or node.queue != step.tool_name:
             self._mark(node, ready=False)
-            node.rank, node.queue = rank, step.tool_name
+            node.rank = rank
+            node.queue = step.tool_name
         if node.pending is not pending:
             held = self.holds(number)
             node.pending = pending
@@ -259,7 +265,8 @@ class DependencyGraph:
         touched = {number, *self._before(node.position, gone), *node.declared_bases}
         for claim in gone:
             self._names[claim.name].of(claim.role).remove(node.position)
-        node.position, node.claims = position, claims
+        node.position = position
+        node.claims = claims
         self._add(position, new)
         self._declare(number, declared)
         touched.update(self._before(position, new), node.declared_bases)
@@ -311,7 +318,8 @@ class DependencyGraph:
         waiting = [number] if holds is not held else []
         while waiting:
             for base in self.bases_of(waiting.pop()):
-                node, before = self._nodes[base], self.holds(base)
+                node = self._nodes[base]
+                before = self.holds(base)
                 node.held_by += 1 if holds else -1
                 self._remark(base)
                 if self.holds(base) is not before:

@@ -71,7 +71,9 @@ class ReconciliationSchedule:
             self._reopen(self._since.entries[-1][1])
         if self._stale:
             if self._due is _EMPTY:
-                self._due, self._since, self._until = Timetable(), Timetable(), Timetable()
+                self._due = Timetable()
+                self._since = Timetable()
+                self._until = Timetable()
             for number in self._stale:
                 found = look(number)
                 self._due.set(number, found.at_ms)

@@ -23,7 +23,8 @@ def first_subscription(started: WorkflowEvent) -> tuple[int, ...]:
 
 def subscribe(workflow: Workflow, started: WorkflowEvent) -> None:
     """Subscribe the shard of a scope that resumes the workflow. If there are too many, the oldest becomes a guest."""
-    shard, header = shard_named(started), workflow.header
+    shard = shard_named(started)
+    header = workflow.header
     if shard is None:
         return
     shards = (*(other for other in header.shards if other != shard), shard)

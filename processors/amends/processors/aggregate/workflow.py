@@ -202,7 +202,8 @@ class Workflow(Struct):
         return None if number is None else self.steps[number]
 
     def put_header(self, header: Header) -> None:
-        self.header, self.is_quiet = header, False
+        self.header = header
+        self.is_quiet = False
         self.changed.add(None)
 
     def put_progress(self, header: Header) -> None:
@@ -212,7 +213,8 @@ class Workflow(Struct):
 
     def put(self, step: Step) -> None:
         """Replace the step with this number, or append it, and update the indexes."""
-        number, steps = step.number, self.steps
+        number = step.number
+        steps = self.steps
         if number == len(steps):
             steps.append(step)
             self.by_id[step.step_id] = number
@@ -231,7 +233,9 @@ class Workflow(Struct):
 
     def index(self, step: Step) -> None:
         """Update the indexes for one step."""
-        number, undo, rollbacks = step.number, step.undo, self.header.rollbacks
+        number = step.number
+        undo = step.undo
+        rollbacks = self.header.rollbacks
         what = call_status(step)
         contract = self.contract_of(step) if rollbacks else None  # only compensation depends on it
         remaining = None  # what is left to undo, if the step is marked for compensation
@@ -291,7 +295,8 @@ class Workflow(Struct):
 
         This runs for every undo event, so a feature that the contract does not declare must cost only one check.
         """
-        number, marked = step.number, remaining is not None
+        number = step.number
+        marked = remaining is not None
         outstanding = marked and remaining is not ABSENT
         terms = contract.undo if contract is not None else None
         if terms is not None and (terms.covers or (marked and terms.agent_tool)):
@@ -344,7 +349,9 @@ class Workflow(Struct):
         """Rebuild every index, after a restore or a rollback."""
         self.by_id = {step.step_id: step.number for step in self.steps}
         self.order = sorted([(step.first_offset, step.number) for step in self.steps])
-        self._dependencies, self._kept_back, self.coverage = None, None, NO_COVERAGE
+        self._dependencies = None
+        self._kept_back = None
+        self.coverage = NO_COVERAGE
         for step in self.steps:
             self.index(step)
 
@@ -430,7 +437,8 @@ class Workflow(Struct):
         A covered step need not be, because it is undone with its covering step. A step that waits for an operator must
         be only under `halt`, or if it is an agent's undo with an unknown outcome.
         """
-        number, has_coverage = step.number, self.coverage.is_used
+        number = step.number
+        has_coverage = self.coverage.is_used
         if has_coverage and is_covered_by_another(self, step):
             return False
         if not self.abandoned or not (number in self.abandoned or number in self.waiting()):
@@ -439,7 +447,8 @@ class Workflow(Struct):
 
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""
-        policy, contract = policy_of(self.header), self.contract_of(step)
+        policy = policy_of(self.header)
+        contract = self.contract_of(step)
         around = policy.before_irreversible if step.effect is Effect.IRREVERSIBLE else policy.around_waiting
         if contract is not None and contract.around_waiting is not None:
             around = contract.around_waiting

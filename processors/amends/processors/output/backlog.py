@@ -116,7 +116,8 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
     header = workflow.header
     for step, incident in workflow.list_open_incidents():
         contract = None if step is None else workflow.contract_of(step)
-        lane, at_ms = "" if contract is None else lane_of(contract), incident.opened_at_ms
+        lane = "" if contract is None else lane_of(contract)
+        at_ms = incident.opened_at_ms
         tool = "" if step is None or step.child is not None else step.tool_name  # a child's step is named by its id
         yield Group(Item.INCIDENT, lane, incident.kind, tool), at_ms
         is_dead = step is not None and step.undo is not None and step.undo.state is UNDO_DEAD

@@ -23,7 +23,8 @@ class HeldRecords:
 
     def sift(self, records: Iterable[OutputRecord], now_ms: int) -> list[OutputRecord]:
         """Hold the records that may wait, and return the others. The records of one key stay in order."""
-        held, urgent = self._records, []
+        held = self._records
+        urgent = []
         if not held:
             self._since_ms = now_ms
         for record in records:
@@ -40,7 +41,8 @@ class HeldRecords:
         period = now_ms // HOLD_MS
         if period != self._period:
             self._count_before = self._count if period == self._period + 1 else 0
-            self._period, self._count = period, 0
+            self._period = period
+            self._count = 0
         self._count += 1
         return max(self._count, self._count_before) > QUIET_RECORDS_MAX
 

@@ -159,7 +159,8 @@ class Outbox:
         if signature == sent.echo or header.phase is Phase.NONE or header.superseded:
             return  # only the newest run of an id publishes its status
         sent.echo = signature
-        status, retention_ms = build_status_record(workflow, now_ms), self.config.reported_retention_ms
+        status = build_status_record(workflow, now_ms)
+        retention_ms = self.config.reported_retention_ms
         if retention_ms is not None and not workflow.is_rolled_back and header.phase not in CLOSED_PHASES:
             status = replace(status, attributes={**status.attributes, RETENTION: str(retention_ms)})
         record = self._build(self.config.topics.workflows, status, header.workflow_id, now_ms, self.partition)
@@ -172,7 +173,8 @@ class Outbox:
     def _incidents(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
         header = workflow.header
         for step, incident in _all_incidents(workflow):
-            kind, subject = incident.kind, _subject(step)
+            kind = incident.kind
+            subject = _subject(step)
             signature = _signature(workflow, step, incident)
             if sent.incidents.get((kind, subject)) == signature:
                 continue
@@ -185,7 +187,8 @@ class Outbox:
     def _incident(
         self, workflow: Workflow, step: Step | None, incident: StoredIncident, name: str, now_ms: int, by: str = ""
     ) -> None:
-        header, waiting = workflow.header, two_person_rule.waiting_on(workflow, step, incident)
+        header = workflow.header
+        waiting = two_person_rule.waiting_on(workflow, step, incident)
         signature = _signature(workflow, step, incident)
         detail = summaries.incident_detail(workflow, step, incident, name)
         asked = approvals.attributes_of(step) if step is not None and incident.kind == APPROVAL_INCIDENT else {}
@@ -223,13 +226,15 @@ class Outbox:
     def _dead_letter(
         self, workflow: Workflow, step: Step, incident: StoredIncident, name: str, sent: SentRecords, now_ms: int
     ) -> None:
-        undo, contract = step.undo, workflow.contract_of(step)
+        undo = step.undo
+        contract = workflow.contract_of(step)
         if undo is None or undo.state is not UndoState.DEAD or contract is None:
             return
         if (step.step_id, incident.version) in sent.dead:
             return
         sent.dead.add((step.step_id, incident.version))
-        header, lane = workflow.header, lane_of(contract)
+        header = workflow.header
+        lane = lane_of(contract)
         command = UndoCommand(
             workflow_id=header.workflow_id,
             workflow_offset=header.started_offset,
@@ -376,7 +381,8 @@ class Outbox:
                 self._publish_lane_missing(workflow, lane, None, by, now_ms)
 
     def _publish_lane_missing(self, workflow: Workflow, lane: str, closed_ms: int | None, by: str, now_ms: int) -> None:
-        header, reason = workflow.header, f"there is no undo lane {lane!r}: its undos wait"
+        header = workflow.header
+        reason = f"there is no undo lane {lane!r}: its undos wait"
         incident = StoredIncident("lane_missing", 1, reason, header.folded_to, header.rollback_at_ms, closed_ms, by)
         self._incident(workflow, None, incident, _lane_missing_id(workflow, lane), now_ms)
 
@@ -401,7 +407,8 @@ class Outbox:
 
     def archive_status(self, workflow: Workflow, now_ms: int) -> None:
         """Write a copy of the workflow's status record that its tombstone does not delete."""
-        key, status = archive_key(workflow.header.workflow_id).decode(), build_status_record(workflow, now_ms)
+        key = archive_key(workflow.header.workflow_id).decode()
+        status = build_status_record(workflow, now_ms)
         self.add(self._build(self.config.topics.workflows, status, key, now_ms, self.partition))
 
     def delete_archived_status(self, workflow_id: str) -> None:

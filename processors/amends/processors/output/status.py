@@ -28,9 +28,11 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     The progress of undos is included only if the phase does not show it: after a rollback to a savepoint, or while an
     incident keeps the workflow open.
     """
-    header, is_rolled_back = workflow.header, workflow.is_rolled_back
+    header = workflow.header
+    is_rolled_back = workflow.is_rolled_back
     incidents_open = len(workflow.list_open_incidents()) if workflow.with_incidents or header.incidents else 0
-    dead, unwinding = 0, False
+    dead = 0
+    unwinding = False
     if header.rollbacks and (incidents_open or not is_rolled_back):
         dead = len(workflow.abandoned)
         unwinding = _open_undos(workflow, dead) > 0

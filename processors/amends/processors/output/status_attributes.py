@@ -20,7 +20,8 @@ _TOOLS_MAX = 10
 
 def status_attributes(workflow: Workflow) -> dict[str, str]:
     """Return the attributes of the workflow's status record. Most workflows have none."""
-    header, found = workflow.header, dict[str, str]()
+    header = workflow.header
+    found = dict[str, str]()
     if header.stop is not None and (pause := header.pause) is not None:
         until_ms = header.armed_at_ms + header.lease_ms
         found = {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}

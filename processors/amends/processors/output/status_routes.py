@@ -20,7 +20,8 @@ _AS_GUEST = (GUEST, b"true")
 
 def route_status(workflow: Workflow, record: OutputRecord, config: PartitionConfig) -> list[OutputRecord]:
     """Return the records to send for a status record that is addressed to `amends.workflows`."""
-    topic, shards = config.topics.status, config.status_shards
+    topic = config.topics.status
+    shards = config.status_shards
     subscribed = [shard for shard in workflow.header.shards if shard < shards]
     records = [replace(record, topic=topic, partition=shard) for shard in subscribed]
     for shard in sorted(workflow.guest_shards):

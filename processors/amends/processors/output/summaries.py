@@ -184,7 +184,8 @@ def _describe_check(workflow: Workflow) -> str:
 
 def fate(workflow: Workflow, step: Step) -> str:
     """Return a short description of what happened to a step."""
-    undo, marked = step.undo, step.number in workflow.marked
+    undo = step.undo
+    marked = step.number in workflow.marked
     if step.number in workflow.outstanding:
         what = outstanding_status(step, workflow.contract_of(step))
     else:
@@ -236,7 +237,8 @@ def find_sent_key(step: Step, contract: Contract | None) -> str:
 
     An operator who looked up any other key would find nothing, and conclude that the undo had no effect.
     """
-    undo, terms = step.undo, None if contract is None else contract.undo
+    undo = step.undo
+    terms = None if contract is None else contract.undo
     if undo is None or terms is None or terms.idempotency is not Idempotency.KEY or not undo.started:
         return ""
     was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.spent or undo.doubt)

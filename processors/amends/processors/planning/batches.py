@@ -55,7 +55,9 @@ class ReadyWork(Record):
 
 def ready(workflow: Workflow, bounds: WorkflowUndoLimits, now_ms: int, wake: Callable[[int], None]) -> ReadyWork:
     """Return the work that is ready now, and call `wake` with each time at which more will be."""
-    dependencies, kept_back, postponed = workflow.undo_order(), workflow.kept_back(), workflow.postponed()
+    dependencies = workflow.undo_order()
+    kept_back = workflow.kept_back()
+    postponed = workflow.postponed()
     made = ReadyWork(dependencies, [], [], [])
     under_way: dict[str, int] = {}  # by lane
     heads: list[tuple[Rank, Step, Contract]] = []
@@ -139,7 +141,8 @@ def build_batch(
     run: UndoBatch = [(step, contract)]
     held: dict[int, int] = {}
     waiting: list[tuple[Rank, Step, Contract]] = []
-    done, postponed = [step.number], workflow.postponed()
+    done = [step.number]
+    postponed = workflow.postponed()
     while len(run) < UNDO_BATCH_MAX:
         while done:
             for base in dependencies.bases_of(done.pop()):

@@ -203,7 +203,8 @@ def _reconciliation_timer(workflow: Workflow, step: Step, now_ms: int) -> ArmedT
 
     These end with a ledger event, so that the decision depends only on the ledger's order and time.
     """
-    header, number = workflow.header, step.number
+    header = workflow.header
+    number = step.number
     marked = number in workflow.timer_driven and not header.observe
     if not marked:
         awaited = number in workflow.unsure and (header.observe or number not in workflow.marked)

@@ -18,7 +18,8 @@ LABEL_CHARACTERS_MAX = 100
 OTHER = "(other)"
 ALL_PARTITIONS = "all"
 
-_CAUSE, _LANE = ("partition", "kind", "tool", "lane"), ("partition", "lane")
+_CAUSE = ("partition", "kind", "tool", "lane")
+_LANE = ("partition", "lane")
 _GAUGES = (
     (Item.INCIDENT, _CAUSE, False, "incidents_open", "Open incidents, by cause"),
     (Item.INCIDENT, _CAUSE, True, "incident_oldest_age_seconds", "Age of a cause's oldest open incident"),

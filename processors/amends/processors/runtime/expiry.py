@@ -61,9 +61,11 @@ class ExpiryThread:
 
     def _run(self) -> None:
         interval_ms = expiry_interval_ms(self._kafka.ledger_retention_ms)
-        done, due_at = set[int](), 0.0
+        done = set[int]()
+        due_at = 0.0
         while not self._stopping.wait(min(interval_ms, FIRST_ROUND_MS) / 1000):
-            partitions, began_at = set(self._progress().partitions), time.monotonic()
+            partitions = set(self._progress().partitions)
+            began_at = time.monotonic()
             # A new partition does not wait, because its previous owner may have died in the middle of a round.
             if not partitions or (partitions <= done and began_at < due_at):
                 continue
@@ -71,20 +73,23 @@ class ExpiryThread:
                 expire(self._kafka, partitions, wall_ms(), self._stopping.is_set)
             except AccessRefused as refused:  # trying again soon would only add empty records to the ledger
                 logger.warning("expired incidents were not deleted: %s", refused)
-                done, due_at = partitions, began_at + interval_ms / 1000
+                done = partitions
+                due_at = began_at + interval_ms / 1000
             except KafkaFault as fault:
                 logger.warning("expired data was not deleted, and will be tried again: %s", fault)
             except Exception:
                 logger.exception("expired data was not deleted, and will be tried again")
             else:
-                done, due_at = partitions, began_at + interval_ms / 1000
+                done = partitions
+                due_at = began_at + interval_ms / 1000
 
 
 def expire(
     kafka: KafkaSettings, partitions: Collection[int], now_ms: int, is_stopping: Callable[[], bool] = lambda: False
 ) -> None:
     """Do one round for these ledger partitions. Blocks, and raises KafkaFault."""
-    topics, closed_before_ms = kafka.topics, now_ms - read_expiry_ms(kafka)
+    topics = kafka.topics
+    closed_before_ms = now_ms - read_expiry_ms(kafka)
     with Publisher(kafka) as publisher, PartitionReader(kafka) as reader:
         tick = build_tick(now_ms)
         for partition in partitions:

@@ -101,7 +101,8 @@ class OwnedPartition:
         Raises:
             LedgerHoleError: A record between the last one applied and this one is missing.
         """
-        offset, at_ms = record.offset, record.appended_at_ms
+        offset = record.offset
+        at_ms = record.appended_at_ms
         if offset != self.next_offset:
             if offset < self.next_offset:
                 return False
@@ -140,7 +141,8 @@ class OwnedPartition:
     def next_due_ms(self) -> int | None:
         """Return when the state machine may next have output without a new event, or None if never."""
         if not self._due_is_known:
-            self._due_at_ms, self._due_is_known = self.state_machine.next_due_ms(), True
+            self._due_at_ms = self.state_machine.next_due_ms()
+            self._due_is_known = True
         return self._due_at_ms
 
     def emissions(self, now_ms: int, *, timers: bool) -> list[tuple[int, OutputRecord]]:

@@ -136,7 +136,8 @@ class PartitionDriver:
         """
         at_ms = wall_ms()
         for each in due:
-            owned, end = each.owned, ends.get(each.owned.partition)
+            owned = each.owned
+            end = ends.get(each.owned.partition)
             if end is not None and end.offset == owned.next_offset:
                 owned.saw_time(end.observed_at_ms)
             self._emitter.send(owned, owned.emissions(at_ms, timers=True))

@@ -118,7 +118,8 @@ class ScreenedPartition:
         name = incident_id("", record.offset, UNVERIFIED_DECISION, str(self._number))
         ranges = [] if before is None else list(parse_skips(before.attributes.get(IGNORED_RANGES, "")))
         first = ranges.pop()[0] if ranges and self._ignored_previous else record.offset
-        self._is_published, self._ignored_previous = False, True
+        self._is_published = False
+        self._ignored_previous = True
         self._incident = Incident(
             incident_id=name if before is None else before.incident_id,
             kind=UNVERIFIED_DECISION,
@@ -151,15 +152,19 @@ class ScreenedPartition:
             attributes={**self._incident.attributes, DECIDED_BY: event.by[:SHOWN_CHARACTERS_MAX]},
         )
         self._outbox.tell(closed, record.appended_at_ms)
-        self._incident, self._is_published, self._update_at_ms = None, True, 0
+        self._incident = None
+        self._is_published = True
+        self._update_at_ms = 0
 
     def outputs(self, now_ms: int) -> list[OutputRecord]:
         if self._incident is not None and not self._is_published and now_ms >= self._update_at_ms:
             self._outbox.tell(self._incident, now_ms)
-            self._is_published, self._update_at_ms = True, now_ms + UPDATE_MS
+            self._is_published = True
+            self._update_at_ms = now_ms + UPDATE_MS
         outputs = self._inner.outputs(now_ms)
         if self._has_lookups:
-            outputs, self._has_lookups = [self._with_trust(each) for each in outputs], False
+            outputs = [self._with_trust(each) for each in outputs]
+            self._has_lookups = False
         return outputs + self._outbox.take()
 
     def _with_trust(self, output: OutputRecord) -> OutputRecord:
@@ -202,7 +207,8 @@ class ScreenedPartition:
             new = sorted(used.keys() - self._stored)
             made += [(USED_PREFIX + name.encode(), json.dumps(used[name]).encode()) for name in new]
             made.append((INCIDENT_KEY, None if self._incident is None else encode(self._incident)))
-            self._stored, self._is_dirty = set(used), False
+            self._stored = set(used)
+            self._is_dirty = False
         return made
 
 

@@ -55,7 +55,8 @@ def tail_shows_abandoned(tail: Iterable[Record], engine: str, *, is_all: bool) -
     dropped: StateVersion | None = None  # version of the marker's tombstone, while that is uncommitted
     for record in tail:
         if record.key == ABANDONED_KEY and record.value is not None:
-            left, dropped = True, None
+            left = True
+            dropped = None
         elif engine != FAUST:
             left = False
         elif record.key == ABANDONED_KEY:
@@ -63,7 +64,8 @@ def tail_shows_abandoned(tail: Iterable[Record], engine: str, *, is_all: bool) -
         elif record.key == COMMIT_MARKER_KEY and left is not True and dropped is None:
             left = False
         elif record.key == COMMIT_MARKER_KEY and dropped is not None and (_version_of(record) or dropped) >= dropped:
-            left, dropped = False, None
+            left = False
+            dropped = None
     if left is None and dropped is not None:
         return True  # compaction has removed the marker, but its deletion was never committed
     return left if left is not None or not is_all else False

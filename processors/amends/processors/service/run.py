@@ -65,7 +65,8 @@ def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = Fal
     if settings.engine == FAUST:
         app = faust_app(kafka, settings, refold=refold, accept_loss=accept_loss)
         app.Worker(loglevel=logging.getLogger().level or logging.INFO, **faust_log_options()).execute_from_commandline()
-    shards, retention = WritableShards(kafka), _retention_reader(kafka)
+    shards = WritableShards(kafka)
+    retention = _retention_reader(kafka)
     factory = state_machine_factory(kafka, settings, shards, retention)
     _check(kafka, settings, shards, retention, refold=refold, accept_loss=accept_loss)
     engine = TransactionalEngine(kafka, settings, factory, refold=refold)
@@ -103,7 +104,8 @@ def faust_app(
             f"Unset AMENDS_PROCESSOR__ENGINE, or add amends[faust]: {install_command('faust')}"
         ) from missing
 
-    shards, retention = WritableShards(kafka), _retention_reader(kafka)
+    shards = WritableShards(kafka)
+    retention = _retention_reader(kafka)
     return make_app(
         kafka,
         settings,
@@ -202,7 +204,8 @@ def state_machine_factory(
     )
 
     def config() -> PartitionConfig:
-        shards, actual_ms = status_shards(), actual_retention_ms()
+        shards = status_shards()
+        actual_ms = actual_retention_ms()
         return replace(
             terms,
             status_shards=shards,

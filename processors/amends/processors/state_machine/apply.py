@@ -182,20 +182,25 @@ class EventApplier:
 
     def _apply_to_run(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
         workflow = slot.workflow or self.slots.hot(slot)
-        before, steps, contract, decided = workflow.header, _NO_STEPS, "", None
+        before = workflow.header
+        steps = _NO_STEPS
+        contract = ""
+        decided = None
         if isinstance(event, StepEvent):
             concerns_lanes = event.writer is _COMPENSATOR
             if event.contract is not None:
                 contract = self.contracts.of(event.contract)
         elif type(event) is UndoEvent or type(event) is Timeout:
-            concerns_lanes, steps = True, _steps_with_affected_undos(workflow, event)
+            concerns_lanes = True
+            steps = _steps_with_affected_undos(workflow, event)
         else:
             if isinstance(event, WorkflowEvent) and event.status is _CHILD_STARTED:
                 original = original_offset(record)
                 event = event if original is None else parent_side.redriven(event, original)
             concerns_lanes = type(event) is Resolution and event.writer is _COMPENSATOR
             if isinstance(event, (WorkflowEvent, Resolution)) and event.writer is _PERSON:
-                steps, decided = _steps_with_affected_undos(workflow, event), (event, open_incident_keys(workflow))
+                steps = _steps_with_affected_undos(workflow, event)
+                decided = (event, open_incident_keys(workflow))
         try:
             reducer.apply_event(workflow, event, contract, record.offset, record.appended_at_ms, self.idle_gaps)
         except Exception as error:  # a bug must not stop the partition, so the workflow gets an incident instead
@@ -282,5 +287,6 @@ def _steps_with_affected_undos(workflow: Workflow, event: Fact) -> Sequence[Step
 
 def _is_retried(before: Step, after: Step) -> bool:
     """Whether an abandoned undo is due again. A `retry` may be stale or still need a second operator."""
-    was, undo = before.undo, after.undo
+    was = before.undo
+    undo = after.undo
     return was is not None and was.state is UNDO_DEAD and undo is not None and undo.state is UNDO_DUE

@@ -56,7 +56,8 @@ class KeyIndex:
         """Yield the parts of an inclusive offset range that are known to hold no record of `key`, in order."""
         if not self._blocks:
             return
-        checksum, start = _checksum(key), first
+        checksum = _checksum(key)
+        start = first
         for block in range(first // BLOCK_RECORDS, last // BLOCK_RECORDS + 1):
             if checksum in self._blocks.get(block, checksum):
                 if start < block * BLOCK_RECORDS:

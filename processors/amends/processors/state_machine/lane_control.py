@@ -87,7 +87,8 @@ class LaneControl:
 
     def apply_record(self, record: LedgerRecord) -> bool:
         """Apply a record whose key is no workflow id, and return whether it is one of the records handled here."""
-        event, key = _decoded(record), record.key
+        event = _decoded(record)
+        key = record.key
         if isinstance(event, Carry) and key == PAUSE_SNAPSHOT_KEY:
             self.pauses.snapshot_written(event, record.appended_at_ms)
             return True
@@ -109,7 +110,8 @@ class LaneControl:
         return True
 
     def _apply_action(self, action: Action, event: Resolution, offset: int, at_ms: int) -> None:
-        target, by = target_of(event), truncate_text(event.by)
+        target = target_of(event)
+        by = truncate_text(event.by)
         if action is Action.ACKNOWLEDGE:
             self.incidents.acknowledge(event.attributes.get(INCIDENT_ID, ""), by)
             self._outbox.close_partition_incident(event, by, offset, at_ms)
@@ -161,7 +163,8 @@ class LaneControl:
         is_callback = CALLBACK in event.attributes if type(event) is not Resolution else event.probe_number is None
         if step is None or contract is None or is_callback:
             return
-        lane, at_ms = lane_of(contract), record.appended_at_ms
+        lane = lane_of(contract)
+        at_ms = record.appended_at_ms
         self.unserved.served(lane, record.offset, at_ms)
         self._unreadable.served(lane, event.workflow_id, at_ms)
         if isinstance(event, Resolution) or event.status not in _WITHOUT_HANDLER_CALL:
@@ -172,7 +175,8 @@ class LaneControl:
         self, slot: Slot, event: Resolution | WorkflowEvent, open_before: set[tuple[str, str]], at_ms: int
     ) -> None:
         """Note an operator's event that has been applied to a run, for the incidents that it closed or acknowledged."""
-        workflow, by = self._slots.hot(slot), truncate_text(deciding_operator(event))
+        workflow = self._slots.hot(slot)
+        by = truncate_text(deciding_operator(event))
         if action_of(event) is Action.ACKNOWLEDGE:
             self._outbox.acknowledge_lane_missing(workflow, event.attributes.get(INCIDENT_ID, ""), by, at_ms)
         elif slot.sent is not None:

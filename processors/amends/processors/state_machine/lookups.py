@@ -46,13 +46,15 @@ class Lookups:
         return answers, [slot for lookup in recent for slot in self._slots.of(record_key(lookup.workflow_id))]
 
     def _build_answer(self, lookup: Lookup, folded_to: int, now_ms: int) -> OutputRecord:
-        topic, key = self._config.topics.status, record_key(lookup.workflow_id)
+        topic = self._config.topics.status
+        key = record_key(lookup.workflow_id)
         workflow = self._find_run(key, folded_to)
         if workflow is None:
             at_ms = None if self._slots.of(key) else self._archive.archived_at_ms(lookup.workflow_id)
             found = () if at_ms is None else ((ARCHIVED_AT, b"%d" % at_ms),)
             return OutputRecord(topic, lookup.answer_key, None, lookup.shard, found)
-        status, header = build_status_record(workflow, now_ms), workflow.header
+        status = build_status_record(workflow, now_ms)
+        header = workflow.header
         skips = format_skips(with_skip(header.skips, header.folded_to, folded_to + 1)).encode()
         headers = headers_of(status, source=self._config.source, event_id=lookup.name, time_ms=now_ms)
         return OutputRecord(topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, (SKIPS, skips)])

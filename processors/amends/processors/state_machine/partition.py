@@ -107,7 +107,8 @@ class Partition:
         elif key == changelog.PARTITION_KEY:
             if value is not None:
                 kept, self._outbox.lanes_missing = changelog.decode_partition(value)
-                self._idle_gaps.last_at_ms, self._idle_gaps.gaps = kept.last_at_ms, kept.gaps
+                self._idle_gaps.last_at_ms = kept.last_at_ms
+                self._idle_gaps.gaps = kept.gaps
                 self._lanes_kept = set(self._outbox.lanes_missing)
                 if self._layout < changelog.LAYOUT:  # fields of a newer layout may be set already
                     self._layout = max(self._layout, changelog.decode_layout(value))
@@ -308,7 +309,8 @@ class Partition:
 
     def _plan_commands(self, slot: Slot, workflow: Workflow, sent: SentRecords, now_ms: int) -> Plan | None:
         """Return the workflow's plan, with only the commands that the pauses and limits admit."""
-        made, admission = None, self._admission
+        made = None
+        admission = self._admission
         may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
             made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
@@ -332,7 +334,8 @@ class Partition:
         return made
 
     def _evict_due_runs(self) -> None:
-        until_ms, evicted = self._appended_at_ms - 1 - self._terms.held_longer_ms, 0
+        until_ms = self._appended_at_ms - 1 - self._terms.held_longer_ms
+        evicted = 0
         while evicted < EVICTIONS_MAX and (slot := self._graces.take(until_ms)) is not None:
             self._evict(slot)
             evicted += 1

@@ -113,7 +113,8 @@ class RunReplay:
         may_be_gone = self.from_ms is not None and not is_known and 0 < offset == self.from_offset
         needed_from = self.parked.workflow_offset if self.from_ms is not None and is_known else self.from_offset
         if offset > needed_from or may_be_gone:
-            self.is_gone, self._listed = True, ()
+            self.is_gone = True
+            self._listed = ()
         self.from_offset = max(self.from_offset, offset)
         if self.is_carried:  # the partition learns this replay's idle gaps, and a skip would look like one
             return
@@ -125,7 +126,9 @@ class RunReplay:
 
     def extended(self, to_offset: int) -> RunReplay:
         """Extend the replay from its previous end to `to_offset`."""
-        self.from_offset, self.to_offset, self.from_ms = self.to_offset + 1, to_offset, None
+        self.from_offset = self.to_offset + 1
+        self.to_offset = to_offset
+        self.from_ms = None
         return self
 
     def withdraw_skips(self) -> bool:
@@ -158,7 +161,8 @@ class RunReplay:
         Only rollback requests are applied before the child's start. A STARTED in that range belongs to an earlier run
         or was rejected because of one, and applying it would begin a run that hides this one.
         """
-        self.from_ms, self.from_offset = child_side.looked_for_from_ms(announced_at_ms), 0
+        self.from_ms = child_side.looked_for_from_ms(announced_at_ms)
+        self.from_offset = 0
         self._requests_to = self.parked.workflow_offset
         return self
 

@@ -66,10 +66,13 @@ class ReplayQueue:
         start, so that the rebuilt run is marked as superseded.
         """
         event = read_event(record)
-        key, named = record.key or b"", event.workflow_offset
+        key = record.key or b""
+        named = event.workflow_offset
         held = self._slots.find(key, named)
         slot = self._slots.add(key, named) if held is None else held
-        slot.workflow, slot.header, slot.sent = None, None, None
+        slot.workflow = None
+        slot.header = None
+        slot.sent = None
         slot.parked = PendingReplay(
             named, record.offset, was_gone=held is not None, skips=listed_skips(event, record.offset)
         )
@@ -104,7 +107,8 @@ class ReplayQueue:
             elif at_ms - self._index_used_at_ms > INDEX_KEPT_MS:
                 self._index = None
             return None
-        self._index, self._index_used_at_ms = self._index or KeyIndex(), at_ms
+        self._index = self._index or KeyIndex()
+        self._index_used_at_ms = at_ms
         self._was_alone = bool(self._alone) and not (self._was_alone and self._wanted)
         made = [self._alone.pop(0)] if self._was_alone else self._dequeue_shared()
         self._reading = ReplayPass(made, self._index) if made else None
@@ -126,7 +130,8 @@ class ReplayQueue:
         made: list[RunReplay] = []
         for slot, to_offset, announced_at_ms, begins in wanted.values():
             if slot.parked is not None:
-                key, parked = slot.workflow_key, slot.parked
+                key = slot.workflow_key
+                parked = slot.parked
                 replay = RunReplay(key, parked, to_offset, self._terms, idle_gaps, begins=begins)
                 made.append(replay if announced_at_ms is None else replay.from_announcement(announced_at_ms))
         return made
@@ -176,7 +181,8 @@ class ReplayQueue:
             return self._adopt_child(replay, parked, folded_to, at_ms)
         if replay.is_gone:
             parked.workflow = Workflow(Header(replay.key.decode(), parked.started), self._contracts.by_digest)
-            parked.parked, parked.sent = None, SentRecords()
+            parked.sent = SentRecords()
+            parked.parked = None
             return [parked], None
         adopted: list[Slot] = []
         for found in replay.slots:
@@ -191,7 +197,9 @@ class ReplayQueue:
                 slot = unborn
             else:
                 continue
-            slot.workflow, slot.sent, slot.parked = self._attach(workflow), SentRecords(), None
+            slot.workflow = self._attach(workflow)
+            slot.sent = SentRecords()
+            slot.parked = None
             adopted.append(slot)
         return adopted, parked if parked.parked is not None else None
 
@@ -212,13 +220,16 @@ class ReplayQueue:
                 continue
             is_found = is_found or is_child
             slot = self._slots.add(found.workflow_key, found.started)
-            slot.workflow, slot.sent = self._attach(workflow), SentRecords()
+            slot.workflow = self._attach(workflow)
+            slot.sent = SentRecords()
             adopted.append(slot)
         unborn = self._child_placeholder(replay, record, request, is_found=is_found)
         if unborn is None:
             return adopted, parked
         resumed = self._resumed_meanwhile(replay.key, request, adopted)
-        parked.workflow, parked.sent, parked.parked = self._attach(unborn), SentRecords(), None
+        parked.workflow = self._attach(unborn)
+        parked.sent = SentRecords()
+        parked.parked = None
         for slot in resumed:
             workflow = self._slots.hot(slot)
             if not replay.is_gone:  # the ledger reaches back to the announcement, so it has the child's start
@@ -253,7 +264,9 @@ class ReplayQueue:
 
     def _replay_again(self, slot: Slot, folded_to: int) -> None:
         """Discard the state of a loaded run, which does not match the ledger's order, and queue its replay."""
-        slot.workflow, slot.header, slot.sent = None, None, None
+        slot.workflow = None
+        slot.header = None
+        slot.sent = None
         slot.parked = PendingReplay(slot.started, folded_to + 1)
         self.want(slot, folded_to)
 

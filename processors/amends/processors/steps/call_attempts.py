@@ -81,7 +81,8 @@ _END: dict[StepStatus, AttemptState] = {
     StepStatus.NOT_EXECUTED: AttemptState.NOT_EXECUTED,
 }
 
-_MISSING, _REASON_MAX = "arguments_missing", 500
+_MISSING = "arguments_missing"
+_REASON_MAX = 500
 
 # (state, reported outcome) -> (new state, whether they contradict each other)
 _TABLE: dict[tuple[AttemptState | None, AttemptState], tuple[AttemptState, bool]] = {
@@ -281,7 +282,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     These are the call's description from its first STARTED, the offset and ids of its output, and the undo arguments.
     """
     changes: dict[str, Any] = {}
-    output, undo_arguments = event.output_payload, event.undo_arguments
+    output = event.output_payload
+    undo_arguments = event.undo_arguments
     if undo_arguments is not None and holds_lost_value(undo_arguments):  # another producer's can hold a placeholder
         undo_arguments = None
     succeeded = event.status is _SUCCEEDED
@@ -332,7 +334,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         return changes
     reads = contract is not None and contract.captures
     if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
-        changes["undo_arguments"], changes["generated_id"] = undo_arguments, event.generated_id
+        changes["undo_arguments"] = undo_arguments
+        changes["generated_id"] = event.generated_id
     return changes
 
 
@@ -385,7 +388,9 @@ def _may_be_accepted(contract: Contract | None) -> bool:
 
 def _flow(event: StepEvent) -> DataFlow | None:
     """Return the ids that a STARTED names, or None if there are too many or they were extracted by other rules."""
-    uses, touches, after = event.uses, event.touches, event.after
+    uses = event.uses
+    touches = event.touches
+    after = event.after
     if event.data_flow != RULES or len(uses) > IDS_MAX or len(touches) > IDS_MAX or len(after) > IDS_MAX:
         return None
     return DataFlow(uses, touches, None, after)
@@ -404,7 +409,8 @@ def _with_named(flow: DataFlow, more: DataFlow | None, *, is_alone: bool) -> Dat
     after = tuple(dict.fromkeys((*flow.after, *more.after)))
     if len(after) > IDS_MAX:
         return None
-    uses, touches = bounded((*flow.uses, *more.uses)), bounded((*flow.touches, *more.touches))
+    uses = bounded((*flow.uses, *more.uses))
+    touches = bounded((*flow.touches, *more.touches))
     varied = {*flow.varied, *({*flow.uses, *flow.touches} ^ {*more.uses, *more.touches})}
     if is_alone:
         varied -= {*more.uses, *more.touches}

@@ -150,7 +150,8 @@ def resent_until_ms(step: Step, contract: Contract) -> int | None:
 
     That is when the service forgets the key, or when too little of the undo window remains to undo a new effect.
     """
-    closing_ms, reusable_ms = warned_at_ms(step, contract), contract.call.key_reusable_ms
+    closing_ms = warned_at_ms(step, contract)
+    reusable_ms = contract.call.key_reusable_ms
     if contract.call.idempotency is Idempotency.KEY and call_status(step) is CallStatus.PRESENT:
         closing_ms = None  # the re-send has no effect and only retrieves the response
     if contract.call.idempotency is not Idempotency.KEY or reusable_ms is None:

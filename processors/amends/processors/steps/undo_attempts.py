@@ -429,7 +429,8 @@ def _unanswered(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
 
 
 def _start_acceptance(undo: Undo, attempt: int, terms: UndoTerms, at_ms: int) -> Undo:
-    spent, until_ms = undo.spent + (1 if undo.accepted_until_ms else 0), at_ms + terms.accepted_ms
+    spent = undo.spent + (1 if undo.accepted_until_ms else 0)
+    until_ms = at_ms + terms.accepted_ms
     return replace(undo, accepted_attempt=attempt, accepted_until_ms=until_ms, spent=spent, retry_until_ms=0)
 
 

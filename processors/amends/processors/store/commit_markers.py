@@ -135,7 +135,8 @@ class ChangelogResolver:
         if key == COMMIT_MARKER_KEY:
             self._last_commit_marker = mark
             if self._commit_marker is None or version >= self._commit_marker.version:
-                self._commit_marker, self._application_id = mark, value or b""
+                self._commit_marker = mark
+                self._application_id = value or b""
             return
         entries = self._entries.setdefault(key, [])
         entries.append(_Entry(mark, value))
@@ -149,11 +150,13 @@ class ChangelogResolver:
 
     def _prune(self, key: bytes, entries: list[_Entry]) -> None:
         """Among committed records, keep only each writer's highest. A later marker decides which writer wins."""
-        last, committed_version = entries[-1], self.committed_version
+        last = entries[-1]
+        committed_version = self.committed_version
         if committed_version is not None and (len(entries) > 2 or last.mark.version <= committed_version):
             highest: dict[int, _Entry] = {}
             for entry in entries:
-                version, other = entry.mark.version, highest.get(entry.mark.writer)
+                version = entry.mark.version
+                other = highest.get(entry.mark.writer)
                 if (
                     committed_version.era <= version.era
                     and version <= committed_version
@@ -206,7 +209,8 @@ class ChangelogResolver:
     def _winner(self, entries: list[_Entry]) -> _Entry | None:
         if self._commit_marker is None:
             return None
-        committed_version, writer = self._commit_marker.version, self._commit_marker.writer
+        committed_version = self._commit_marker.version
+        writer = self._commit_marker.writer
         covered = [
             e for e in entries if e.mark.version <= committed_version and e.mark.version.era == committed_version.era
         ]

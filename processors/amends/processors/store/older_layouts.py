@@ -119,6 +119,7 @@ def _is_reason_of_rollback(header: Header) -> bool:
     """Whether `rollback_reason` is that of the last rollback, which has a prefix too if an interruption caused it."""
     if not header.rollbacks:
         return False
-    reason, stored = header.rollback_reason, header.rollbacks[-1].reason
+    reason = header.rollback_reason
+    stored = header.rollbacks[-1].reason
     may_have_stopped = header.phase is RUNNING and not header.is_vacant
     return reason == stored if may_have_stopped else reason.startswith(stored)

@@ -44,7 +44,8 @@ class SharedIncidents:
 
     def put(self, incident: Incident) -> None:
         """Store and publish a record. An acknowledgement lasts as long as the incident stays open."""
-        name, is_open = incident.incident_id, incident.state is IncidentState.OPEN
+        name = incident.incident_id
+        is_open = incident.state is IncidentState.OPEN
         before = self._latest.pop(name, None)
         is_same = before is not None and is_open and before.opened_at_ms == incident.opened_at_ms
         if before is not None and is_same and (by := before.attributes.get(ACKNOWLEDGED_BY)):

@@ -32,7 +32,9 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 
 PART_BYTES_MAX = 600_000
 """Well below the ledger's maximum record size."""
-PART, PARTS, DIGEST = "part", "parts", "digest"
+PART = "part"
+PARTS = "parts"
+DIGEST = "digest"
 
 
 @dataclass(frozen=True, slots=True)

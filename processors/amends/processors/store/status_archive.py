@@ -68,7 +68,8 @@ class StatusArchive:
 
     def take_expired(self, now_ms: int) -> list[str]:
         """Remove and return the ids whose records are too old or exceed the limit."""
-        expired, excess = list[str](), len(self._since_ms) - RECORDS_MAX
+        expired = list[str]()
+        excess = len(self._since_ms) - RECORDS_MAX
         for workflow_id, since_ms in self._since_ms.items():
             if len(expired) >= excess and now_ms < since_ms + self._kept_ms:
                 break

@@ -64,7 +64,8 @@ class TimerQueue:
         heap = self._heap
         while heap:
             at_ms, number, slot = heap[0]
-            entry, due = (at_ms, number), self._set.get(slot)
+            entry = (at_ms, number)
+            due = self._set.get(slot)
             if self._entered.get(slot) != entry:
                 heappop(heap)
             elif due is None:

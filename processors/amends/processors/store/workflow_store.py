@@ -181,7 +181,8 @@ class WorkflowStore:
             self._insert(slot)
             yield slot, header
             if slot.stored is not None:
-                slot.header, slot.steps = None, []
+                slot.header = None
+                slot.steps = []
         self._put_away_restored(len(self._recently_restored))
 
     # --- hot and cold -----------------------------------------------------------------------------------------------
@@ -225,7 +226,8 @@ class WorkflowStore:
             del self._cool[slot]
             workflow = slot.workflow
             if workflow is not None and slot not in busy and is_settled(workflow):
-                slot.workflow, slot.sent = None, None
+                slot.workflow = None
+                slot.sent = None
                 yield slot, workflow
 
     # --- storage ----------------------------------------------------------------------------------------------------
@@ -237,7 +239,9 @@ class WorkflowStore:
         cold = [slot for slot in slots if slot.workflow is None and slot.header is not None]
         numbers = self._storage.write([msgpack.encode((slot.header, slot.steps)) for slot in cold])
         for slot, number in zip(cold, numbers, strict=False):
-            slot.stored, slot.header, slot.steps = number, None, []
+            slot.stored = number
+            slot.header = None
+            slot.steps = []
 
     def close(self) -> None:
         """Discard the storage. The store cannot be used afterwards."""

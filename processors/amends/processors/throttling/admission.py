@@ -71,21 +71,25 @@ class Admission:
     def restore(self, tool: str, value: bytes | None) -> None:
         """Load a breaker from the changelog."""
         if value is not None:
-            limiter, stored = self._tool(tool, None), circuit_breaker.decode_breaker(value)
+            limiter = self._tool(tool, None)
+            stored = circuit_breaker.decode_breaker(value)
             self._with_breaker(limiter, circuit_breaker.without_quotes(stored))
             if limiter.breaker != stored:
                 self._changed[limiter] = None
 
     def ended(self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: Fact, at_ms: int) -> None:
         """Update the tool's breaker if this change to an undo is a failure or a success."""
-        undo, was = after.undo, before.undo or BLANK_UNDO
+        undo = after.undo
+        was = before.undo or BLANK_UNDO
         if undo is None or undo is before.undo or contract is None:
             return
         if undo.spent > was.spent:
             if isinstance(event, UndoEvent) and event.error is not None and event.error.type == CHANGED_SINCE:
                 return
-            limiter, error = self._tool(after.tool_name, contract), undo.last_error[:ERROR_CHARACTERS]
-            name, terms = slot.key.decode(), limiter.breaker_terms
+            limiter = self._tool(after.tool_name, contract)
+            error = undo.last_error[:ERROR_CHARACTERS]
+            name = slot.key.decode()
+            terms = limiter.breaker_terms
             found = circuit_breaker.after_failure(limiter.breaker, name, was.opened_at_ms, at_ms, error, terms)
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
@@ -118,7 +122,8 @@ class Admission:
                 if not limiter.breaker.announced:
                     del self._watched[limiter]
             elif at_ms <= now_ms:
-                waiting, lane = len(limiter.queue), limiter.lane
+                waiting = len(limiter.queue)
+                lane = limiter.lane
                 self._counted[limiter] = (waiting, now_ms)
                 made.append(
                     circuit_breaker.build_breaker_incident(
@@ -197,7 +202,8 @@ class Admission:
         for number in workflow.undoing:
             if number not in known:
                 step = workflow.steps[number]
-                contract, undo = workflow.contract_of(step), step.undo
+                contract = workflow.contract_of(step)
+                undo = step.undo
                 if contract is not None and undo is not None:
                     lane = self._lane(lane_of(contract))
                     permit = UndoPermit(
@@ -294,7 +300,8 @@ class Admission:
             begun[limiter] = begun.get(limiter, 0) + 1
             permits.append(permit)
             if limiter.breaker.is_open:
-                limiter.probe, limiter.put_off = (slot, permit.number), None
+                limiter.probe = (slot, permit.number)
+                limiter.put_off = None
                 break
         self._take(slot, permits)
         if before:
@@ -427,7 +434,8 @@ class Admission:
         """Set a tool's limits from its contract, falling back on the processor's settings."""
         terms = self._terms
         own = undo or _NO_TERMS
-        limiter.terms, limiter.lane = undo, own.lane
+        limiter.terms = undo
+        limiter.lane = own.lane
         limiter.bound(terms.of_tool(undo))
         limiter.breaker_terms = terms.breaker
         if own.breaker_failures is not None:

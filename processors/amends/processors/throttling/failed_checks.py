@@ -27,7 +27,8 @@ from amends.schemas.undo_checks import (
     with_report,
 )
 
-LINES_MAX, LINE_MAX = 10, 800
+LINES_MAX = 10
+LINE_MAX = 800
 
 
 class FailedChecks:

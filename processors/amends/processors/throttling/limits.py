@@ -168,7 +168,8 @@ class Limiter:
     def call(self) -> Slot | None:
         """Remove and return the next waiting run. During a trial, only the trial's run is returned."""
         if self.breaker.is_open and self.probe is not None:
-            self.called, self.put_off = self.probe[0], None
+            self.called = self.probe[0]
+            self.put_off = None
             self.queue.discard(self.called)
         else:
             self.called = self.queue.take(by_arrival=self.breaker.is_open)

@@ -46,7 +46,8 @@ class Pauses:
 
     def apply(self, event: Resolution, target: Target, offset: int, at_ms: int) -> bool:
         """Apply a pause or resume, and return whether it is newer than what the partition knows."""
-        before, version = self._incidents.get(target.incident_id), event.version or 0
+        before = self._incidents.get(target.incident_id)
+        version = event.version or 0
         if version <= (0 if before is None else before.version):
             return False
         by = truncate_text(event.by)
@@ -156,7 +157,8 @@ def withdrawals(workflow: Workflow, target: Target, at_ms: int) -> Iterator[Time
     header = workflow.header
     for number in () if header.observe else sorted(workflow.outstanding):
         step = workflow.steps[number]
-        contract, undo = workflow.contract_of(step), step.undo
+        contract = workflow.contract_of(step)
+        undo = step.undo
         if contract is None or target not in ((LANE, lane_of(contract)), (TOOL, step.tool_name)):
             continue
         may_be_resent = undo is None or undo.state in CLOSED_UNDO

@@ -66,7 +66,8 @@ class ReconciliationLimits:
         Args:
             fresh: When each sent command is due to be repeated, by `command_name`.
         """
-        held, until_ms = self._held.setdefault(slot, {}), now_ms + self._terms.command_repeat_ms
+        held = self._held.setdefault(slot, {})
+        until_ms = now_ms + self._terms.command_repeat_ms
         new: dict[int, Step] = {}
         for index, command in enumerate(commands):
             if isinstance(command, UndoCommand) or command.lane not in self._terms.lanes:
@@ -82,7 +83,8 @@ class ReconciliationLimits:
 
     def _take_permits(self, slot: Slot, workflow: Workflow, new: Mapping[int, Step], now_ms: int) -> set[int]:
         """Take permits for the steps in `new` that may proceed, and return the keys of the others."""
-        since_ms, started = self._waits_since_ms.pop(slot, {}), workflow.header.started_offset
+        since_ms = self._waits_since_ms.pop(slot, {})
+        started = workflow.header.started_offset
         waiting: dict[int, tuple[Limiter, ...]] = {}
         for index, step in sorted(new.items(), key=lambda each: each[1].probed_at_ms):
             gates = self._limiters_for(workflow, step)
@@ -113,7 +115,8 @@ class ReconciliationLimits:
     def _limiters_for(self, workflow: Workflow, step: Step) -> tuple[Limiter, Limiter]:
         contract = workflow.contract_of(step)
         assert contract is not None
-        lane, config = lane_of(contract), self._terms
+        lane = lane_of(contract)
+        config = self._terms
         return self._limiter(lane, "", config.of_lane()), self._limiter(
             lane, step.tool_name, config.of_tool(contract.undo)
         )

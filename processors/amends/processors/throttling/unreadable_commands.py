@@ -38,7 +38,8 @@ class UnreadableCommands:
 
     def reported(self, lane: str, event: Resolution, offset: int, at_ms: int) -> None:
         """Open the lane's incident, or add the record's key to it."""
-        keys, key = self._keys.setdefault(lane, []), truncate_text(event.attributes.get(COMMAND_KEY, ""))
+        keys = self._keys.setdefault(lane, [])
+        key = truncate_text(event.attributes.get(COMMAND_KEY, ""))
         if key not in keys and len(keys) >= KEYS_MAX:
             key = ""
         if key in keys:

@@ -95,7 +95,8 @@ class UnservedLanes:
         if lane is None:
             return
         if not lane.waiting or not 0 <= now_ms - lane.sent_ms <= self._gap_ms:
-            lane.since_ms, lane.waiting = now_ms, {}
+            lane.since_ms = now_ms
+            lane.waiting = {}
         lane.sent_ms = now_ms
         lane.waiting[slot] = now_ms, command.entries[0].step_id if isinstance(command, UndoCommand) else command.step_id
         lane.is_overdue = now_ms - lane.since_ms >= self._config.unserved_after_ms and command.lane not in self._open
@@ -130,7 +131,8 @@ class UnservedLanes:
                 continue
             due_ms, cause, slot, step_id = found
             if due_ms <= now_ms:
-                lane.proposed_ms, lane.is_overdue = now_ms, False
+                lane.proposed_ms = now_ms
+                lane.is_overdue = False
                 yield Timeout(
                     slot.workflow_key.decode(),
                     TimeoutKind.STEP,
@@ -157,7 +159,8 @@ class UnservedLanes:
 
     def apply_proposal(self, event: Timeout, offset: int, at_ms: int) -> None:
         """Open the incident that a Timeout proposes, if the lane is still unserved."""
-        name, as_of = event.attributes[UNSERVED], event.attributes.get("as_of", "")
+        name = event.attributes[UNSERVED]
+        as_of = event.attributes.get("as_of", "")
         lane = self._lanes.get(name)
         if lane is None or name in self._open or self._pauses.holds(name, ""):
             return
@@ -170,7 +173,8 @@ class UnservedLanes:
             self._open_incident(name, NOT_PICKED_UP, offset, at_ms)
 
     def _open_incident(self, name: str, cause: str, offset: int, at_ms: int) -> None:
-        self._lanes[name].counted_ms, self._lanes[name].is_overdue = 0, False
+        self._lanes[name].counted_ms = 0
+        self._lanes[name].is_overdue = False
         self._open[name] = Incident(
             incident_id=incident_id("", -1, LANE_UNSERVED, name),
             kind=LANE_UNSERVED,
@@ -208,7 +212,8 @@ class UnservedLanes:
                 lane.counted_ms = now_ms
                 described = self._described(incident, lane, now_ms)
                 if described != incident or now_ms - lane.published_ms >= REPUBLISH_MS:
-                    self._open[name], lane.published_ms = described, now_ms
+                    self._open[name] = described
+                    lane.published_ms = now_ms
                     self._incidents.put(described)
 
     def next_due_ms(self) -> int | None:
@@ -235,7 +240,8 @@ class UnservedLanes:
                 yield from ((key[0], step, at_ms) for key, at_ms in steps.items() if (step := _unresolved(*key)))
 
     def _described(self, incident: Incident, lane: _Lane, now_ms: int) -> Incident:
-        name, cause = incident.lane, incident.attributes[CAUSE]
+        name = incident.lane
+        cause = incident.attributes[CAUSE]
         if cause == HANDLER_MISSING:
             failed = list(self._without_handler(name, lane))
             waiting = len({slot for slot, _, _ in failed})

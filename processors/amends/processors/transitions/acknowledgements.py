@@ -43,7 +43,8 @@ def acknowledge(workflow: Workflow, event: Resolution, at_ms: int) -> None:
 
 def acknowledge_page(workflow: Workflow, event: Resolution) -> None:
     """Note the first operator who acknowledges the page of an open incident, in the version that the operator saw."""
-    header, named = workflow.header, (event.attributes.get(INCIDENT_ID), event.attributes.get(INCIDENT_VERSION))
+    header = workflow.header
+    named = (event.attributes.get(INCIDENT_ID), event.attributes.get(INCIDENT_VERSION))
     for step, incident in workflow.list_open_incidents():
         name = incident_id(header.workflow_id, header.started_offset, incident.kind, step.step_id if step else "")
         if incident.closed_by or named != (name, str(incident_version(step, incident))):

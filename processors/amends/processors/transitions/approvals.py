@@ -33,7 +33,8 @@ def after_step_event(workflow: Workflow, step: Step, event: StepEvent, offset: i
 
     Call it only for a step that has an approval, or whose contract or event says that it needs one.
     """
-    status, approval = event.status, step.approval
+    status = event.status
+    approval = step.approval
     if status is _STARTED:
         return _apply_started(workflow, step, event, offset, at_ms) if event.writer is _AGENT else step
     if status is _REQUESTED:
@@ -65,7 +66,8 @@ def _sent_for_another(workflow: Workflow, step: Step, but: str) -> str:
 
 def apply_approval_decision(workflow: Workflow, step: Step, event: Resolution, at_ms: int) -> Step:
     """Return the step after an operator's decision to approve or reject its call, which may itself be invalid."""
-    before, header = step.approval, workflow.header
+    before = step.approval
+    header = workflow.header
     if before is None:
         return step
     decision = dataclasses.replace(event, by=truncate_text(event.by), reason=truncate_text(event.reason))
@@ -121,7 +123,8 @@ def attributes_of(step: Step) -> dict[str, str]:
 
 
 def _apply_request(workflow: Workflow, step: Step, event: StepEvent, offset: int, at_ms: int) -> Step:
-    header, terms = workflow.header, event.approval
+    header = workflow.header
+    terms = event.approval
     if terms is None or event.epoch != header.epoch or header.phase is not Phase.RUNNING:
         return step
     before = step.approval

@@ -152,7 +152,8 @@ def is_known(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
     """
     if parent_link is None or not is_same_parent(parent_link, event):
         return False
-    at, announced = int_attribute(event, CHILD_STARTED_OFFSET), parent_link.announced
+    at = int_attribute(event, CHILD_STARTED_OFFSET)
+    announced = parent_link.announced
     return at in announced or (len(announced) >= ANNOUNCED_MAX and announced[0] < at < min(announced[1:]))
 
 
@@ -165,7 +166,8 @@ def is_outrun(parent_link: ParentLink | None, event: WorkflowEvent) -> bool:
 
 def resumed(workflow: Workflow, event: WorkflowEvent) -> None:
     """Record the new announcement under which the parent resumed its child."""
-    parent_link, at = workflow.header.parent_link, int_attribute(event, CHILD_STARTED_OFFSET)
+    parent_link = workflow.header.parent_link
+    at = int_attribute(event, CHILD_STARTED_OFFSET)
     if parent_link is None or not is_same_parent(parent_link, event) or at == NOWHERE or is_known(parent_link, event):
         return
     if not may_resume(parent_link, event):  # the STARTED was rejected, so this announcement is not about this child
@@ -263,7 +265,8 @@ def waits_for_operator(workflow: Workflow) -> bool:
     if workflow.header.observe or not (halted or workflow.coverage.is_used):  # no abandoned undo blocks anything
         return False
     ready = [rank[2] for queue in workflow.undo_order().ready.values() for rank in queue]
-    kept_back, postponed = workflow.kept_back(), workflow.postponed()
+    kept_back = workflow.kept_back()
+    postponed = workflow.postponed()
     if not all(_is_dead(workflow, number) or number in kept_back or number in postponed for number in ready):
         return False
     return not any(_reconciles_while_blocked(workflow, number) for number in workflow.unsure & workflow.outstanding)

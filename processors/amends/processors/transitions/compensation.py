@@ -88,7 +88,8 @@ def review_relative_calls(workflow: Workflow, offset: int, at_ms: int) -> None:
 
 def review_deleting_undos(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Withhold or release the undos that delete data, after a change in which calls that destroyed data remain."""
-    steps, reviewed = workflow.steps, set[int]()
+    steps = workflow.steps
+    reviewed = set[int]()
     # An overwrite that is withheld or released has itself destroyed data, so one round can lead to another.
     while not workflow.header.observe and (outdated := find_outdated(workflow) - reviewed):
         reviewed |= outdated
@@ -125,7 +126,8 @@ def _advance_with_others(workflow: Workflow, number: int, offset: int, at_ms: in
     """Advance a step and the steps that the agent may have undone with it. Return those whose undo changed."""
     if workflow.header.observe:
         return set()
-    steps, coverage = workflow.steps, workflow.coverage
+    steps = workflow.steps
+    coverage = workflow.coverage
     concerned = _with_covered(workflow, coverage.meant_by(steps[number]))
     undone = [steps[other] for other in sorted(concerned & workflow.marked)]
     if number in workflow.marked:
@@ -139,7 +141,8 @@ def _advance_with_others(workflow: Workflow, number: int, offset: int, at_ms: in
 
 def _with_covered(workflow: Workflow, numbers: set[int]) -> set[int]:
     """Return these steps and all that their undos may cover, directly or transitively."""
-    found, new = set[int](), numbers
+    found = set[int]()
+    new = numbers
     while new:
         found |= new
         new = {other for number in new for other in _covered_by(workflow, workflow.steps[number])} - found
@@ -249,8 +252,10 @@ def _without_warning(step: Step, at_ms: int) -> Step:
 
 def window_ran_out(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     """Open an incident for a waiting undo whose window has closed or is about to."""
-    contract, undo = workflow.contract_of(step), step.undo
-    closes_ms, warned_ms = undo_window.closes_at_ms(step, contract), undo_window.warned_at_ms(step, contract)
+    contract = workflow.contract_of(step)
+    undo = step.undo
+    closes_ms = undo_window.closes_at_ms(step, contract)
+    warned_ms = undo_window.warned_at_ms(step, contract)
     if (
         closes_ms is None
         or warned_ms is None
@@ -418,7 +423,8 @@ def end_resending(workflow: Workflow, number: int, refusal: Failure, offset: int
     if number not in workflow.outstanding:
         return
     end_reconciliation(workflow, workflow.steps[number], offset, at_ms)
-    step, why = workflow.steps[number], f". The re-send was refused: {refusal.message.removesuffix('.')}"
+    step = workflow.steps[number]
+    why = f". The re-send was refused: {refusal.message.removesuffix('.')}"
     incidents = tuple(
         replace(t, reason=truncate_text(t.reason + why))
         if t.kind in ("unknown", "arguments_missing") and t.closed_at_ms is None and why not in t.reason

@@ -111,7 +111,8 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         if header.is_vacant:
             return _finish_overdue_reason(header, at_ms)
         due_ms = lease_due_ms(header, idle_gaps, at_ms)
-        lease, silent_ms = spell_duration(header.lease_ms), at_ms - header.armed_at_ms
+        lease = spell_duration(header.lease_ms)
+        silent_ms = at_ms - header.armed_at_ms
         if at_ms >= due_ms and (pause := header.pause) is not None:
             return truncate_text(f"the pause ({pause.detail}) expired after {lease}")
         if at_ms >= due_ms and header.stop is not None:

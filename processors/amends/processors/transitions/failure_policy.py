@@ -94,7 +94,8 @@ def count_failed_call(workflow: Workflow, step: Step, event: StepEvent, offset: 
 
     Failures after the workflow has ended do not count, and neither do a compensator's re-sends.
     """
-    header, contract = workflow.header, workflow.contract_of(step)
+    header = workflow.header
+    contract = workflow.contract_of(step)
     if header.phase not in _GOING or event.epoch != header.epoch or event.writer is Party.COMPENSATOR:
         return
     bounds = {

@@ -84,7 +84,8 @@ def redriven(event: WorkflowEvent, original_offset: int) -> WorkflowEvent:
 
 def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> Step | None:
     """Return the step for a newly announced child, or None if the child is detached or already known."""
-    child_id, original = event.child_workflow_id, int_attribute(event, CHILD_STARTED_OFFSET)
+    child_id = event.child_workflow_id
+    original = int_attribute(event, CHILD_STARTED_OFFSET)
     if event.detached or not child_id:
         return None
     named, since_ms = (offset, at_ms) if original == NOWHERE else (original, workflow.header.started_at_ms)
@@ -115,15 +116,18 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
         return _with_deletion(workflow, event)
     started_offset = int_attribute(event, CHILD_STARTED_OFFSET)
     step = workflow.find(step_id_of(event.child_workflow_id or "", started_offset))
-    end, as_of = _ENDS.get(event.closed_as or ""), int_attribute(event, AS_OF)
+    end = _ENDS.get(event.closed_as or "")
+    as_of = int_attribute(event, AS_OF)
     if step is None or step.child is None or step.number not in workflow.marked or end is None:
         return None
     if end is UndoState.UNDONE and UNBORN in event.attributes:
         end = UndoState.NOTHING
-    undo, before = step.undo or Undo(), step.child.closed_as
+    undo = step.undo or Undo()
+    before = step.child.closed_as
     was_unborn = undo.state is UndoState.NOTHING and before == Phase.COMPENSATED.value
     is_kept = event.closed_as == Phase.SUCCEEDED.value
-    has_begun, had_begun = is_kept or end is not UndoState.NOTHING, bool(before) and not was_unborn
+    has_begun = is_kept or end is not UndoState.NOTHING
+    had_begun = bool(before) and not was_unborn
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
     updated = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
@@ -138,7 +142,8 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
 def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> WorkflowEvent:
     """Build the event that asks a child to roll back."""
     assert step.child is not None
-    header, child_id = workflow.header, step.child.workflow_id
+    header = workflow.header
+    child_id = step.child.workflow_id
     others = [s for s in workflow.steps if s.child is not None and s.child.workflow_id == child_id]
     since_ms = min((other.first_at_ms for other in others), default=step.first_at_ms)
     skips = {CHILD_SKIPS: header.child_skips} if header.child_skips else {}

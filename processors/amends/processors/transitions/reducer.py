@@ -164,7 +164,8 @@ def apply_unreadable(workflow: Workflow, offset: int, at_ms: int, reason: str) -
 
 def was_read(workflow: Workflow, unread_offset: int, at_ms: int, by: str) -> None:
     """Clear an unreadable record, because its redrive was applied or an operator decided on it."""
-    header, beyond = workflow.header, workflow.header.unread_beyond
+    header = workflow.header
+    beyond = workflow.header.unread_beyond
     unread = tuple(o for o in header.unread if o != unread_offset)
     if unread == header.unread:
         if beyond and unread_offset > unread[-1]:
@@ -174,7 +175,8 @@ def was_read(workflow: Workflow, unread_offset: int, at_ms: int, by: str) -> Non
         else:
             return
     elif not unread and beyond:  # records that were only counted remain; NOWHERE represents one of them
-        unread, beyond = (NOWHERE,), beyond - 1
+        unread = (NOWHERE,)
+        beyond = beyond - 1
     workflow.put_header(replace(header, unread=unread, unread_beyond=beyond))
     if not unread:
         workflow.without_incident("unreadable", at_ms, by)
@@ -232,7 +234,8 @@ def _close_silence_incident(workflow: Workflow, at_ms: int) -> None:
 
 
 def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offset: int, at_ms: int) -> None:
-    step, status = workflow.find(event.step_id), event.status
+    step = workflow.find(event.step_id)
+    status = event.status
     if step is None:
         if status is _HEARTBEAT:
             return

@@ -50,7 +50,8 @@ def start_rollback(
     """
     header = workflow.header
     if target is not None and len(header.rollbacks) >= PARTIAL_ROLLBACKS_MAX and not workflow.is_rolled_back:
-        reason, target = f"{reason}; it had been undone to savepoints {len(header.rollbacks)} times", None
+        reason = f"{reason}; it had been undone to savepoints {len(header.rollbacks)} times"
+        target = None
     at = NOWHERE if target is None else target.offset
     final = target is None or header.phase in CLOSED_PHASES or workflow.is_rolled_back
     if workflow.is_rolled_back and any(t.final and t.offset <= at for t in header.rollbacks):

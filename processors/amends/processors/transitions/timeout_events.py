@@ -49,7 +49,8 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
                 put(workflow, after, offset, at_ms)
         case TimeoutKind.UNDO:
             if step is not None and _is_undo_due(step, at_ms):
-                generation, attempt = event.generation or 0, event.undo_attempt or 0
+                generation = event.generation or 0
+                attempt = event.undo_attempt or 0
                 contract = workflow.contract_of(step)
                 after = undo_attempts.undo_timed_out(step, generation, attempt, contract, offset, at_ms)
                 put(workflow, after, offset, at_ms)

@@ -129,7 +129,8 @@ def is_free_for(header: Header, started: WorkflowEvent, at_ms: int) -> bool:
 
 def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> None:
     """Record which agent resumed the workflow, so that containing that agent finds it. Ignore a duplicate start."""
-    header, agent_id = workflow.header, truncate_text(event.agent_id)
+    header = workflow.header
+    agent_id = truncate_text(event.agent_id)
     if agent_id != header.agent_id or failure_detection.is_from_other_scope(header, event):
         others = (each for each in header.resumptions if each[0] != agent_id)
         workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
@@ -137,7 +138,8 @@ def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> No
 
 def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep the error or pause in the owner's last heartbeat for when its lease expires. Drop it if an agent goes on."""
-    header, paused = workflow.header, event.attributes.get(PAUSED)
+    header = workflow.header
+    paused = event.attributes.get(PAUSED)
     if event.error is None and paused is None and header.stop is None:
         return
     if header.phase is not Phase.RUNNING or header.is_vacant or failure_detection.is_from_other_scope(header, event):

@@ -196,19 +196,23 @@ class CallLog:
             step = KnownStep(named, identity, epoch, wall_ms, True, kept, tool_name, call.call_digest)
             self._steps[named] = step
             if call.own_key and call.own_key != forward_key(named):
-                step.key, step.kept = call.own_key, True
+                step.key = call.own_key
+                step.kept = True
         self._own_keys.record(call, step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)
         again = bool(step.attempts) and (step.open() or step.unknown())
-        step.here, step.call_digest, step.unrecorded = True, call.call_digest, call.unrecorded
+        step.here = True
+        step.call_digest = call.call_digest
+        step.unrecorded = call.unrecorded
         self._retries.begin(call, step, attempt, retried, again=again)
         step.attempts[attempt] = STARTED
         step.own_attempt = attempt
         self.unanswered.add(attempt)
         step.positions[attempt] = LedgerPosition(epoch, IN_FLIGHT)
-        after, deciding = call.after and self._step_ids(call.after), self._self_undos.deciding(tool_name)
+        after = call.after and self._step_ids(call.after)
+        deciding = self._self_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
 
     def remembers(self, call_digest: str | None) -> bool:
@@ -246,7 +250,8 @@ class CallLog:
 
         If several processes make the same call, the one with the earliest STARTED proceeds.
         """
-        call, admitted = again.asked, again.admitted
+        call = again.asked
+        admitted = again.admitted
         if call.repeatable:
             return admitted
         by_what_it_asks = call.tool_call_id is not None and call.contract.duplicates != ALLOW
@@ -377,7 +382,8 @@ class CallLog:
 
         Counting continues from that try. A try made after the earlier scope's next savepoint is a different call.
         """
-        first, ahead = self._counts.get(call.canonical, 0), self._savepoints.ahead(call.status.turns)
+        first = self._counts.get(call.canonical, 0)
+        ahead = self._savepoints.ahead(call.status.turns)
         for number in range(first, first + TRIES_MAX):
             step = self._find_step(self._prefix + _count_id(call.canonical, number), call.status)
             if step is not None and step.may_stand():
@@ -407,23 +413,28 @@ class CallLog:
         """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
         asked = self._find_unsent_request(call) if call.approval else None
         if (same_key := self._own_keys.find(call)) is not None:
-            identity, step = same_key, self._find_step(same_key, call.status)
+            identity = same_key
+            step = self._find_step(same_key, call.status)
             if self._own_keys.take_inherited(call) and can_be_retry(call):
                 self._counts[call.canonical] = self._counts.get(call.canonical, 0) + 1
         elif call.call_id is not None:
-            identity, step = call.call_id, self._find_step(call.call_id, call.status)
+            identity = call.call_id
+            step = self._find_step(call.call_id, call.status)
         elif call.tool_call_id is not None:
             identity, step = self._match_model_call(call, call.tool_call_id, asked)
         elif resent is not None:
-            identity, step = resent.call_id, self._steps.get(resent.step_id)
+            identity = resent.call_id
+            step = self._steps.get(resent.step_id)
         elif asked is not None and asked.here:  # this scope has already counted it
-            identity, step = asked.call_id, asked
+            identity = asked.call_id
+            step = asked
         else:
             identity = self._next_counted_id(call.canonical)
             step = self._find_step(identity, call.status)
             is_met_before = call.call_digest in self._remembered and not call.repeatable
             if is_met_before and not (step and step.may_stand()) and (later := self._find_later_try(call)):
-                identity, step = later.call_id, later
+                identity = later.call_id
+                step = later
         if self._matched_early and step is not None and step.may_stand():
             self._doubt_early_matches(step)
         if call.tool_call_id is None:
@@ -518,7 +529,8 @@ class CallLog:
             whole = event.payload_digest is None and (step.kept or kept)
             step.payload = _unless_cut(event.output_payload) if whole else None
         if event.status is SUCCEEDED:
-            step.present, step.makes = True, event.makes
+            step.present = True
+            step.makes = event.makes
             step.images.clear()
         if event.status is STARTED:
             step.first_wall_ms = min(step.first_wall_ms, event.timestamp_ms or step.first_wall_ms)
@@ -536,7 +548,8 @@ class CallLog:
         if step is None:
             return
         if event.decision is Decision.PRESENT and SUCCEEDED not in step.attempts.values():
-            step.present, step.makes = True, event.makes or step.makes
+            step.present = True
+            step.makes = event.makes or step.makes
             step.payload = step.payload if event.output_payload is None else _unless_cut(event.output_payload)
             step.undo_arguments = event.undo_arguments or step.undo_arguments
         elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):

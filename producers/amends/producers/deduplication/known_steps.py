@@ -27,7 +27,8 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 # Every call compares these several times, and before Python 3.12 reading an enum's attribute is slow.
-STARTED, SUCCEEDED = StepStatus.STARTED, StepStatus.SUCCEEDED
+STARTED = StepStatus.STARTED
+SUCCEEDED = StepStatus.SUCCEEDED
 
 WITHOUT_EFFECT = frozenset({StepStatus.FAILED, StepStatus.NOT_EXECUTED})
 

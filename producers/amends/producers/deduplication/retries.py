@@ -69,7 +69,8 @@ class Retries:
 
     def step_for(self, tried: TriedCall, retry: Admit, wall_ms: int) -> KnownStep | None:
         """Return the step of `tried` if `retry` can be another attempt of it."""
-        contract, step = retry.contract, tried.step
+        contract = retry.contract
+        step = tried.step
         may_be_reverted = contract.undo is not None and self._was_called_since(contract.undo.agent_tool, tried)
         if may_be_reverted or not tried.has_objects_of(retry):
             return None

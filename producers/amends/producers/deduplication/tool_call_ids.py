@@ -29,7 +29,8 @@ class ToolCallIds:
 
     def is_replanned(self, call: Admit) -> bool:
         """Return whether this is a new call, assuming that the last one with its id and arguments has completed."""
-        named, contract = _call_identity(call), call.contract
+        named = _call_identity(call)
+        contract = call.contract
         if named not in self._plans or named == self._last:
             return False
         is_harmless = contract.duplicates != ALLOW or contract.call.idempotency is Idempotency.NATURAL

@@ -37,7 +37,8 @@ class _Undoable(NamedTuple):
     target: UndoTargetIds | None = None  # None until the outcome gives the undo's arguments
 
     def may_be_undone_by(self, call: StepEvent) -> bool:
-        target, uses = self.target, call.uses
+        target = self.target
+        uses = call.uses
         if self.undo.agent_tool != call.tool_name:
             return False
         return target is None or UNKNOWN_ID in uses or target.is_named_by(uses) or target.may_be_meant_by(uses)

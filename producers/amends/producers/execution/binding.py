@@ -48,8 +48,10 @@ def bind_generator(
     @functools.wraps(function)
     def bound(*arguments: Any, **keywords: Any) -> Generator[Any, Any, Any]:
         with scope(*arguments, **keywords) as runner:
-            generator, binding = function(*arguments, **keywords), Binding(runner)
-            resume, value = generator.send, None
+            generator = function(*arguments, **keywords)
+            binding = Binding(runner)
+            resume = generator.send
+            value = None
             while True:
                 try:
                     with binding:
@@ -57,13 +59,15 @@ def bind_generator(
                 except StopIteration as stop:
                     return stop.value
                 try:
-                    resume, value = generator.send, (yield item)
+                    value = yield item
+                    resume = generator.send
                 except GeneratorExit:
                     with binding:
                         generator.close()
                     raise
                 except BaseException as error:
-                    resume, value = generator.throw, error
+                    resume = generator.throw
+                    value = error
 
     return bound
 
@@ -76,8 +80,10 @@ def bind_async_generator(
     @functools.wraps(function)
     async def bound(*arguments: Any, **keywords: Any) -> AsyncGenerator[Any, Any]:
         async with scope(*arguments, **keywords) as runner:
-            generator, binding = function(*arguments, **keywords), Binding(runner)
-            resume, value = generator.asend, None
+            generator = function(*arguments, **keywords)
+            binding = Binding(runner)
+            resume = generator.asend
+            value = None
             while True:
                 try:
                     with binding:
@@ -85,14 +91,16 @@ def bind_async_generator(
                 except StopAsyncIteration:
                     return
                 try:
-                    resume, value = generator.asend, (yield item)
+                    value = yield item
+                    resume = generator.asend
                 except GeneratorExit:
                     if not generator.ag_running:  # a loop that shuts down closes all its generators at once
                         with binding:
                             await generator.aclose()
                     raise
                 except BaseException as error:
-                    resume, value = generator.athrow, error
+                    resume = generator.athrow
+                    value = error
 
     return bound
 

@@ -35,11 +35,13 @@ class ConcurrentWriters:
     def observe_status(self, answers_offset: int, *, resumed: bool) -> None:
         """Handle a status record that confirms the workflow STARTED at `answers_offset`."""
         if resumed and not self._resumed:
-            self._resumed, self._seen_at_ms = True, clock.elapsed_ms()
+            self._seen_at_ms = clock.elapsed_ms()
+            self._resumed = True
         if answers_offset > self._answered:
             if self._seen_at_ms is None:
                 self.read_to = answers_offset
-            self._answered, self._seen_at_ms = answers_offset, clock.elapsed_ms()
+            self._seen_at_ms = clock.elapsed_ms()
+            self._answered = answers_offset
 
     def written(self, history: History, to_offset: int, since_ms: int | None = None) -> History:
         """Note that `history` was read up to `to_offset`, and return the events in it that this scope did not write.

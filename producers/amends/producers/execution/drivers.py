@@ -17,7 +17,8 @@ def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> 
     try:
         while True:
             effect = flow.send(answer) if error is None else flow.throw(error)
-            answer, error = None, None
+            answer = None
+            error = None
             try:
                 answer = perform(effect)
             except BaseException as raised:
@@ -41,7 +42,8 @@ async def drive_async(
     try:
         while True:
             effect = flow.send(answer) if error is None else flow.throw(error)
-            answer, error = None, None
+            answer = None
+            error = None
             try:
                 answer = at_once(effect)
                 if answer is LATER:

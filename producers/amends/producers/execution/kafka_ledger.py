@@ -134,7 +134,8 @@ class KafkaLedger:
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         _, partition = _key_and_partition(workflow_id, self._partitions)
-        first, last = HEAD if from_offset == OLDEST else from_offset, None if to_offset == NEWEST else to_offset
+        first = HEAD if from_offset == OLDEST else from_offset
+        last = None if to_offset == NEWEST else to_offset
         try:
             found = self._workflows.read_records(workflow_id, partition, first, last)
         except RecordGone as gone:
@@ -172,7 +173,8 @@ class KafkaLedger:
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
 
     def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
-        start, found = record_key(prefix), list[WorkflowEcho]()
+        start = record_key(prefix)
+        found = list[WorkflowEcho]()
         records_max = sys.maxsize if however_many else RECENT_RECORDS
         try:
             with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:

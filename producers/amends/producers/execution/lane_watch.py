@@ -34,7 +34,8 @@ def find_lane_problem(kafka: KafkaSettings, lane: str, tools: Collection[str]) -
     """Ask Kafka why undos on a lane would wait. `kafka.lanes` is not used. Raises KafkaFault."""
     if is_lane_served(kafka, lane, ASK_WITHIN_MS):
         return None
-    start, topics = kafka.topics.undo(""), ConnectionCheck(kafka).topics(ASK_WITHIN_MS)
+    start = kafka.topics.undo("")
+    topics = ConnectionCheck(kafka).topics(ASK_WITHIN_MS)
     existing = sorted(name.removeprefix(start) for name in topics if name.startswith(start))
     if existing and lane not in existing:  # an agent's ACLs hide all lanes
         return describe_missing_lane(lane, tools, existing)

@@ -70,7 +70,8 @@ class Outbox:
     def _written(self, write: Write) -> None:
         acknowledged = isinstance(write, Acknowledged)
         with self._lock:
-            self._in_flight, self._has_failed = False, not acknowledged
+            self._in_flight = False
+            self._has_failed = not acknowledged
             if acknowledged:
                 self._pending.popleft()
             elif isinstance(write, Unwritten) and write.too_large and isinstance(event := self._pending[0], StepEvent):

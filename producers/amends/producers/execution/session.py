@@ -200,7 +200,8 @@ class Session:
         if self._begun:
             raise RuntimeError(f"workflow {self.id!r}: this object was already entered; create a new workflow(...)")
         self._begun = True
-        options, runtime = self._options, self._runtime()
+        options = self._options
+        runtime = self._runtime()
         if runtime is None:
             return None
         observe = runtime.settings.mode == "observe"
@@ -264,7 +265,8 @@ class Session:
         return ("", "") if outer is None else (outer.terms.tenant, outer.terms.release)
 
     def _terms(self, runtime: Runtime, instance: str, outer: Scope | None) -> ScopeConfig:
-        options, settings = self._options, runtime.settings
+        options = self._options
+        settings = runtime.settings
         confirm_within = options.confirm_within
         tenant, release = self._inherited_labels(outer)
         return ScopeConfig(
@@ -382,13 +384,15 @@ class Session:
         """Have the end of the scope pause the workflow."""
         if not isinstance(reason, str) or not reason.strip():
             raise ValueError(f"workflow {self.id!r}: a pause needs a reason for operators, not {reason!r}")
-        lease_ms, scope = duration_ms(lasting), self._acting()
+        lease_ms = duration_ms(lasting)
+        scope = self._acting()
         self.leave_lease_ms = self._allow_wait("a pause", lease_ms, is_default=isinstance(lasting, DefaultDuration))
         self.pause_reason = redacted(reason, () if scope is None else scope.secrets)[:PAUSE_REASON_MAX]
 
     def leave_open(self, lease: Duration) -> None:
         """Have the end of the scope leave the workflow open."""
-        self.leave_lease_ms, self.pause_reason = self._allow_wait("a lease", duration_ms(lease)), None
+        self.leave_lease_ms = self._allow_wait("a lease", duration_ms(lease))
+        self.pause_reason = None
 
     def why_cannot_wait(self, what: str, wait_ms: int) -> str:
         """Return why a pause or lease that begins now would outlast the ledger's retention, or ""."""
@@ -418,7 +422,8 @@ class Session:
 
     def fail(self, cause: str | BaseException, within: Duration) -> FailFlow | None:
         """Return the flow that fails the workflow and awaits its rollback, or None in observe and off mode."""
-        within_ms, scope = duration_ms(within), self._acting()
+        within_ms = duration_ms(within)
+        scope = self._acting()
         secrets = () if scope is None else scope.secrets
         error = failure(cause, secrets) if isinstance(cause, BaseException) else None
         reason = "" if isinstance(cause, BaseException) else redacted(cause, secrets)
@@ -513,9 +518,11 @@ class Session:
 
     def _interrupted(self, error: BaseException) -> None:
         """End a scope that was exited, cancelled or closed. It can be resumed until its lease expires."""
-        live, name = self.live, type(error).__name__
+        live = self.live
+        name = type(error).__name__
         assert live is not None
-        scope, reason = live.scope, f"interrupted: {name}"
+        scope = live.scope
+        reason = f"interrupted: {name}"
         self.outcome = LeftOpen(reason)
         unplanned = self.leave_lease_ms is None
         cause = failure(error, scope.secrets)

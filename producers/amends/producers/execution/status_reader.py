@@ -247,7 +247,9 @@ class StatusReader:
                 raise
             return
         with self._lock:
-            self._activation, self._is_active, self._used_at = None, True, time.monotonic()
+            self._activation = None
+            self._is_active = True
+            self._used_at = time.monotonic()
         activation.set_result(None)
 
     def _open_shard(self, consumer: PartitionConsumer) -> None:
@@ -263,7 +265,9 @@ class StatusReader:
         """Do without the shard until the next activation, which looks for the topic again."""
         if self._shard is not None:
             self._next.pop(self._shard, None)
-            self._shard, self._followers.has_shard, self._checked = None, False, False
+            self._shard = None
+            self._followers.has_shard = False
+            self._checked = False
 
     def _check_access(self) -> None:
         if self._checked:
@@ -358,7 +362,9 @@ class StatusReader:
         self._has_warned = True
 
     def _dispatch(self, records: list[Record]) -> None:
-        followed, suspect, heard = self._followers.by_key, self._followers.suspect_key, []
+        followed = self._followers.by_key
+        suspect = self._followers.suspect_key
+        heard = []
         for record in records:
             if (record.key in followed or (suspect and record.key == suspect)) and (
                 status := _readable(record)

@@ -124,7 +124,8 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
     def _own_flow(self, call: Call) -> CallFlow:
         scope = self.scope
         scope.require_open()
-        flow, gate = call_flow(call, scope.terms), scope.terms.gate
+        flow = call_flow(call, scope.terms)
+        gate = scope.terms.gate
         return flow if gate is None or gate.is_open else gate.guard(call, flow)
 
 
@@ -200,7 +201,8 @@ class _PausingFlow:
 
     def send(self, answer: Any) -> Effect | None:
         if self.paused:
-            self.paused, self._resumed = False, True
+            self.paused = False
+            self._resumed = True
             return self._effect
         invoked = isinstance(self._effect, Invoke) and not self._resumed
         if invoked and isinstance(answer, Returned) and inspect.isawaitable(answer.value):
@@ -304,7 +306,8 @@ class CallExecution:
             self._queue_late_outcome(started, Raised(InterruptedError("the call was interrupted")))
 
     def _end_span(self, span: Span) -> None:
-        self.span, result = None, self.result
+        self.span = None
+        result = self.result
         error_type = type(result.error).__name__ if isinstance(result, Raised) else ""
         attributes = {"amends.outcome": "not_run" if result is None else "raised" if error_type else "returned"}
         if self.started is not None:
@@ -398,11 +401,13 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
     Raises:
         ContractError: The tool's contract is invalid.
     """
-    tool, options = bound.tool, bound.options
+    tool = bound.tool
+    options = bound.options
     if bound.secrets:
         scope.secrets.update(bound.secrets)
     contract, contract_bytes = scope.terms.sources.of_tool(tool)
-    capture, preflight = tool.capture, tool.preflight
+    capture = tool.capture
+    preflight = tool.preflight
     if injected := bound.injected:
         scope.secrets.update(possible_credentials(tool.shape, injected))
         capture, preflight = (each and dataclasses.replace(each, injected=injected) for each in (capture, preflight))

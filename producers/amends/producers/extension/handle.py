@@ -103,7 +103,8 @@ class WorkflowHandle:
 
     def read_earlier_events(self) -> History:
         """Read the events that this run of a resumed workflow had before this block was entered. Blocks."""
-        status, started_offset = self._scope.latest_status, self._scope.started_offset
+        status = self._scope.latest_status
+        started_offset = self._scope.started_offset
         assert status is not None
         assert started_offset is not None
         first = status.workflow_offset
@@ -160,7 +161,8 @@ class WorkflowHandle:
 
     def find_takeover(self) -> AlreadyRunning | None:
         """Return a new error if this block is exclusive, and another one has taken its running workflow over."""
-        status, opening = self._scope.latest_status, self._scope.opening
+        status = self._scope.latest_status
+        opening = self._scope.opening
         is_lost = opening.exclusive and status is not None and status.superseded and status.phase is Phase.RUNNING
         can_resume = status is not None and (status.own or opening.on_existing is OnExisting.RESUME)
         return has_live_owner(opening.terms.workflow_id, has_run=True) if is_lost and can_resume else None

@@ -78,7 +78,8 @@ class HostedRuntime(Runtime, ABC):
         """Return a context that lasts while the agent waits for a tool, and that gives the function to run."""
 
     def entered(self, scope: Scope) -> None:
-        scope.around_tool, scope.on_call = self._around_tool, self.on_call
+        scope.around_tool = self._around_tool
+        scope.on_call = self.on_call
         super().entered(scope)
 
     def left(self, scope: Scope) -> None:

@@ -82,7 +82,8 @@ def follow(
 
     `approval_within_ms` replaces the setting for how long the step waits for an approval.
     """
-    step._observer, step._call = observer, replace(step._call, after=after, approval_within_ms=approval_within_ms)
+    step._call = replace(step._call, after=after, approval_within_ms=approval_within_ms)
+    step._observer = observer
 
 
 def mark_as_run(step: RecordedStep) -> RecordedStep:

@@ -84,14 +84,16 @@ def _await_approval(
     requested: StepEvent, asked: Admit, admitted: Admitted, status: StatusView, within_ms: int, subject: str
 ) -> Generator[Effect, Any, NotMade | None]:
     assert requested.approval is not None
-    published, asked_at = find_approval(requested, status), UNKNOWN_OFFSET
+    published = find_approval(requested, status)
+    asked_at = UNKNOWN_OFFSET
     if published is None or (
         published.state != ApprovalState.REJECTED and _needs_new_request(published, requested.timestamp_ms)
     ):
         write: Write = yield WriteEvent(requested)
         if not isinstance(write, Acknowledged):
             raise error_messages.not_written(subject, write, "REQUESTED", "The tool was not called.")
-        published, asked_at = None, write.offset
+        published = None
+        asked_at = write.offset
     if published is None or published.state == ApprovalState.REQUESTED:
         digest = requested.approval.argument_digest
         found: StatusView | None = yield AwaitApproval(requested.step_id, digest, requested.epoch, within_ms)

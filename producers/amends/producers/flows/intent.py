@@ -106,7 +106,8 @@ def build_started(
     wall_ms: int,
 ) -> StepEvent:
     """Build the STARTED event, which records the intent to make a call."""
-    contract, uses = call.contract, ids_in(call.arguments)
+    contract = call.contract
+    uses = ids_in(call.arguments)
     is_request = call.own_key is not None and not config.is_upgrading
     return StepEvent(
         config.workflow_id,
@@ -156,7 +157,8 @@ def encrypt_undo_secrets(call: Call, config: ScopeConfig, subject: str) -> dict[
     Raises:
         Rejected: A secret cannot be encrypted, so the call could not be undone.
     """
-    undo, attributes = call.contract.undo, dict[str, str]()
+    undo = call.contract.undo
+    attributes = dict[str, str]()
     for parameter, value in (call.to_encrypt or {}).items():
         assert undo is not None
         if config.encrypt is None:

@@ -177,7 +177,8 @@ def owns_workflow(opening: Opening, started_offset: int, status: StatusView) -> 
 def require_own_workflow(opening: Opening, started_offset: int, status: StatusView) -> None:
     """Raise `AlreadyRunning` if the workflow already existed and this scope does not resume it, or has lost it."""
     if not owns_workflow(opening, started_offset, status):
-        id, has_had_it = opening.terms.workflow_id, status.own or opening.on_existing is OnExisting.RESUME
+        id = opening.terms.workflow_id
+        has_had_it = status.own or opening.on_existing is OnExisting.RESUME
         raise error_messages.has_live_owner(id, has_run=True) if has_had_it else error_messages.exists(id, status)
 
 
@@ -190,7 +191,8 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
         Rejected: The workflow cannot be a child of `parent`, or must be open and is not.
         AlreadyRunning: The scope is exclusive, and another one owns the workflow.
     """
-    config, exclusive = opening.terms, opening.exclusive
+    config = opening.terms
+    exclusive = opening.exclusive
     paused_by = None if exclusive is None else exclusive.paused_by
     if opening.must_be_open and not opening.observe:
         last = yield from _require_open(config.workflow_id)

@@ -252,7 +252,8 @@ def _write_intent(
         if admission.may_undo and not (yield AwaitPendingWrites()):
             yield QueueEvent(not_executed(started, "it could not be announced to related workflows", asked.wall_ms))
             raise error_messages.writes_pending(config.workflow_id, config.owed_within_ms)
-        why, taken = "", False
+        why = ""
+        taken = False
         if FENCE in started.attributes:
             why, taken = yield from _await_strict_fence(started, asked, lease_ms, write.offset, subject)
         known = None

@@ -90,7 +90,8 @@ def _is_finding(event: object, asked: tuple[str, ...], instance: str) -> bool:
 
 def probe_flow(config: ScopeConfig, step_id: str, within_ms: int, *, at_once: bool) -> Generator[Effect, Any, None]:
     """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
-    flow, answer = resolve_flow(config, within_ms, at_once=at_once), None
+    flow = resolve_flow(config, within_ms, at_once=at_once)
+    answer = None
     while not isinstance(effect := flow.send(answer), ListResults):
         answer = {step_id: effect.status.workflow_offset} if isinstance(effect, ListUnknown) else (yield effect)
 

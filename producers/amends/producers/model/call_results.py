@@ -129,7 +129,8 @@ class CallResults:
 
     def note(self, event: StepEvent, *, here: bool) -> None:
         """Record a step event that this scope (`here`) or another one wrote."""
-        call, attempt = self._calls.get(event.step_id), event.attempt
+        call = self._calls.get(event.step_id)
+        attempt = event.attempt
         if event.status is StepStatus.STARTED:
             if call is None:
                 if self._tracking is Tracking.REQUESTS and not event.is_request:
@@ -160,7 +161,8 @@ class CallResults:
     def meet(self, step_id: str) -> None:
         """Note that this scope makes a call, or is told that an earlier attempt of it is pending."""
         if (call := self._calls.get(step_id)) is not None:
-            call.is_met, call.is_dismissed = True, False
+            call.is_met = True
+            call.is_dismissed = False
 
     def record_position(self, event: StepEvent, offset: int) -> None:
         """Record the offset of an attempt's STARTED."""
@@ -205,7 +207,8 @@ class CallResults:
             return False
         if not (call.is_kept or call.attempts.keys() - call.unheard or (call.is_request and not call.is_abandoned)):
             return False
-        call.is_kept, call.is_abandoned = False, True
+        call.is_kept = False
+        call.is_abandoned = True
         call.unheard.update(call.attempts)
         return True
 
@@ -219,7 +222,8 @@ class CallResults:
             step_ids = [step_id for step_id in step_ids if self._calls[step_id].is_request]
         calls = {each: call for each in step_ids if (call := self._calls.get(each)) is not None}
         for call in calls.values():
-            call.is_handled, call.is_dismissed = True, not call.looks_successful
+            call.is_handled = True
+            call.is_dismissed = not call.looks_successful
         return tuple(calls)
 
     def abandoned(self, status: StatusView) -> list[str]:

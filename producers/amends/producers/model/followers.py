@@ -118,7 +118,8 @@ class Followers:
             if folded_to < follower.routed_to:
                 continue
             was_subscribed = follower.is_subscribed
-            follower.routed_to, follower.is_guest = folded_to, is_guest
+            follower.routed_to = folded_to
+            follower.is_guest = is_guest
             if is_guest and was_subscribed:
                 self._schedule(follower, now)
             elif not is_guest and folded_to >= follower.awaited and self.is_routed(now):
@@ -134,7 +135,8 @@ class Followers:
         """Return whether an answer has just proved to be missing from the shard. If so, stop using it for a while."""
         if self._suspect is None or now < self._suspect[1]:
             return False
-        self._suspect, self._unrouted_until = None, now + UNROUTED_S
+        self._suspect = None
+        self._unrouted_until = now + UNROUTED_S
         self.distrust_shard(now)
         return True
 

@@ -268,7 +268,8 @@ def _follow_up(
 
 def with_conditions(started: StepEvent, call: Call) -> StepEvent:
     """Return a STARTED event with what the contract's conditions say about the input and the before-image."""
-    contract, captured = call.contract, _before_image(started)
+    contract = call.contract
+    captured = _before_image(started)
     destroys = destroys_data(contract, call.arguments, captured)
     return replace(started, destroys=destroys, origin=find_origin(contract, call.arguments, captured))
 
@@ -311,7 +312,9 @@ def redacted(message: str, secrets: Collection[str]) -> str:
 
 
 def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, limits: Limits, wall_ms: int) -> StepEvent:
-    value, ids, origin = result.value, None, _OWN
+    value = result.value
+    ids = None
+    origin = _OWN
     written: object = MISSING
     if type(value) is Reported:
         origin = value.origin
@@ -332,7 +335,9 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
         taken = ""
     if call.contract.existed_when and origin is _OWN:
         origin = find_origin(call.contract, call.arguments, _before_image(started), value)
-    undo, attributes, generated_id = None, None, ""
+    undo = None
+    attributes = None
+    generated_id = ""
     if call.contract.undo is not None:
         found = call.resolved(value, ids, started.captured)
         if isinstance(found, Resolved):

@@ -87,7 +87,8 @@ class Savepoints:
         same = [s for s in self._remaining(turns) if s.name == name]
         if number >= len(same):
             return False
-        same[number].counts, same[number].is_matched = dict(counts), True
+        same[number].counts = dict(counts)
+        same[number].is_matched = True
         return True
 
     def ahead(self, turns: tuple[EndedEpoch, ...]) -> int:

@@ -44,7 +44,8 @@ from amends.schemas.payload.placeholders import (
 from amends.schemas.payload.stand_ins import NOT_PLAIN, plain_value
 
 DEPTH_MAX = 100
-INTEGER_MIN, INTEGER_MAX = -(2**63), 2**63 - 1
+INTEGER_MIN = -(2**63)
+INTEGER_MAX = 2**63 - 1
 
 
 _THEIR_OWN_TEXT = frozenset({"ipaddress", "zoneinfo", "pydantic.networks"})

@@ -7,13 +7,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 
-AMOUNT, CURRENCY = "amount", "currency"
-"""Attributes of a step's REQUESTED, STARTED or outcome, and of its incidents and dead letters. The last holds.
+# Attributes of a step's REQUESTED, STARTED or outcome, and of its incidents and dead letters. The last holds.
+#
+# The amount is an exact decimal in major units, such as "12.50". The currency is in upper case, and absent if unknown.
+AMOUNT = "amount"
+CURRENCY = "currency"
 
-The amount is an exact decimal in major units, such as "12.50". The currency is in upper case, and absent if unknown.
-"""
-TENANT, RELEASE = "tenant", "release"
-"""Attributes of a workflow's STARTED. The release is the version of the agent, its prompt or its model."""
+# Attributes of a workflow's STARTED. The release is the version of the agent, its prompt or its model.
+TENANT = "tenant"
+RELEASE = "release"
+
 TENANT_CHARACTERS_MAX = 256
 
 _AMOUNT = re.compile(r"-?[0-9]{1,20}(\.[0-9]{1,18})?")
@@ -75,7 +78,8 @@ def is_tenant(name: object) -> bool:
 
 def money_of(attributes: Mapping[str, str]) -> Money | None:
     """Return the amount in a record's attributes, or None if there is no valid one."""
-    amount, currency = attributes.get(AMOUNT, ""), attributes.get(CURRENCY, "")
+    amount = attributes.get(AMOUNT, "")
+    currency = attributes.get(CURRENCY, "")
     if _AMOUNT.fullmatch(amount) is None:
         return None
     return Money(Decimal(amount), currency if is_currency(currency) else "")

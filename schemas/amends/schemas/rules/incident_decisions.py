@@ -72,8 +72,9 @@ BREAKER_RESET_TOOL = "tool"
 """Attribute of a `Resolution` without a workflow: the tool whose circuit breaker is reset (`breaker_reset_key`)."""
 
 
-UNCONFIRMED, UNCONFIRMED_BY = "unconfirmed", "unconfirmed_by"
-"""Attributes of an incident: the decision that awaits a second operator, and the operator who made it."""
+# Attributes of an incident: the decision that awaits a second operator, and the operator who made it.
+UNCONFIRMED = "unconfirmed"
+UNCONFIRMED_BY = "unconfirmed_by"
 
 
 def is_same_person(one: str, other: str) -> bool:

@@ -12,16 +12,20 @@ from amends.schemas.undo_checks import Report, Result, encode_json, parse_result
 LANE_REPORT_PREFIX = b"\x00lane\x00"
 """Starts the ledger key of a compensator's report. The lane's name follows."""
 
-REPORT, REPORTED_LANE = "report", "lane"
-"""Attributes of a compensator's report: `BUSY`, `UNREADABLE`, `CHECKS` or `STOPPED`, and the lane."""
+# Attributes of a compensator's report: `BUSY`, `UNREADABLE`, `CHECKS` or `STOPPED`, and the lane.
+REPORT = "report"
+REPORTED_LANE = "lane"
+
 BUSY = "busy"
 """The compensator is working, but has more commands than it can start."""
 UNREADABLE = "unreadable"
 """The compensator has dead-lettered a record that is not a valid command."""
 COMMAND_KEY = "command_key"
 """Attribute of an `UNREADABLE` report: the record's key, which may be a workflow id."""
-CHECKS, STOPPED = "checks", "stopped"
-"""The compensator has checked its undo credentials, with the results in the attribute `CHECKS`, or is stopping."""
+# The compensator has checked its undo credentials, with the results in the attribute `CHECKS`, or is stopping.
+CHECKS = "checks"
+STOPPED = "stopped"
+
 FAILURES = "failures"
 """Attribute of an `undo_check_failed` incident: the reports of the failing compensators, as JSON."""
 
@@ -29,7 +33,8 @@ UNSERVED = "unserved_lane"
 """Attribute of a `Timeout`: the processor proposes a `lane_unserved` incident for this lane."""
 CAUSE = "cause"
 """Attribute of that `Timeout` and of the incident: `NOT_PICKED_UP` or `HANDLER_MISSING`."""
-NOT_PICKED_UP, HANDLER_MISSING = "not_picked_up", "handler_missing"
+NOT_PICKED_UP = "not_picked_up"
+HANDLER_MISSING = "handler_missing"
 WITHDRAWN = "withdrawn"
 """Attribute of a `Timeout`: a pause withdraws the step's queued commands, which then fail the ownership check."""
 NEVER_ARMED = -2
@@ -89,7 +94,8 @@ def parse_check_report(event: object, key: bytes | None, at_ms: int) -> CheckRep
     """Return the report in a ledger event with this key and append time, or None if it is not a valid one."""
     if not isinstance(event, Resolution) or event.writer is not Party.COMPENSATOR:
         return None
-    lane, kind = event.attributes.get(REPORTED_LANE, ""), event.attributes.get(REPORT)
+    lane = event.attributes.get(REPORTED_LANE, "")
+    kind = event.attributes.get(REPORT)
     if key != lane_report_key(lane) or kind not in (CHECKS, STOPPED):
         return None
     results = () if kind == STOPPED else parse_results(event.attributes.get(CHECKS, ""))

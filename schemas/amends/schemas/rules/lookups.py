@@ -48,8 +48,10 @@ SKIPS_MAX = 64
 
 SKIPS = "amends-skips"
 """The header of an answer, and the attribute of a rollback request, that lists skips."""
-CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX = "amends-child-skips", 4_000
-"""The attribute of a rollback request that lists its descendants' skips. Each parent hands it down."""
+# The attribute of a rollback request that lists its descendants' skips. Each parent hands it down.
+CHILD_SKIPS = "amends-child-skips"
+CHILD_SKIPS_CHARACTERS_MAX = 4_000
+
 ARCHIVED_AT = "amends-archived-at"
 """The header of an answer without a value: the `timestamp_ms` of the workflow's archived status record."""
 TRUST = "amends-trust"
@@ -89,7 +91,8 @@ def parse_lookup(event: object) -> Lookup | None:
     """Return the lookup in a ledger event, or None if it is not a valid one."""
     if not isinstance(event, Carry) or event.workflow_id or _WORKFLOW not in event.attributes:
         return None
-    name, shard = event.attributes.get(_NAME, ""), event.attributes.get(STATUS_SHARD, "")
+    name = event.attributes.get(_NAME, "")
+    shard = event.attributes.get(STATUS_SHARD, "")
     is_valid = 0 < len(name) <= _NAME_MAX and _is_number(shard)
     return Lookup(event.attributes[_WORKFLOW], int(shard), name) if is_valid else None
 

@@ -34,18 +34,26 @@ from amends.schemas.rules.incident_decisions import (
 
 ACTION = "action"
 """Attribute of a `Resolution`: an `Action` value."""
-TARGET_KIND, TARGET = "target_kind", "target"
-"""Attributes of a pause, a resume and a `paused` incident: "tool" or "lane", and its name."""
-GENERATION, ATTEMPT = "generation", "attempt"
-"""Attributes of `retry_now`: the attempt that waits."""
-INCIDENT_ID, INCIDENT_VERSION = "incident_id", "incident_version"
-"""Attributes of an acknowledgement, and the version of the incident that a `DeadLetter` was written for."""
+# Attributes of a pause, a resume and a `paused` incident: "tool" or "lane", and its name.
+TARGET_KIND = "target_kind"
+TARGET = "target"
+
+# Attributes of `retry_now`: the attempt that waits.
+GENERATION = "generation"
+ATTEMPT = "attempt"
+
+# Attributes of an acknowledgement, and the version of the incident that a `DeadLetter` was written for.
+INCIDENT_ID = "incident_id"
+INCIDENT_VERSION = "incident_version"
+
 ACKNOWLEDGED_BY = "acknowledged_by"
 """Attribute of an open incident: the operator who acknowledged its page."""
 DECIDED_BY = "decided_by"
 """Attribute of a closed incident: the operator whose event closed it. `closed_by` is prose, and may be a reason."""
-OFFSET, OPENED_AT_MS = "offset", "opened_at_ms"
-"""Attributes of the acknowledgement of an unreadable record of no workflow, whose incident no processor stores."""
+# Attributes of the acknowledgement of an unreadable record of no workflow, whose incident no processor stores.
+OFFSET = "offset"
+OPENED_AT_MS = "opened_at_ms"
+
 BULK_ID = "bulk_id"
 """Attribute of a decision: the bulk action or rewind that it belongs to."""
 CONFIRMED_BY = "confirmed_by"
@@ -59,7 +67,8 @@ IN_ADVANCE = "in_advance"
 PAUSED_BY = "paused_by"
 """Attribute of a `paused` incident: the operator."""
 
-TOOL, LANE = "tool", "lane"
+TOOL = "tool"
+LANE = "lane"
 AGENT = "agent"
 TARGET_CHARACTERS_MAX = 256
 _NO_VERSION = -1

@@ -23,7 +23,8 @@ Processors of 0.4.0 and older refuse `acquire`, so agents write `resume` while `
 from __future__ import annotations
 
 ON_EXISTING = "on_existing"
-RESUME, ACQUIRE = "resume", "acquire"
+RESUME = "resume"
+ACQUIRE = "acquire"
 PAUSED_BY = "paused_by"
 SILENT_SINCE = "silent_since"
 

@@ -16,8 +16,10 @@ AS_OF = "as_of"
 """On CHILD_CLOSED: the offset in the child's partition that the answer reflects."""
 UNBORN = "unborn"
 """On CHILD_CLOSED: the announced child has not started."""
-NEEDS_CHECK, RECOUNTED = "needs_check", "recounted"
-"""On CHILD_CLOSED: an undo of the child or a descendant has reported one of the sentences of `later_updates`."""
+# On CHILD_CLOSED: an undo of the child or a descendant has reported one of the sentences of `later_updates`.
+NEEDS_CHECK = "needs_check"
+RECOUNTED = "recounted"
+
 RESIDUE = "residue"
 """On CHILD_CLOSED: what the undos of the child and its descendants have left behind."""
 CHILD_OFFSET = "child_workflow_offset"

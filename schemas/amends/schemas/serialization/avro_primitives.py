@@ -15,9 +15,13 @@ Writer = Callable[[Any], bytes]
 Reader = Callable[[bytes, int], tuple[Any, int]]
 """Takes bytes and a start position, and returns the value and its end position."""
 
-_LONG_MIN, _LONG_MAX = -(1 << 63), (1 << 63) - 1
-_RAW_MAX, _WEIGHT_MAX = (1 << 64) - 1, 0x80**9  # a varint has at most 64 bits in ten bytes
-_FOUR_BYTES, _SIX_BYTES, _SEVEN_BYTES = 1 << 28, 1 << 35, 1 << 42  # the smallest varints of 5, 6 and 7 bytes
+_LONG_MIN = -(1 << 63)
+_LONG_MAX = (1 << 63) - 1
+_RAW_MAX = (1 << 64) - 1
+_WEIGHT_MAX = 0x80**9  # a varint has at most 64 bits in ten bytes
+_FOUR_BYTES = 1 << 28  # the smallest varint of five bytes
+_SIX_BYTES = 1 << 35  # of six
+_SEVEN_BYTES = 1 << 42  # of seven
 
 
 @lru_cache(maxsize=1_024)
@@ -40,7 +44,8 @@ def write_long(value: int) -> bytes:
             return bytes((rest & 0x7F | 0x80, rest >> 7 & 0x7F | 0x80, rest >> 14))
         return bytes((rest & 0x7F | 0x80, rest >> 7 & 0x7F | 0x80, rest >> 14 & 0x7F | 0x80, rest >> 21))
     if _SIX_BYTES <= rest < _SEVEN_BYTES:
-        low, high = rest & 0x1F_FFFF, rest >> 21
+        low = rest & 0x1F_FFFF
+        high = rest >> 21
         return bytes(
             (
                 low & 0x7F | 0x80,
@@ -90,7 +95,8 @@ SIZES = tuple(-1 if number is None else number for number in NUMBERS)
 
 
 def read_long(data: bytes, at: int) -> tuple[int, int]:
-    raw, weight = 0, 1  # the interpreter multiplies faster than it shifts
+    raw = 0
+    weight = 1  # the interpreter multiplies faster than it shifts
     while (byte := data[at]) > 0x7F:
         raw += (byte - 0x80) * weight
         weight *= 0x80

@@ -182,7 +182,8 @@ def decode(data: bytes | None, stored: HasHeaders | None = None) -> Record:
     """
     if data is None:
         raise UnreadableRecord("expected a record but found no value (a tombstone)")
-    found, at = _readers.get(data[:_HEADER_BYTES]), _HEADER_BYTES
+    found = _readers.get(data[:_HEADER_BYTES])
+    at = _HEADER_BYTES
     if found is not None:
         read, record = found
     elif data[:2] == _SINGLE_OBJECT:

@@ -66,7 +66,8 @@ def writer_of(record: type) -> RecordWriter:
     Its optional `timestamp_ms` replaces the record's own. Compensators stamp every event, and copying the record to do
     so would cost more than encoding it.
     """
-    source, hints = _Source(), typing.get_type_hints(record)
+    source = _Source()
+    hints = typing.get_type_hints(record)
     source.add(0, "def write(r, timestamp_ms=None):")
     source.add(1, 'return b"".join((')
     for name, hint in hints.items():
@@ -110,10 +111,12 @@ def _item_writer(hint: Any) -> Writer:
 
 def reader_of(record: type) -> Reader:
     """Generate the function that decodes the Avro body of a `record`."""
-    source, hints = _Source(), typing.get_type_hints(record)
+    source = _Source()
+    hints = typing.get_type_hints(record)
     source.add(0, "def read(data, at):")
     for name, hint in hints.items():
-        target, inner = f"f_{name}", _optional(hint)
+        target = f"f_{name}"
+        inner = _optional(hint)
         if inner is None:
             _read(source, 1, target, hint)
             continue

@@ -192,7 +192,8 @@ class _Translation:
 
         self._write = fastavro.schemaless_writer
         self._version = version
-        self._new_values, self._attributes = _since(version, NEW_WORDS), _since(version, NEW_ATTRIBUTES)
+        self._new_values = _since(version, NEW_WORDS)
+        self._attributes = _since(version, NEW_ATTRIBUTES)
         self._is_before_0_3 = _number(version) < [0, 3]
         self._is_before_0_4 = _number(version) < [0, 4]
         self._is_before_0_6 = _number(version) < [0, 6]

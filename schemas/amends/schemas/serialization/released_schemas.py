@@ -52,7 +52,8 @@ Names = dict[str, Schema]
 
 
 def _records(old: Schema, new: Schema, old_names: Names, new_names: Names, at: str) -> Iterator[str]:
-    old_names[str(old["name"])], new_names[str(new["name"])] = old, new
+    old_names[str(old["name"])] = old
+    new_names[str(new["name"])] = new
     before = {field["name"]: field for field in old["fields"]}
     after = {field["name"]: field for field in new["fields"]}
     if old["name"] != new["name"]:
@@ -68,7 +69,8 @@ def _records(old: Schema, new: Schema, old_names: Names, new_names: Names, at: s
 
 
 def _types(old: Any, new: Any, old_names: Names, new_names: Names, at: str) -> Iterator[str]:
-    old, new = _resolve_named_type(old, old_names), _resolve_named_type(new, new_names)
+    old = _resolve_named_type(old, old_names)
+    new = _resolve_named_type(new, new_names)
     if isinstance(old, dict) and isinstance(new, dict) and old["type"] == new["type"]:
         if old["type"] == "record":
             if old["fields"] != new["fields"]:

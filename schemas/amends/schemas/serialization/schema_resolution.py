@@ -18,7 +18,8 @@ from amends.schemas.serialization.avro_primitives import Reader
 
 def reader_of(record: type, written: Mapping[str, Any], current: Mapping[str, Any]) -> Reader:
     """Return a reader for a `record` that was written with the schema `written`. It may raise any exception."""
-    writer_schema, reader_schema = fastavro.parse_schema(dict(written)), fastavro.parse_schema(dict(current))
+    writer_schema = fastavro.parse_schema(dict(written))
+    reader_schema = fastavro.parse_schema(dict(current))
 
     def read(data: bytes, at: int) -> tuple[Any, int]:
         body = BytesIO(data)

@@ -63,7 +63,8 @@ def load_settings(
     env = os.environ if env is None else env
     section = section.lower()
     file = file or env.get(FILE_VARIABLE, "").strip()
-    table, variables = from_file(file, section, model), from_environment(model, section, env)
+    table = from_file(file, section, model)
+    variables = from_environment(model, section, env)
 
     def is_in_file(*path: str) -> bool:
         return _contains(table, path) and not _contains(variables, path)
@@ -270,7 +271,8 @@ def _format_errors(
     # Leave out the value, because it may be a secret.
     messages: list[str] = []
     for problem in error.errors(include_input=False, include_url=False):
-        where, asked = _format_location(problem["loc"], section, display_name), ""
+        where = _format_location(problem["loc"], section, display_name)
+        asked = ""
         misfit = problem.get("ctx", {}).get("error")
         if isinstance(misfit, SettingsMisfit) and misfit.about:
             where = ", ".join(display_name(name) for name in misfit.about)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import gc
 
-YOUNG, MIDDLE, OLD = 20_000, 20, 20
-"""The thresholds of the three generations. Python's defaults are 700, 10 and 10."""
+# The thresholds of the three generations. Python's defaults are 700, 10 and 10.
+YOUNG = 20_000
+MIDDLE = 20
+OLD = 20
 
 
 def tune_garbage_collector() -> None:

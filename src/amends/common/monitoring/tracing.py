@@ -50,7 +50,8 @@ class Span:
 
     def __init__(self, tracer: Any, name: str, attributes: Attributes, parent: Any) -> None:
         trace = sys.modules[_TRACE]
-        self._tracer, self._around = tracer, trace.get_current_span()
+        self._tracer = tracer
+        self._around = trace.get_current_span()
         context = None if parent is None else trace.set_span_in_context(parent)
         self._span = tracer.start_span(name, context, attributes=attributes)
         self._token: object = None

@@ -34,7 +34,8 @@ class KafkaLedger:
     """Signs events if a key is configured, and writes them. It connects on the first write."""
 
     def __init__(self, settings: KafkaSettings) -> None:
-        self._settings, self._keyring = settings, load_keyring(settings)
+        self._settings = settings
+        self._keyring = load_keyring(settings)
         self._publisher = Publisher(settings)
         self._offsets = OffsetGuard(settings)
         self._partitions = 0

@@ -32,7 +32,8 @@ class KafkaState:
     def __init__(self, settings: KafkaSettings) -> None:
         self._settings = settings
         self._lock = threading.RLock()
-        self._incidents, self._statuses = LatestByKey(Incident), LatestByKey(WorkflowEcho)
+        self._incidents = LatestByKey(Incident)
+        self._statuses = LatestByKey(WorkflowEcho)
         self._ledger: dict[TopicPartition, dict[bytes, list[Record]]] = {}
         self._partitions: dict[str, int] = {}
         self._next: dict[TopicPartition, int] = {}

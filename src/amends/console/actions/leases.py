@@ -61,8 +61,10 @@ class LeasedActions:
     """
 
     def __init__(self, database: Database, secret: bytes, table: str, members_table: str) -> None:
-        self._database, self._json = database, SignedJson(secret)
-        self._table, self._members_table = table, members_table
+        self._database = database
+        self._json = SignedJson(secret)
+        self._table = table
+        self._members_table = members_table
 
     def _decode(self, text: str, shape: type[T], *row: object) -> T:
         if (value := self._json.decode(text, shape, *row)) is None:

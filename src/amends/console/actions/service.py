@@ -83,7 +83,10 @@ class ActionService:
         database: Database | None = None,
         secret: bytes = b"",
     ) -> None:
-        self._state, self._rollbacks, self.ledger, self.clock = state, rollbacks, ledger, clock
+        self._state = state
+        self._rollbacks = rollbacks
+        self.ledger = ledger
+        self.clock = clock
         self._bulks = BulkStore(database or MemoryDatabase(), secret)
         # Only keeps a double click from writing a second, ignored record. Between processes, the ledger decides.
         self._writing = threading.Lock()
@@ -217,7 +220,9 @@ class ActionService:
     def _run_batch(
         self, bulk: Bulk, numbered: Mapping[int, BulkMember], run: Run, *, is_resumed: bool
     ) -> Iterator[BulkMember]:
-        action, batch, marks = bulk.action, numbered.values(), {BULK_ID: bulk.id}
+        action = bulk.action
+        batch = numbered.values()
+        marks = {BULK_ID: bulk.id}
 
         def plan(number: int, context: Context) -> Plan:
             planned = bulk_rules.plan_member(action, numbered[number], run.reason, run.evidence, context)
@@ -225,7 +230,9 @@ class ActionService:
 
         planners = [partial(plan, number) for number in numbered]
         results = self._carry_out(planners, (), run.by, dry_run=False)  # the preview has fetched the keys
-        retried, reset, context = set[str](), set[str](), self._context(run.by)
+        retried = set[str]()
+        reset = set[str]()
+        context = self._context(run.by)
         for member, result in zip(batch, results, strict=True):
             state = _MEMBER_STATES.get(result.outcome)
             if state is None and (is_resumed or member.state is MemberState.MAYBE_WRITTEN):
@@ -302,7 +309,8 @@ class ActionService:
 
     def _judge(self, written: Sequence[tuple[Plan, list[Delivery]]], by: str) -> list[ActionResult]:
         failures = [_failure(plan, deliveries) for plan, deliveries in written]
-        context, results = self._context(by), list[ActionResult]()
+        context = self._context(by)
+        results = list[ActionResult]()
         try:
             if None in failures:
                 self._state.refresh()

@@ -25,7 +25,8 @@ from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 Row = TypeVar("Row")
 Columns = Mapping[str, Callable[[Row], Cell]]
 
-ROWS_MAX, CURRENCIES_MAX = 20_000, 200
+ROWS_MAX = 20_000
+CURRENCIES_MAX = 200
 
 _WORKFLOWS: Columns[WorkflowRow] = {
     "workflow_id": lambda row: row.workflow_id,

@@ -45,6 +45,7 @@ def list_holders(console: Console, query: Annotated[HolderParameters, Query()]) 
     if not query.resource and not query.digest:
         raise ApiError(422, "invalid_request", "name at least one `resource` or `digest`")
     state = query.state(console)
-    resources, digests = list(dict.fromkeys(query.resource)), list(dict.fromkeys(query.digest))
+    resources = list(dict.fromkeys(query.resource))
+    digests = list(dict.fromkeys(query.digest))
     found = console.store.holders(resources, digests, now_ms() - query.within_ms)
     return Reply(data=[Holder(key=key, workflow=row) for key, row in found], state=state)

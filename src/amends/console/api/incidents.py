@@ -71,7 +71,9 @@ class DeadLetterParameters(DeadLetterSelection, Paged):
 @router.get("/incidents")
 def list_incidents(console: Console, query: Annotated[IncidentParameters, Query()]) -> Page[IncidentRow]:
     """List open incidents, by default newest first."""
-    state, store, order = query.state(console), console.store, parse_order(query.sort, INCIDENT_KEYS)
+    state = query.state(console)
+    store = console.store
+    order = parse_order(query.sort, INCIDENT_KEYS)
     page = store.incidents(query.to_filter(IncidentFilter), query.after, query.limit, order)
     return to_page(page, state, (_whole(store, row) for row in page.rows) if query.full else None)
 
@@ -92,7 +94,8 @@ def _whole(store: Store, row: IncidentRow) -> IncidentRow:
 @router.get("/incidents/{incident_id}")
 def get_incident(console: Console, incident_id: str, query: Annotated[Read, Query()]) -> Reply[IncidentDetail]:
     """Return an incident or approval request with its history, its decisions, its step and its workflow."""
-    state, found = query.state(console), console.store.incident(incident_id)
+    state = query.state(console)
+    found = console.store.incident(incident_id)
     if found is None:
         raise not_found("incident", incident_id)
     return Reply(data=found, state=state)
@@ -101,7 +104,8 @@ def get_incident(console: Console, incident_id: str, query: Annotated[Read, Quer
 @router.get("/approvals")
 def list_approvals(console: Console, query: Annotated[ApprovalParameters, Query()]) -> Page[IncidentRow]:
     """List the calls that are waiting for approval, by default newest first. Each is an incident."""
-    state, order = query.state(console), parse_order(query.sort, INCIDENT_KEYS)
+    state = query.state(console)
+    order = parse_order(query.sort, INCIDENT_KEYS)
     return to_page(console.store.incidents(query.to_approvals(), query.after, query.limit, order), state)
 
 
@@ -115,7 +119,9 @@ def download_approvals(console: Console, query: Annotated[ApprovalSelection, Que
 @router.get("/dead-letters")
 def list_dead_letters(console: Console, query: Annotated[DeadLetterParameters, Query()]) -> Page[DeadLetterRow]:
     """List abandoned undos and unreadable records, by default newest first."""
-    state, store, order = query.state(console), console.store, parse_order(query.sort, DEAD_LETTER_KEYS)
+    state = query.state(console)
+    store = console.store
+    order = parse_order(query.sort, DEAD_LETTER_KEYS)
     page = store.dead_letters(query.to_filter(DeadLetterQuery), query.after, query.limit, order)
     return to_page(page, state, (store.dead_letter(row.id) or row for row in page.rows) if query.full else None)
 
@@ -130,7 +136,8 @@ def download_dead_letters(console: Console, query: Annotated[DeadLetterSelection
 @router.get("/dead-letters/{dead_letter_id}")
 def get_dead_letter(console: Console, dead_letter_id: str, query: Annotated[Read, Query()]) -> Reply[DeadLetterRow]:
     """Return a dead letter by its id, LANE:PARTITION:OFFSET."""
-    state, found = query.state(console), console.store.dead_letter(dead_letter_id)
+    state = query.state(console)
+    found = console.store.dead_letter(dead_letter_id)
     if found is None:
         raise not_found("dead letter", dead_letter_id)
     return Reply(data=found, state=state)

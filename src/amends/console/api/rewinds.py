@@ -92,7 +92,8 @@ def start_rewind(request: Request, console: Console, who: Operator, rewind_id: s
     If the rewind's status becomes `needs-second`, another person must send the same request. An API token cannot be
     either of the two. The HTTP status is 409 if `version` is out of date.
     """
-    by, login = who.acting_name(body.by), request.app.state.access.record_login(who)
+    by = who.acting_name(body.by)
+    login = request.app.state.access.record_login(who)
     rewind = console.rewinds.start(
         rewind_id,
         body.version,
@@ -116,7 +117,8 @@ def continue_rewind(
     request: Request, console: Console, who: Operator, rewind_id: str, body: RewindContinue
 ) -> Reply[Rewind]:
     """Continue a paused rewind. Needs the operator role."""
-    by, login = who.acting_name(body.by), request.app.state.access.record_login(who)
+    by = who.acting_name(body.by)
+    login = request.app.state.access.record_login(who)
     return Reply(
         data=console.rewinds.resume(rewind_id, by, limit=body.limit, login=login), state=current_state(console)
     )

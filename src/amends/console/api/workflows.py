@@ -76,7 +76,8 @@ class EventParameters(OneWorkflow, Paged):
 @router.get("/workflows")
 def search_workflows(console: Console, query: Annotated[SearchParameters, Query()]) -> Page[WorkflowRow]:
     """Search all workflow runs in the ledger, by default newest first."""
-    state, order = query.state(console), parse_order(query.sort, WORKFLOW_KEYS)
+    state = query.state(console)
+    order = parse_order(query.sort, WORKFLOW_KEYS)
     return to_page(console.store.workflows(query.to_query(), query.after, query.limit, order), state)
 
 
@@ -90,7 +91,8 @@ def download_workflows(console: Console, query: Annotated[Search, Query()]) -> R
 @router.get("/workflows/detail")
 def get_workflow(console: Console, query: Annotated[RunParameters, Query()]) -> Reply[WorkflowDetail]:
     """Return one run: its calls and undos, its timeline, and what it is waiting for."""
-    state, found = query.state(console), console.store.workflow(query.id, query.workflow_offset)
+    state = query.state(console)
+    found = console.store.workflow(query.id, query.workflow_offset)
     if found is None:
         raise not_found("workflow", query.id)
     return Reply(data=found, state=state)
@@ -99,7 +101,8 @@ def get_workflow(console: Console, query: Annotated[RunParameters, Query()]) -> 
 @router.get("/workflows/case")
 def get_case(console: Console, query: Annotated[RunParameters, Query()]) -> Reply[Case]:
     """Return a run with its children and their children, and one total. This is the `case` of `/detail` alone."""
-    state, found = query.state(console), console.store.case(query.id, query.workflow_offset)
+    state = query.state(console)
+    found = console.store.case(query.id, query.workflow_offset)
     if not found.members:
         raise not_found("workflow", query.id)
     return Reply(data=found, state=state)
@@ -108,7 +111,8 @@ def get_case(console: Console, query: Annotated[RunParameters, Query()]) -> Repl
 @router.get("/workflows/statuses")
 def list_statuses(console: Console, query: Annotated[StatusParameters, Query()]) -> Page[WorkflowEcho]:
     """List the processors' status records, newest first, on one page. Evicted workflows have none."""
-    state, wanted = query.state(console), query.to_filter(WorkflowFilter, phases=frozenset(query.phase))
+    state = query.state(console)
+    wanted = query.to_filter(WorkflowFilter, phases=frozenset(query.phase))
     page = console.store.statuses(wanted, limit=query.limit)
     return Page(items=list(page.rows), next=None, total=page.total, state=state)
 
@@ -122,7 +126,8 @@ def get_status(console: Console, query: Annotated[OneWorkflow, Query()]) -> Repl
 @router.get("/workflows/events")
 def list_events(console: Console, query: Annotated[EventParameters, Query()]) -> Page[Event]:
     """List a workflow's ledger events, oldest first."""
-    state, entries = query.state(console), console.store.ledger_entries(query.id)
+    state = query.state(console)
+    entries = console.store.ledger_entries(query.id)
     return _first_page((Event.from_entry(entry) for entry in entries if entry.offset >= query.start), query, state)
 
 

@@ -90,7 +90,8 @@ class Access:
         secret: bytes = b"",
         audit: Audit | None = None,
     ) -> None:
-        self.settings, self._audit = settings, audit
+        self.settings = settings
+        self._audit = audit
         self._audit_once = lru_cache(maxsize=1_000)(self._write_audit)
         self.clock = clock
         self.login_token = generate_token() if settings.generate_login_token else None
@@ -102,7 +103,8 @@ class Access:
         self._tokens = TokenIndex(settings.tokens_file)
         self._login_tokens = ExpiringValues(database, "login token", bool, secret)
         self._wrong_tokens = ExpiringValues(database, "wrong tokens", int)
-        self._wrong_here, self._wrong_lock = RateLimiter(WRONG_TOKENS_PER_MINUTE), threading.Lock()
+        self._wrong_here = RateLimiter(WRONG_TOKENS_PER_MINUTE)
+        self._wrong_lock = threading.Lock()
         self._proxies = [ip_network(network) for network in settings.proxy_addresses]
         self._local = None if settings.has_login else Identity(_system_user(), frozenset({Role.ADMIN}), "local")
         self.publish_login_token()

@@ -52,7 +52,8 @@ def create(
             f"The name {LOGIN_NAME!r} is reserved",
             USAGE,
         )
-    secret, now_ms = generate_token(), time.time_ns() // 1_000_000
+    secret = generate_token()
+    now_ms = time.time_ns() // 1_000_000
     token = StoredToken(
         name=name,
         roles=tuple(dict.fromkeys(roles)),

@@ -37,11 +37,15 @@ from amends.console.auth.rules import READS, csrf_token, is_public
 from amends.console.decisions.model import Activity
 
 URL_BYTES_MAX = 16_384
-HOLDERS_PATH, HOLDERS_RATE_FACTOR = "/api/v1/holders", 50
-"""A fleet's gates ask this route once for each workflow, with one token, so it has a higher rate limit of its own."""
+# A fleet's gates ask this route once for each workflow, with one token, so it has a higher rate limit of its own.
+HOLDERS_PATH = "/api/v1/holders"
+HOLDERS_RATE_FACTOR = 50
+
 BODY_WAIT_S = 30
-ID_LIST_PATHS, ID_LIST_BYTES_MAX = ("/rewinds", "/api/v1/rewinds"), 8 * 1024 * 1024
-"""An operator's selection for a rewind can hold thousands of ids, so its default size limit is higher."""
+# An operator's selection for a rewind can hold thousands of ids, so its default size limit is higher.
+ID_LIST_PATHS = ("/rewinds", "/api/v1/rewinds")
+ID_LIST_BYTES_MAX = 8 * 1024 * 1024
+
 
 _FIRST_PART_TOKEN = re.compile(rb'--[^\r]*\r\n(?i:content-disposition): form-data; name="csrf_token"\r\n\r\n([!-~]*)')
 
@@ -129,7 +133,8 @@ class Guard:
         is_read = request.method in READS
         if is_open and is_read and path != "/metrics" and not path.startswith("/login"):
             return None  # a flood must not fail the health probes or leave the error page without its styles
-        identity, refusal = None, None
+        identity = None
+        refusal = None
         try:
             identity = await use_database(self._access.authenticate, request)
         except AccessDenied as denied:

@@ -43,7 +43,8 @@ class LoginRoutes:
 
     async def log_in_with_token(self, request: Request) -> Response:
         form = dict(parse_qsl((await request.body()).decode("latin-1")))
-        return_path, token = safe_return_path(form.get("next")), form.get("token", "")
+        return_path = safe_return_path(form.get("next"))
+        token = form.get("token", "")
         try:
             identity = await use_database(self._access.check_token, token, request)
         except AccessDenied as denied:

@@ -131,7 +131,8 @@ class TokenIndex:
             status = path.stat()
             stamp = (status.st_ino, status.st_ctime_ns, status.st_size)
         if stamp != self._stamp:
-            self._stamp, self._tokens = stamp, {}
+            self._stamp = stamp
+            self._tokens = {}
             try:
                 self._tokens = {token.sha256: token for token in read_tokens(path)}
             except SettingsWrong as error:

@@ -108,7 +108,8 @@ class ApiBackend(Backend):
 
     def _get(self, model: type[Answer], path: str, query: Mapping[str, object]) -> Answer:
         answer = self._api.get(model, path, {**query, "wait": None if self._has_waited else True})
-        self._has_waited, state = True, answer.state
+        self._has_waited = True
+        state = answer.state
         if not state.current and not self.is_stale:
             self.is_stale = True
             age = f"from {format_timestamp(state.as_of_ms)} UTC" if state.as_of_ms else "incomplete"

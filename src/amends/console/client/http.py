@@ -41,7 +41,8 @@ class ApiConnection:
     ) -> None:
         self.url = url
         self._waits = rate_limit_waits
-        self._timeout_s, self._alternative = timeout_s, alternative
+        self._timeout_s = timeout_s
+        self._alternative = alternative
         self._token = token
 
     def get(self, model: type[Model], path: str, query: Mapping[str, object]) -> Model:

@@ -48,7 +48,8 @@ def read_values(backend: Backend, incident: Incident) -> IncidentValues:
         show_note(f"the incident's values and waiting steps are not shown: {refused}")
         return IncidentValues()
     history = replay_run(incident.workflow_id, incident.workflow_offset, entries).about(incident)
-    workflow, call = history.workflow, _find_call(history, incident.step_id)
+    workflow = history.workflow
+    call = _find_call(history, incident.step_id)
     if incident.kind not in DECISIONS:
         return IncidentValues(call=call)
     is_open = incident.state is IncidentState.OPEN
@@ -57,7 +58,8 @@ def read_values(backend: Backend, incident: Incident) -> IncidentValues:
 
 
 def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
-    values, step = StepValues(), history.step(step_id)
+    values = StepValues()
+    step = history.step(step_id)
     for entry in history.entries:
         if isinstance(entry.fact, StepEvent) and entry.fact.step_id == step_id:
             values.add(entry.fact, entry.appended_at_ms)
@@ -85,7 +87,8 @@ def show_call(call: RecordedCall, ledger_command: str) -> None:
 
 def show_values(values: IncidentValues) -> None:
     """Print the comparison and the waiting steps."""
-    comparison, waiting = values.comparison, values.waiting
+    comparison = values.comparison
+    waiting = values.waiting
     if comparison is not None:
         show_title(f"What changed, as read at {format_timestamp(comparison.read_at_ms)} UTC (* since the call)")
         show_table(

@@ -64,7 +64,8 @@ class KafkaBackend(Backend):
     """Shares its reader with the actions, which then read only what has been appended to a compacted topic since."""
 
     def __init__(self, settings: KafkaSettings) -> None:
-        self._settings, self._state = settings, KafkaState(settings)
+        self._settings = settings
+        self._state = KafkaState(settings)
         self._statuses: dict[str, WorkflowEcho] | None = None
         self._stores = ExitStack()
         self._publisher = Publisher(settings)  # it connects only to write a lookup
@@ -75,7 +76,8 @@ class KafkaBackend(Backend):
 
         If the schema registry fails, a scan is better than a record that other consumers of the ledger cannot decode.
         """
-        shards, registry = readable_shards(self._settings), open_schema_registry(learns=False)
+        shards = readable_shards(self._settings)
+        registry = open_schema_registry(learns=False)
         if shards and registry is not None and (problem := registry.try_learn()):
             raise KafkaFault(problem)
         return shards
@@ -118,7 +120,8 @@ class KafkaBackend(Backend):
         return Listing.first(sorted(rows, key=lambda row: (row.started_at_ms, row.workflow_id), reverse=True), limit)
 
     def find_runs(self, query: WorkflowQuery, limit: int) -> Listing[WorkflowRow]:
-        records, prefix = read_since(self._settings, self.ledger_topic, query.started_since_ms), query.text.encode()
+        records = read_since(self._settings, self.ledger_topic, query.started_since_ms)
+        prefix = query.text.encode()
         with Store.temporary(self._settings.topics, load_keyring(self._settings)) as store:
             store.ingest(record for record in records if (record.key or b"").startswith(prefix))
             page = store.workflows(query, limit=limit)
@@ -130,7 +133,8 @@ class KafkaBackend(Backend):
         return read_workflow_status(self._settings, workflow_id, self._workflows)
 
     def case(self, workflow_id: str, workflow_offset: int, started_at_ms: int) -> Case:
-        records, topics = read_tree(self._settings, workflow_id, started_at_ms), self._settings.topics
+        records = read_tree(self._settings, workflow_id, started_at_ms)
+        topics = self._settings.topics
         if records is None:
             return Case(incomplete="The ledger is too long to scan for them. Set AMENDS_CONSOLE__URL to ask a console.")
         keys = {record.key for record in records}
@@ -176,7 +180,8 @@ class KafkaBackend(Backend):
 
     def _read_dead_letters(self, lane: str | None) -> list[DeadLetterRow]:
         """Read the dead letters of one lane or of all, and name on standard error each lane that cannot be read."""
-        settings, existing = self._settings, {LEDGER, *self.dead_letter_lanes()}
+        settings = self._settings
+        existing = {LEDGER, *self.dead_letter_lanes()}
         without_undo = ("irreversible", "unclassified", "no_undo")  # such a tool has a lane only in name
         used = {incident.lane for incident in self._incidents if incident.kind not in without_undo} - {""}
         expected = used | set(settings.lanes if "lanes" in settings.model_fields_set else ())

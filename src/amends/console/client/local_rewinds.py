@@ -24,7 +24,8 @@ from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import load_keyring
 from amends.schemas.keys import digest
 
-POLL_S, REPORT_EVERY_S = 0.05, 5
+POLL_S = 0.05
+REPORT_EVERY_S = 5
 
 
 class LocalRewinds(RewindService):
@@ -58,7 +59,8 @@ def open_local_rewinds(kafka: KafkaSettings) -> Iterator[LocalRewinds]:
     # Installations often have the same prefix, and a preview must not be run on another cluster.
     cluster = digest(",".join(sorted(kafka.bootstrap_servers.split(","))).encode())[:8]
     path = Path(".amends", f"rewinds-{kafka.topic_prefix}-{cluster}.db").absolute()
-    settings, processor = load_settings(ConsoleSettings, SECTION), load_processor_settings(kafka)
+    settings = load_settings(ConsoleSettings, SECTION)
+    processor = load_processor_settings(kafka)
     if not path.exists():
         show_note(
             f"No console is used (AMENDS_CONSOLE__URL), so rewinds and recent ledger data are kept in {path}. They "

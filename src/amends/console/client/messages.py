@@ -146,7 +146,8 @@ class LedgerRecord(Event):
         try:
             found = decode(record.value, record)
         except UnreadableRecord as error:
-            fact, why = None, str(error)
+            why = str(error)
+            fact = None
         else:
             fact = found if isinstance(found, Fact) else None
             why = "" if fact else f"a {type(found).__name__} is not a ledger event"

@@ -59,17 +59,21 @@ def run_in_order(
 
 def _await_turns(backend: Backend, bulk: Bulk, request: OperatorRequest, signals: Sequence[int]) -> Bulk:
     """Run a preview, and poll while members wait and any rollback moves. On Kafka, polling also writes the requests."""
-    states, give_up_at, shown_at = dict[str, int](), 0.0, float("-inf")
+    states = dict[str, int]()
+    give_up_at = 0.0
+    shown_at = float("-inf")
     with suppress(*_FAULTS):  # if the fault lasts, the write of the rest reports it
         bulk = backend.actions.run(bulk.id, request.by, request.reason)
         while (waiting := bulk.states.get(MemberState.READY.value, 0)) and not signals:
             now = time.monotonic()
             if bulk.states != states:
-                states, give_up_at = bulk.states, now + STALLED_AFTER_S
+                states = bulk.states
+                give_up_at = now + STALLED_AFTER_S
             elif now > give_up_at:
                 break
             if now > shown_at + STALLED_AFTER_S:
-                shown_at, count = now, format_count(waiting, "workflow waits", "workflows wait")
+                count = format_count(waiting, "workflow waits", "workflows wait")
+                shown_at = now
                 show_note(f"{count} for newer rollbacks. Ctrl-C requests the rest at once, in no order.")
             time.sleep(POLL_S)
             bulk = backend.actions.progress(bulk.id)

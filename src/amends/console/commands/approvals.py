@@ -184,7 +184,8 @@ def _show_decision(backend: Backend, request: PendingApproval, planned: ActionRe
     assert isinstance(event, Resolution)
     _show(backend, request, as_json=False)
     until = f" until {format_timestamp(event.expires_at_ms)} UTC" if event.expires_at_ms else ""
-    who, reason = escape_line(event.approved_by or event.by), escape_line(event.reason)
+    who = escape_line(event.approved_by or event.by)
+    reason = escape_line(event.reason)
     show_text(f"\n{who} {'approves' if event.decision is Decision.APPROVE else 'rejects'} this call{until}: {reason}")
 
 

@@ -52,8 +52,10 @@ Operator = Annotated[
     str, typer.Option("--operator", help="Make a personal key, which signs only the decisions of this operator.")
 ]
 
-ANSWER_S, ANSWER_AFTER_CHANGE_S = 3, 1
-"""How long the commands wait for the running processors to say which trust file they have."""
+# How long the commands wait for the running processors to say which trust file they have.
+ANSWER_S = 3
+ANSWER_AFTER_CHANGE_S = 1
+
 
 _DISTRIBUTE = "Copy the trust file to every component now. They read it again without a restart."
 
@@ -71,7 +73,8 @@ def init(
     Stop the processors first, and start them again with the trust file.
     """
     require_cryptography()
-    settings, path = kafka_settings(kafka), _trust_path(trust_file)
+    settings = kafka_settings(kafka)
+    path = _trust_path(trust_file)
     if path.exists():
         raise Stop(f"{path} already exists, and was not changed. Use `amends keys add` or `amends keys rotate`", USAGE)
     connect(settings)
@@ -145,10 +148,12 @@ def revoke(
 @app.command("show")
 def show(trust_file: TrustFile = None, as_json: AsJson = False, kafka: Kafka = None) -> None:
     """List the keys, and check the trust file against the cluster and the processors. A problem exits with code 4."""
-    settings, own_key = kafka_settings(kafka), load_settings(SigningSettings, "signing").key
+    settings = kafka_settings(kafka)
+    own_key = load_settings(SigningSettings, "signing").key
     keyring = Keyring(settings, str(_trust_path(trust_file)), None if own_key is None else own_key.get_secret_value())
     connect(settings)
-    trust, status = keyring.trust(), check_keyring(settings, keyring)
+    trust = keyring.trust()
+    status = check_keyring(settings, keyring)
     found = compare_processors(settings, trust, ANSWER_S)
     problems = *status.problems, *found.problems
     if as_json:

@@ -110,7 +110,8 @@ def _records(workflow: str | None, kafka: str | None) -> Iterator[LedgerRecord]:
 
 
 def _line(record: LedgerRecord) -> str:
-    event, at = record.fact, format_timestamp(record.appended_at_ms)
+    event = record.fact
+    at = format_timestamp(record.appended_at_ms)
     who, what = describe_ledger_event(event, {}) if event is not None else ("", f"UNREADABLE: {record.unreadable}")
     return f"{record.partition}:{record.offset}  {at}  {record.key}  {who}  {what}"
 

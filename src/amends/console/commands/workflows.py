@@ -250,7 +250,8 @@ def _note_children(backend: Backend, incidents: list[Incident], kafka: str | Non
         children += [name for name in map(find_awaited_child, found) if name and name not in children]
         own = [each for each in found if each.kind in CHILD_DECISIONS and not find_awaited_child(each)]
         if retryable := find_retryable_incidents(own, child):
-            undos, command = format_count(len(retryable), "abandoned undo"), follow_up("workflows retry", child, kafka)
+            undos = format_count(len(retryable), "abandoned undo")
+            command = follow_up("workflows retry", child, kafka)
             show_note(f"Not retried: {undos} of the child workflow {child!r}. Run: {command} --reason TEXT")
         elif own:
             show_note(f"The child workflow {child!r} needs a decision: {follow_up('workflows show', child, kafka)}")

@@ -13,7 +13,8 @@ from amends.schemas.inputs.durations import parse_duration
 def parse_request(fields: Mapping[str, str]) -> ActionRequest:
     """Return the request for a form that was built from an `ActionOption`. Raises Refused."""
     try:
-        action, target = Action(fields.get("action", "")), Target(fields.get("target", ""))
+        action = Action(fields.get("action", ""))
+        target = Target(fields.get("target", ""))
     except ValueError:
         raise Refused("the form names no known action or target: reload the page") from None
     version = fields.get("version", "")

@@ -57,7 +57,8 @@ class Refused(Exception):  # noqa: N818 - named after the condition
 
     def __init__(self, message: str, *, late: bool = False, related: tuple[str, ...] = ()) -> None:
         super().__init__(message)
-        self.late, self.related = late, related
+        self.late = late
+        self.related = related
 
 
 def build_resolutions(
@@ -161,7 +162,8 @@ def _check_argument_names(incident: Incident, resolution: IncidentDecision, entr
     contract = recorded_contract(incident.step_id, entries)
     if resolution.arguments is None or resolution.other_names or contract is None or contract.undo is None:
         return
-    given, known = decode_payload(resolution.arguments), contract.undo.arguments
+    given = decode_payload(resolution.arguments)
+    known = contract.undo.arguments
     if not known or not isinstance(given, dict):  # a contract without argument names gives nothing to compare
         return
     # A missing name is allowed: it may be optional, or a secret that the compensator supplies.

@@ -124,7 +124,8 @@ def delegate_to_ancestors(
 
 
 def _ancestors(subject: RollbackTarget, known: Mapping[Instance, RollbackTarget]) -> list[Instance]:
-    found, parent = list[Instance](), subject.parent
+    found = list[Instance]()
+    parent = subject.parent
     while parent is not None and parent in known and parent not in found:
         found.append(parent)
         parent = known[parent].parent

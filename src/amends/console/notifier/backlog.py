@@ -190,8 +190,10 @@ class PageBacklog:
         self._changed[page.incident.incident_id] = None
 
     def _store(self, page: Page) -> None:
-        name, cause = page.incident.incident_id, self.incidents.find_cause(page.incident)
-        before, self._pages[name] = self._pages.get(name), page
+        name = page.incident.incident_id
+        cause = self.incidents.find_cause(page.incident)
+        before = self._pages.get(name)
+        self._pages[name] = page
         if page.triggers:
             self._open_pages.setdefault(cause, {})[name] = None
             outage = self.incidents.outages.setdefault(cause, Outage(page.opened_at_ms))
@@ -254,7 +256,8 @@ class PageBacklog:
         if self._is_idle(subject):
             return None
         page = self._pages[subject]
-        current, cause = self.incidents.current(subject), self.incidents.find_cause(page.incident)
+        current = self.incidents.current(subject)
+        cause = self.incidents.find_cause(page.incident)
         is_over = page.triggers and (current is None or has_own_incident_ended(page, current))
         if is_over and len(self._open_pages[cause]) == 1:
             is_over = not self.incidents.continues(cause, page.opened_at_ms)

@@ -10,8 +10,10 @@ from enum import StrEnum
 from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS, doubled_ms
 from amends.schemas.text import escape_line
 
-PAUSE_MS, PAUSE_CAP_MS = 1_000, 60_000
-"""The pause after a failure, and its cap. The pause doubles with each consecutive failure."""
+# The pause after a failure, and its cap. The pause doubles with each consecutive failure.
+PAUSE_MS = 1_000
+PAUSE_CAP_MS = 60_000
+
 REFUSED_AGAIN_MS = 600_000
 
 _OF_THE_PAGE = frozenset({400, 409, 413, 422})

@@ -52,7 +52,8 @@ class SinkConsumer:
         self._publisher = publisher
         self._stop = stop
         self._key_prefix = f"{sink.name}:".encode()
-        post, gap_ms = PagePoster(sink, settings.request_ms), 60_000 // settings.requests_per_minute
+        post = PagePoster(sink, settings.request_ms)
+        gap_ms = 60_000 // settings.requests_per_minute
         self._policy = settings.policy_for(sink)
         self.sender = PageSender(
             sink.name,
@@ -110,18 +111,22 @@ class SinkConsumer:
     def _reset(self, partitions: list[TopicPartition]) -> None:
         if self._work is not None:
             self._work.close()
-        self._work, self.sender.backlog, self.problem = None, PageBacklog(self._policy), JOINING
+        self.sender.backlog = PageBacklog(self._policy)
+        self._work = None
+        self.problem = JOINING
 
     def _stand_by(self) -> Generator[None, None, None]:
         log.info("%s: standing by, because another notifier sends the pages", self.sender.sink)
         while True:
-            self.polled_at_ms, self.problem = monotonic_ms(), ""
+            self.polled_at_ms = monotonic_ms()
+            self.problem = ""
             self._stop.wait(POLL_MS / 1000)
             yield
 
     def _lead(self) -> Generator[None, None, None]:
         """Rebuild the backlog and then send pages. Yields after each batch, and directly before each request."""
-        topics, sender = self._kafka.topics, self.sender
+        topics = self._kafka.topics
+        sender = self.sender
         ends: dict[TopicPartition, int] = {}
         with PartitionReader(self._kafka) as reader:
             for topic, take in ((topics.pages, self._recall), (topics.incidents, sender.observe)):
@@ -149,7 +154,8 @@ class SinkConsumer:
                 yield
                 if not self._stop.is_set():
                     sender.deliver()
-                    self.polled_at_ms, self.problem = monotonic_ms(), ""
+                    self.polled_at_ms = monotonic_ms()
+                    self.problem = ""
 
     def _expire_pages(self) -> Generator[None, None, None]:
         """Delete this sink's resolved pages that are older than the ledger's retention.
@@ -158,7 +164,8 @@ class SinkConsumer:
         its incident. They never delete that of a tool or lane.
         """
         stored: set[bytes] = set()
-        topic, before_ms = self._kafka.topics.pages, time.time_ns() // 1_000_000 - self._kafka.ledger_retention_ms
+        topic = self._kafka.topics.pages
+        before_ms = time.time_ns() // 1_000_000 - self._kafka.ledger_retention_ms
 
         def is_expired(record: Record) -> bool:
             pages: list[Page] = []

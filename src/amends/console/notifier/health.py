@@ -31,7 +31,8 @@ def _detail(sender: PageSender) -> dict[str, object]:
 
 
 def _problem(sender: PageSender, now_ms: int, stall_ms: int) -> str:
-    backlog, pace = sender.backlog, sender.pace
+    backlog = sender.backlog
+    pace = sender.pace
     if backlog.waiting and pace.failures and now_ms - pace.failing_since_ms >= stall_ms:
         failing_s = (now_ms - pace.failing_since_ms) // 1000
         return f"requests have been failing for {failing_s} s ({pace.message}) and pages are pending"

@@ -155,7 +155,8 @@ class IncidentIndex:
         return (each for name in self._open.get(cause, ()) for each in self._records[name].values() if is_open(each))
 
     def _put(self, record: Incident) -> None:
-        cause, records = self.find_cause(record), self._records.setdefault(record.incident_id, {})
+        cause = self.find_cause(record)
+        records = self._records.setdefault(record.incident_id, {})
         for other in records.values():
             if self.find_cause(other) != cause:  # the partitions of a breaker can name different lanes
                 self._index(other, is_open=False)
@@ -169,7 +170,8 @@ class IncidentIndex:
         self._index(record, is_open=any(map(is_open, records.values())))
 
     def _index(self, incident: Incident, *, is_open: bool) -> None:
-        name, workflow_id = incident.incident_id, incident.workflow_id
+        name = incident.incident_id
+        workflow_id = incident.workflow_id
         if workflow_id and incident.kind in CHILD_DECISIONS:
             _set_member(self._undecided, workflow_id, name, is_member=is_open)
             for parent in self._parents.get(workflow_id, ()):
@@ -191,7 +193,8 @@ def _set_member(groups: dict[Key, dict[str, None]], key: Key, name: str, *, is_m
 
 def find_page_cause(incident: Incident) -> Cause:
     """Return an incident's cause. Records of no workflow are split by hour, so that an old one silences no other."""
-    cause, hour = find_cause(incident), incident.opened_at_ms // 3_600_000
+    cause = find_cause(incident)
+    hour = incident.opened_at_ms // 3_600_000
     return replace(cause, tool=f"(hour {hour})") if is_unattributed_record(incident) else cause
 
 

@@ -155,7 +155,8 @@ class NotifierSettings(Section):
     def sinks(self, source: str) -> list[Sink]:
         """Return the configured sinks. `source` identifies this installation in their pages."""
         found: list[Sink] = []
-        console, secret = self.console_url or "", self.webhook_secret
+        console = self.console_url or ""
+        secret = self.webhook_secret
         for escalations_only, routing_key, webhook_url, slack_url in (
             (False, self.pagerduty_routing_key, self.webhook_url, self.slack_url),
             (True, self.escalation_pagerduty_routing_key, self.escalation_webhook_url, self.escalation_slack_url),

@@ -115,11 +115,13 @@ class Webhook:
         return _name("webhook", self)
 
     def request(self, page: Page, now_ms: int) -> SinkRequest:
-        key, event = page_dedup_key(page, self.source), "triggered" if page.triggers else "resolved"
+        key = page_dedup_key(page, self.source)
+        event = "triggered" if page.triggers else "resolved"
         data = {"key": key, "source": self.source, "title": page_title(page), "text": page_text(page, self.console_url)}
         when = {"timestamp": at} if (at := page_time(page)) else {}
         body = _json({"type": f"page.{event}", **when, "data": {**data, **_fields(page, self.console_url)}})
-        name, at_s = f"{key}-{event}", now_ms // 1000
+        name = f"{key}-{event}"
+        at_s = now_ms // 1000
         name += f"-{page.escalations}" if page.triggers and page.escalations else ""
         signature = sign(name, at_s, body, self.secret)
         headers = {"webhook-id": name, "webhook-timestamp": str(at_s), "webhook-signature": signature}
@@ -170,7 +172,8 @@ def _name(kind: str, sink: Sink) -> str:
 
 
 def _fields(page: Page, console_url: str) -> dict[str, object]:
-    incident, impact = page.incident, page.impact or Impact(page.incident)
+    incident = page.incident
+    impact = page.impact or Impact(page.incident)
     return {
         "incident_id": incident.incident_id,
         "kind": incident.kind,

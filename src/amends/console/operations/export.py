@@ -102,7 +102,8 @@ class _WorkflowTrees:
         if workflow_id not in self._links:
             return Relatives()
         if workflow_id not in self._merged:
-            tree, queue = {workflow_id}, [workflow_id]
+            tree = {workflow_id}
+            queue = [workflow_id]
             while queue:
                 new = self._links[queue.pop()] - tree
                 tree |= new

@@ -152,7 +152,8 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
         else:
             if run is runs[-1] and waiting and _is_from_agent(event):
                 merged = {each[0].offset: each for each in (*run.entries, *waiting)}
-                run.entries, waiting = [merged[offset] for offset in sorted(merged)], []
+                run.entries = [merged[offset] for offset in sorted(merged)]
+                waiting = []
             run.entries.append(entry)
     close_waiting(waiting)
     return runs
@@ -250,7 +251,8 @@ def _list_reported_tools(events: Sequence[Fact]) -> set[str]:
 
 def _closes_other_step(events: Sequence[Fact], calls: Sequence[ExportedCall]) -> bool:
     """Return whether an operator has closed a step that is not a call, and so stands for a child workflow."""
-    own, closing = {None, *(call.step_id for call in calls)}, (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
+    own = {None, *(call.step_id for call in calls)}
+    closing = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
     return any(isinstance(e, Resolution) and e.decision in closing and e.step_id not in own for e in events)
 
 
@@ -273,7 +275,8 @@ def _replay(workflow_id: str, run: _Run, *, then_roll_back: bool = False) -> Wor
         if not record.ignored:
             replay.apply(record._replace(offset=record.offset - found_at + started), event)
     if then_roll_back and (state := replay.find_run(started)) is not None:
-        last, status = run.entries[-1][0], WorkflowStatus.ROLLBACK_REQUESTED
+        last = run.entries[-1][0]
+        status = WorkflowStatus.ROLLBACK_REQUESTED
         request = WorkflowEvent(workflow_id, state.header.epoch, status, workflow_offset=started, writer=Party.PERSON)
         replay.apply(StoredRecord(last.offset - found_at + started + 1, last.appended_at_ms, last.key, None), request)
     runs = replay.runs()

@@ -24,7 +24,8 @@ class SharedProcessorSettings(Section):
 
 def load_processor_settings(kafka: KafkaSettings | None = None) -> SharedProcessorSettings:
     """Load them from the environment, the settings file and the `amends up` of `kafka`. Raises SettingsWrong."""
-    model, file = SharedProcessorSettings, os.environ.get(FILE_VARIABLE, "").strip()
+    model = SharedProcessorSettings
+    file = os.environ.get(FILE_VARIABLE, "").strip()
     try:
         return model.model_validate(
             from_dev_server("processor", kafka, os.environ)

@@ -110,7 +110,8 @@ def read_workflow_status(
     Args:
         workflows: Asks the processor if the scan would be long.
     """
-    topic, key = settings.topics.workflows, record_key(workflow_id)
+    topic = settings.topics.workflows
+    key = record_key(workflow_id)
     with open_reader(settings) as reader:
         tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
         if workflows and (status := workflows.find_status(reader, workflow_id, tp.partition, archived_too=False)):
@@ -123,7 +124,8 @@ def read_run_records(
     settings: KafkaSettings, workflow_id: str, from_offset: int, workflows: WorkflowReader
 ) -> list[Record]:
     """Return the ledger records of a workflow's run that are still stored, from `from_offset`. Raises KafkaFault."""
-    topic, key = settings.topics.ledger, record_key(workflow_id)
+    topic = settings.topics.ledger
+    key = record_key(workflow_id)
     with open_reader(settings) as reader:
         tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
         oldest, end = reader.watermarks(tp)

@@ -21,7 +21,9 @@ def read_tree(settings: KafkaSettings, workflow_id: str, started_at_ms: int) -> 
 
     Each generation costs one scan of its partitions, from the time at which the workflow started.
     """
-    topic, found, scanned = settings.topics.ledger, dict[tuple[int, int], Record](), 0
+    topic = settings.topics.ledger
+    found = dict[tuple[int, int], Record]()
+    scanned = 0
     seen = generation = {record_key(workflow_id)}
     with open_reader(settings) as reader:
         count = reader.partitions_of(topic)
@@ -45,7 +47,8 @@ def _select(records: Iterable[Record], keys: set[bytes]) -> Iterator[Record]:
     """Yield the records with these keys, and those around an idle gap, which decides whether a lease has expired."""
     last: dict[int, Record] = {}
     for record in records:
-        before, last[record.partition] = last.get(record.partition, record), record
+        before = last.get(record.partition, record)
+        last[record.partition] = record
         if record.appended_at_ms - before.appended_at_ms >= IDLE_GAP_MIN_MS:
             yield from (before, record)
         elif record.key in keys:

@@ -51,7 +51,8 @@ class BulkRollbacks:
         return self._service.runs.warn(run)
 
     def preview(self, wanted: BulkFilter, by: str) -> Bulk:
-        source, now_ms = self._service.runs, self._service.clock()
+        source = self._service.runs
+        now_ms = self._service.clock()
         source.state.refresh()
         selected = select_runs(wanted, Context(source.state, by, now_ms))[::-1]
         if len(selected) > MEMBERS_MAX:
@@ -60,7 +61,9 @@ class BulkRollbacks:
             )
         trees = source.read_trees(run.instance for run, why in selected if not why)
         candidates = [_as_candidate(run, trees.get(run.instance, {})) for run, why in selected if not why]
-        notices, evicted, read_to = list[str](), None, dict[str, int]()
+        notices = list[str]()
+        evicted = None
+        read_to = dict[str, int]()
         if source.store is None:
             members = build_members(candidates, (), (), now_ms, is_urgent=True)
             notices.append(
@@ -72,7 +75,8 @@ class BulkRollbacks:
             with source.store.reading_runs() as runs:
                 others = scan_others(runs, candidates, notices, OTHERS_MAX)
                 members = build_members(candidates, (), others, now_ms, is_urgent=True)
-                evicted, read_to = runs.count_evicted(terms, wanted.since_ms or 0), read_ends(runs)
+                evicted = runs.count_evicted(terms, wanted.since_ms or 0)
+                read_to = read_ends(runs)
         left = (Member(0, *run.instance, MemberStatus.SKIPPED, run.agent_id, note=why) for run, why in selected if why)
         members += [replace(each, number=number) for number, each in enumerate(left, len(members))]
         notices = [*_describe_reach(0 if wanted.open_only else evicted), *notices, *_warn_of_order(members, trees)]
@@ -90,7 +94,8 @@ class BulkRollbacks:
             rewind = service.resume(bulk_id, by, login=login)
         elif before.count:
             rewind = service.start(bulk_id, before.version, by, reason, login=login)
-        is_repeat, begun = rewind == before and bool(before.started_by), -1
+        is_repeat = rewind == before and bool(before.started_by)
+        begun = -1
         while begun != (begun := count_begun(service.get(bulk_id))):
             service.advance(only=bulk_id)
         bulk = self._read(bulk_id)
@@ -161,15 +166,18 @@ def _as_bulk(rewind: Rewind, members: Sequence[Member]) -> Bulk:
 
 
 def _as_bulk_member(rewind: Rewind, member: Member) -> BulkMember:
-    state, note = _STATES.get(member.status, MemberState.SKIPPED), member.note
+    state = _STATES.get(member.status, MemberState.SKIPPED)
+    note = member.note
     is_waiting = member.status is MemberStatus.READY and not member.is_running
     needs_second = is_waiting and rewind.status is RewindStatus.NEEDS_SECOND
     if member.is_elsewhere:
         state = MemberState.SKIPPED
     elif member.status in IN_PROGRESS and not member.is_written:
-        state, note = MemberState.MAYBE_WRITTEN if rewind.problem else MemberState.READY, rewind.problem
+        state = MemberState.MAYBE_WRITTEN if rewind.problem else MemberState.READY
+        note = rewind.problem
     elif needs_second:  # to a client, the state NEEDS_SECOND means that a decision has been written
-        state, note = MemberState.NOT_WRITTEN, f"It waits for a second operator. {rewind.second_person}"
+        state = MemberState.NOT_WRITTEN
+        note = f"It waits for a second operator. {rewind.second_person}"
     elif member.status is MemberStatus.READY:  # it has a note while it waits for a stuck one
         note = rewind.message if rewind.status in (RewindStatus.PAUSED, RewindStatus.STOPPED) else note
         state = MemberState.NOT_WRITTEN if note else MemberState.READY

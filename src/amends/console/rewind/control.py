@@ -67,7 +67,10 @@ class Rollbacks:
         database: Database | None = None,
         secret: bytes = b"",
     ) -> None:
-        self.runs, self.clock, self._ledger, self._limits = runs, clock, ledger, limits
+        self.runs = runs
+        self.clock = clock
+        self._ledger = ledger
+        self._limits = limits
         self._rewinds = RewindStore(database or MemoryDatabase(), secret)
         self._runners: dict[str, Runner] = {}
         self._advancing = threading.Lock()
@@ -133,14 +136,16 @@ class Rollbacks:
         trees = {run: t for run, t in self.runs.read_trees(runs).items() if not any(f.is_running for f in t.values())}
         if not trees:
             return {}
-        awaited, now_ms = self._find_members(lambda each: each.status is RewindStatus.NEEDS_SECOND), self.clock()
+        awaited = self._find_members(lambda each: each.status is RewindStatus.NEEDS_SECOND)
+        now_ms = self.clock()
         refused = {run: why for run, tree in trees.items() if (why := controls.explain_awaited(tree, awaited))}
         if self._limits.applies_to_all and not self._restore(RESTORE_WAIT_S):
             refused = dict.fromkeys(trees, _UNREAD)
         elif self._limits.applies_to_all:
             counted = self._find_members(lambda each: each.status is RewindStatus.RUNNING and each.filter is not None)
             alone = {run: tree for run, tree in trees.items() if run not in refused and run not in counted}
-            single, since_ms = controls.as_single(alone, by, now_ms), now_ms - controls.ALONE_WITHIN_MS
+            single = controls.as_single(alone, by, now_ms)
+            since_ms = now_ms - controls.ALONE_WITHIN_MS
             explain = partial(self._limits.explain, single, by)
             if dry_run or not alone:
                 why = explain(self._rewinds.started_since(since_ms))
@@ -204,7 +209,8 @@ class Rollbacks:
             self._ledger.check([build_rollback_event(target, OperatorRequest(by, reason), self.clock())])
         except SettingsWrong as wrong:
             raise Refused(str(wrong)) from None
-        now_ms, members = self.clock(), self._rewinds.all_members(rewind_id)
+        now_ms = self.clock()
+        members = self._rewinds.all_members(rewind_id)
         ended = self._read_ended(members)
         members = [ended.get(each.number, each) for each in members]
         counted = self._limits.with_counted(self._rewinds.read(rewind_id, now_ms).rewind, members).counted

@@ -159,7 +159,8 @@ def start(
     is_waiting = rewind.status is RewindStatus.NEEDS_SECOND
     is_confirmation = is_waiting and not rewind.started_by.startswith(TOKEN_PREFIX)
     if is_waiting and not is_confirmation:  # the first person takes the token's place
-        reason, second_person = reason or rewind.reason, rewind.second_person
+        reason = reason or rewind.reason
+        second_person = rewind.second_person
     if by.startswith(TOKEN_PREFIX) and (is_confirmation or (second_person and rewind.filter is None)):
         why = second_person or rewind.second_person
         raise Refused(f"Nothing was written. {why} So it needs two people, and an API token is not a person.")

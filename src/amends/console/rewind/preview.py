@@ -66,7 +66,8 @@ def build_members(
     order = find_order([own if each.cause in _ORDERED else [] for each, own in zip(candidates, calls, strict=True)])
     causes = [each.cause or (SkipCause.INTERLEAVED if n in order.unsafe else None) for n, each in enumerate(candidates)]
     to_undo = [own if cause is None else [] for cause, own in zip(causes, calls, strict=True)]
-    later, rollbacks = LaterUses[LaterUse](to_undo), OtherRollbacks(to_undo)
+    later = LaterUses[LaterUse](to_undo)
+    rollbacks = OtherRollbacks(to_undo)
     for other in others:
         later.add(other.use, other.calls)
         rollbacks.add(other.use.workflow_id, other.reversals, is_awaited=False)
@@ -81,7 +82,9 @@ def build_members(
     numbers = {index: number for number, index in enumerate(order.sequence)}
     members = []
     for index, number in numbers.items():
-        row, tree, cause = candidates[index].row, candidates[index].tree, causes[index]
+        row = candidates[index].row
+        tree = candidates[index].tree
+        cause = causes[index]
         outside = _name_resources(later.find(index))
         why = (
             explain_rollback(name)
@@ -178,7 +181,8 @@ def leave_out_members(
 
 def with_preview(rewind: Rewind, members: Sequence[Member]) -> Rewind:
     """Return the rewind with the totals of a preview that has these members."""
-    included, depths = [each for each in members if is_included(each)], list[int]()
+    included = [each for each in members if is_included(each)]
+    depths = list[int]()
     for each in members:
         depths.append(max((depths[number] for number in each.after), default=0) + is_included(each))
     impact = build_impact([each.impact.tools for each in included])

@@ -37,7 +37,8 @@ from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import format_count
 
 INCIDENTS_MAX = 5
-_RECOUNTS_MAX, _RECEIPTS_MAX = 5, 1_000
+_RECOUNTS_MAX = 5
+_RECEIPTS_MAX = 1_000
 IN_PROGRESS = (MemberStatus.ROLLING_BACK, MemberStatus.STUCK)
 BEGUN = (*IN_PROGRESS, *ENDED)
 _REMAINING = frozenset(Fate) - GONE
@@ -85,7 +86,8 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         note = "It has expired from the ledger, so the result of its rollback is not known."
         status = member.status if member.cause else MemberStatus.PARTLY_UNDONE
         return replace(member, status=status, note=note, incidents=(), is_cleared=True)
-    root, calls = next(iter(tree.values())), list_unsettled(tree, member.settled)
+    root = next(iter(tree.values()))
+    calls = list_unsettled(tree, member.settled)
     incidents = sorted((each for each in incidents if each[1] != CLOSING), key=lambda each: each[1] == CHILD_WAITS)
     is_stuck = root.needs_operator or any(not root.is_rolled_back or not of_step for _, _, of_step in incidents)
     is_stuck &= not root.has_finished_rollback
@@ -95,7 +97,8 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         return member
     results = sum_calls(calls, now_ms)
     remaining = ", ".join(f"{each.tool} ({FATE_TEXTS[each.fate]})" for each in results if each.fate not in GONE)
-    status, note = MemberStatus.ROLLING_BACK, ""
+    status = MemberStatus.ROLLING_BACK
+    note = ""
     if root.has_finished_rollback:
         status = MemberStatus.PARTLY_UNDONE if remaining else MemberStatus.UNDONE
         note = f"Its rollback has ended. These calls remain in effect: {remaining}." if remaining else ""
@@ -103,9 +106,11 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
             note += " A child was not rolled back, for example because other callers share it."
     elif is_stuck:
         titles = dict.fromkeys(f"{find_kind(kind).title}." for _, kind, _ in incidents)
-        status, note = MemberStatus.STUCK, " ".join(["Its rollback needs an operator.", *titles])
+        status = MemberStatus.STUCK
+        note = " ".join(["Its rollback needs an operator.", *titles])
     if member.conflict:
-        status, note = MemberStatus.NEEDS_CHECK if status in ENDED else status, f"{member.conflict} {note}"
+        status = MemberStatus.NEEDS_CHECK if status in ENDED else status
+        note = f"{member.conflict} {note}"
     if recounts := [f"{call.recount}." for call in calls if call.recount]:
         note = " ".join([note.strip(), *list(dict.fromkeys(recounts))[:_RECOUNTS_MAX]])
     note = f"{ELSEWHERE} {note.strip()}" if member.is_elsewhere else note
@@ -146,12 +151,16 @@ def find_turns(members: Sequence[Member], *, is_urgent: bool = False, has_stalle
 
     In an urgent rollback, only a member that overwrites waits for a stuck one, or keeps waiting once it `has_stalled`.
     """
-    free, changed, ready, blocked = list[Member](), dict[int, Member](), 0, 0
+    free = list[Member]()
+    changed = dict[int, Member]()
+    ready = 0
+    blocked = 0
     pending: set[int] = set()
     stuck: dict[int, Member] = {}  # by the number of a member that waits for it, directly or not
     stale: dict[int, Member] = {}
     for member in members:
-        number, after = member.number, member.after
+        number = member.number
+        after = member.after
         waits = not pending.isdisjoint(after)
         if member.cause is SkipCause.CHANGED or (stale and member.status not in BEGUN):
             source = next((stale[n] for n in after if n in stale), member)
@@ -164,12 +173,15 @@ def find_turns(members: Sequence[Member], *, is_urgent: bool = False, has_stalle
         blocker = next((stuck[n] for n in after if n in stuck), None) if stuck else None
         if is_followed(member) and not member.is_cleared:
             is_stuck = member.status is MemberStatus.STUCK or bool(member.incidents)
-            waits, blocker = waits or not (is_urgent and is_stuck), member if is_stuck else blocker
+            waits = waits or not (is_urgent and is_stuck)
+            blocker = member if is_stuck else blocker
         elif member.status is MemberStatus.READY:
             is_strict = not is_urgent or member.overwrites
             holder = blocker if is_strict and not member.is_running else None
             free += [member] * (member.is_running or not (holder or (waits and (is_strict or not has_stalled))))
-            waits, ready, blocked = True, ready + 1, blocked + (holder is not None)
+            waits = True
+            ready = ready + 1
+            blocked = blocked + (holder is not None)
             note = "" if holder is None else f"It waits for the newer workflow {holder.workflow_id}, which is stuck."
             if note != member.note:
                 changed[number] = replace(member, note=note)

@@ -17,7 +17,8 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
 
 NAMED_MAX = 100
-_RECORDS_MAX, _CHARACTERS_MAX = 3, 60
+_RECORDS_MAX = 3
+_CHARACTERS_MAX = 60
 
 
 def name_record(workflow: Workflow, step: Step) -> str:

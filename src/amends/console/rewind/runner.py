@@ -31,12 +31,14 @@ from amends.kafka.errors import KafkaFault
 from amends.schemas.facts import Resolution
 from amends.schemas.rules.operator_actions import BULK_ID, CONFIRMED_BY, EARLIER_WRITERS, STARTED_BY
 
-IN_FLIGHT_MIN, IN_FLIGHT_MAX, QUEUE_MS = 16, 1_000, 1_000
-"""As many rollbacks run at once as have finished within `QUEUE_MS`, between these limits.
+# As many rollbacks run at once as have finished within `QUEUE_MS`, between these limits.
+#
+# Lanes and rate limits serve undos in order, so an ordinary rollback waits for about that long at any rate. Half of it
+# halves a rewind's rate, because the console then learns too late that a rollback has ended.
+IN_FLIGHT_MIN = 16
+IN_FLIGHT_MAX = 1_000
+QUEUE_MS = 1_000
 
-Lanes and rate limits serve undos in order, so an ordinary rollback waits for about that long at any rate. Half of it
-halves a rewind's rate, because the console then learns too late that a rollback has ended.
-"""
 TOP_UP_MS = 1_000
 """How long free slots may wait for more, so that the processor replays many workflows in one pass over the ledger."""
 QUIET_AFTER_MS = 5_000
@@ -52,13 +54,21 @@ class Runner:
     def __init__(
         self, lease: Lease, rewinds: RewindStore, runs: Runs, ledger: Ledger, clock: Callable[[], int]
     ) -> None:
-        self.lease, self.is_over = lease, False
-        self._rewinds, self._runs, self._state, self._ledger, self._clock = rewinds, runs, runs.state, ledger, clock
+        self.lease = lease
+        self.is_over = False
+        self._rewinds = rewinds
+        self._runs = runs
+        self._state = runs.state
+        self._ledger = ledger
+        self._clock = clock
         self._is_urgent = False
         self._members: list[Member] = []
         self._seen: dict[int, object] = {}  # what each followed member was last worked out from
-        self._renewed_at_ms, self._changed_at_ms, self._begun_at_ms = clock(), clock(), 0
-        self._retention, self._retention_at_ms = Retention(), 0
+        self._renewed_at_ms = clock()
+        self._changed_at_ms = clock()
+        self._begun_at_ms = 0
+        self._retention = Retention()
+        self._retention_at_ms = 0
         self._abandoned_run = lease.run if lease.unattended_ms > RESUMED_WITHIN_MS else None
         self._watch: UseWatch | None = None
         self._turns: progress.Turns | None = None
@@ -68,13 +78,15 @@ class Runner:
     def advance(self, may_operate: Callable[[str], bool]) -> bool:
         """Do what can be done now, and return whether there will soon be more to do. Raises StoreError."""
         row = self._rewinds.read(self.lease.bulk_id, self._clock())
-        rewind, run = row.rewind, row.run
+        rewind = row.rewind
+        run = row.run
         if row.holder != self.lease.holder or run is None:
             self.is_over = True
             return False
         self._members = self._members or self._rewinds.all_members(rewind.id)
         self._is_urgent = rewind.filter is not None
-        pause_reason, saved = self._find_pause_reason(run, may_operate), None
+        pause_reason = self._find_pause_reason(run, may_operate)
+        saved = None
         try:
             changed = self._follow(rewind)
             batch = self._choose(rewind, self._find_turns(changed).free, changed)
@@ -113,7 +125,8 @@ class Runner:
 
     def _forget(self) -> None:
         """Drop what was worked out for changes that were not saved."""
-        self._seen, self._turns = {}, None
+        self._seen = {}
+        self._turns = None
 
     def _find_pause_reason(self, run: Run, may_operate: Callable[[str], bool]) -> str:
         if not may_operate(run.login):
@@ -132,7 +145,8 @@ class Runner:
             found = self._read_changed([member for member, *_ in found])
         ended = [(member, tree) for member, tree, *_ in found if tree and progress.has_just_ended(member, tree)]
         conflicts = self._find_conflicts(rewind, ended)
-        now_ms, changed = self._clock(), {}
+        now_ms = self._clock()
+        changed = {}
         for member, tree, incidents, basis in found:
             if self._is_urgent and tree is None and _is_unwritten(member):  # it is stopped even without a replay
                 continue
@@ -190,16 +204,19 @@ class Runner:
     def _begin(self, rewind: Rewind, batch: Sequence[Member]) -> dict[int, Member]:
         """Return the members as begun, or as skipped if they turn out to have changed, by number."""
         self._state.refresh()
-        trees, now_ms = self._runs.read_trees(list_runs(each)[0] for each in batch), self._clock()
+        trees = self._runs.read_trees(list_runs(each)[0] for each in batch)
+        now_ms = self._clock()
         if (self._is_urgent and not rewind.confirmed_by) or (store := self._runs.store) is None:
             return {m.number: progress.begin_member(m, trees.get(list_runs(m)[0]), is_urgent=True) for m in batch}
         if now_ms - self._retention_at_ms >= RETENTION_EVERY_MS:
-            self._retention, self._retention_at_ms = read_retention(store, with_time=False), now_ms
+            self._retention = read_retention(store, with_time=False)
+            self._retention_at_ms = now_ms
         watch = self._open_watch(rewind, store)
         watch.catch_up()
         with store.reading_runs() as runs:
             rows = runs.by_ids(name for each in batch for name, _ in list_runs(each))
-        expired, begun = {row.id for row in rows if not self._retention.has(row)}, {}
+        expired = {row.id for row in rows if not self._retention.has(row)}
+        begun = {}
         starts = {(row.id, row.started_at_ms) for row in rows}  # a replaced ledger may have another run at the offset
         expired.update(list_runs(m)[0] for m in batch if (list_runs(m)[0], m.started_at_ms) not in starts)
         for each in batch:
@@ -227,7 +244,8 @@ class Runner:
         if pause_reason:  # no request is written now, so a member without one has not begun
             unwritten = filter(_is_unwritten, [changed.get(each.number, each) for each in self._members])
             changed |= {m.number: replace(m, status=MemberStatus.READY, note="", results=()) for m in unwritten}
-        turns, now_ms = self._find_turns(changed) if pause_reason or not self._turns else self._turns, self._clock()
+        turns = self._find_turns(changed) if pause_reason or not self._turns else self._turns
+        now_ms = self._clock()
         members = [changed.get(each.number, each) for each in self._members] if changed else self._members
         rewind = progress.with_results(seen, members) if changed else seen
         if any(each.is_covered for each in changed.values()):
@@ -241,14 +259,18 @@ class Runner:
                 if row.holder != self.lease.holder or row.rewind != seen:
                     self._forget()
                     return None
-                row.rewind, row.members, row.holder = rewind, list(changed.values()), row.holder if has_work else ""
+                row.members = list(changed.values())
+                row.rewind = rewind
+                row.holder = row.holder if has_work else ""
                 if self._runs.store is not None and _has_finished_short(rewind, members):
                     row.activity = "amends", Activity.STOP_REWIND, "the rest was skipped or rolled back elsewhere"
         self._ended_at_ms += [now_ms] * self._count_ended(changed)
-        self._members, self.is_over = members, not has_work
+        self._members = members
+        self.is_over = not has_work
         self._changed_at_ms = now_ms if changed else self._changed_at_ms
         if has_work and now_ms - self._renewed_at_ms >= LEASE_MS // 5:
-            self._renewed_at_ms, self.is_over = now_ms, not self._rewinds.renew(self.lease, now_ms)
+            self.is_over = not self._rewinds.renew(self.lease, now_ms)
+            self._renewed_at_ms = now_ms
         return None if self.is_over else rewind
 
     def _write(self, rewind: Rewind, run: Run) -> dict[int, Member]:
@@ -259,10 +281,13 @@ class Runner:
         unwritten = [each for each in self._members if _is_unwritten(each)]
         if not unwritten:
             return {}
-        context, request = Context(self._state, run.by, self._clock()), OperatorRequest(run.by, run.reason)
+        context = Context(self._state, run.by, self._clock())
+        request = OperatorRequest(run.by, run.reason)
         marks = {BULK_ID: rewind.id, **({CONFIRMED_BY: rewind.confirmed_by} if rewind.confirmed_by else {})}
         marks |= {STARTED_BY: rewind.started_by} if rewind.started_by != run.by else {}
-        awaited, events, accepted = progress.find_awaited(self._members), [], list[Resolution]()
+        awaited = progress.find_awaited(self._members)
+        events = []
+        accepted = list[Resolution]()
         for each in unwritten:
             target = RollbackTarget(each.workflow_id, each.workflow_offset, None)
             event = build_rollback_event(target, request, context.now_ms)

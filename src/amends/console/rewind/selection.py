@@ -130,7 +130,8 @@ def find_candidates(runs: RunReader, selection: Selection, retention: Retention)
 
 
 def _match_period(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCause | None]:
-    terms, since_ms = _list_terms(selection), selection.since_ms or 0
+    terms = _list_terms(selection)
+    since_ms = selection.since_ms or 0
     rows = runs.select(terms, since_ms, selection.before_ms, RUNS_MAX + 1)
     if len(rows) > RUNS_MAX:
         raise Refused(_TOO_MANY)
@@ -139,8 +140,12 @@ def _match_period(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCau
 
 
 def _match_ids(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCause | None]:
-    terms, since_ms, before_ms = _list_terms(selection), selection.since_ms, selection.before_ms
-    causes, matched, latest = dict[RunRow, SkipCause | None](), set[str](), dict[str, RunRow]()
+    terms = _list_terms(selection)
+    since_ms = selection.since_ms
+    before_ms = selection.before_ms
+    causes = dict[RunRow, SkipCause | None]()
+    matched = set[str]()
+    latest = dict[str, RunRow]()
     for row in sorted(runs.by_ids(selection.ids), key=lambda row: row.sort, reverse=True):
         latest.setdefault(row.workflow_id, row)
         is_within = (since_ms or 0) <= row.started_at_ms and (before_ms is None or row.started_at_ms < before_ms)
@@ -151,7 +156,8 @@ def _match_ids(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCause 
 
 
 def _has_called_since(tree: RunTree, row: RunRow, selection: Selection) -> bool:
-    since_ms, before_ms = selection.since_ms or 0, selection.before_ms or 2**63
+    since_ms = selection.since_ms or 0
+    before_ms = selection.before_ms or 2**63
     return row.id in tree and any(since_ms <= call.at_ms < before_ms for call in list_unsettled(tree))
 
 
@@ -178,7 +184,8 @@ def scan_others(
     calls = [call for each in candidates if each.cause is None for call in list_unsettled(each.tree)]
     if not calls:
         return
-    since_ms, own = min(call.at_ms for call in calls), {run for each in candidates for run in each.tree}
+    since_ms = min(call.at_ms for call in calls)
+    own = {run for each in candidates for run in each.tree}
     limit = limit or SCANNED_MAX
     rows = runs.select({}, 0, None, limit + len(own), changed_since_ms=since_ms)
     if len(rows) == limit + len(own):

@@ -81,7 +81,9 @@ class RewindService(Rollbacks):
             cannot_undo: Leave out all members with a call that cannot be undone.
         """
         require_name(by)
-        seen, leave, back = self._rewinds.read(rewind_id, self.clock()).rewind, set(workflow_ids), set(put_back)
+        seen = self._rewinds.read(rewind_id, self.clock()).rewind
+        leave = set(workflow_ids)
+        back = set(put_back)
         controls.require_not_started(seen)
         members = self._rewinds.all_members(rewind_id)
         _require_members(members, leave | back)
@@ -111,7 +113,8 @@ class RewindService(Rollbacks):
         with self._rewinds.changing(rewind_id, self.clock()) as row:
             if row.rewind != seen or row.holder:
                 raise Conflict("another operator has just changed this rewind. Review it again")
-            row.rewind, row.run = preview, None
+            row.rewind = preview
+            row.run = None
             if seen.status is RewindStatus.NEEDS_SECOND:
                 row.activity = by, Activity.REJECT_REWIND, "its selection was changed, so it must be requested again"
             row.members = [new for new, old in zip(after, members, strict=True) if new != old]

@@ -71,7 +71,8 @@ class RewindStore(LeasedActions):
 
     def add(self, rewind: Rewind, members: Sequence[Member]) -> None:
         """Store a preview. Beyond the limits, delete the oldest previews that no operator has started."""
-        text, now_ms = self._json.encode(rewind, "rewind", rewind.id), rewind.created_at_ms
+        text = self._json.encode(rewind, "rewind", rewind.id)
+        now_ms = rewind.created_at_ms
         rows = self._encode_members(rewind.id, members)
         with self._database.writing() as db:
             total = len(rows)
@@ -126,7 +127,8 @@ class RewindStore(LeasedActions):
 
         They are stored as a rewind with -1 members, which only the limits for one person read.
         """
-        at_ms, text = single.started_at_ms, self._json.encode(single, "rewind", single.id)
+        at_ms = single.started_at_ms
+        text = self._json.encode(single, "rewind", single.id)
         with self._database.writing() as db:
             db.lock(_STARTING)
             if not (why := explain(self._list(db, "started_at_ms > ?", max(since_ms, 0)))):
@@ -229,7 +231,8 @@ class RewindStore(LeasedActions):
             if change.holder == UNCLAIMED:
                 db.execute("UPDATE shared_rewinds SET lease_until_ms = ? WHERE id = ?", now_ms, rewind_id)
             if (change.rewind, change.run, change.holder) != before:
-                rewind, started_at_ms = change.rewind, change.rewind.started_at_ms
+                rewind = change.rewind
+                started_at_ms = change.rewind.started_at_ms
                 db.execute(
                     "UPDATE shared_rewinds SET value = ?, run = ?, holder = ?, started_at_ms = ?, expires_at_ms = ? "
                     "WHERE id = ?",

@@ -50,7 +50,8 @@ class UseWatch:
     """Finds the uses and rollbacks of the members' resources since the preview. Not thread-safe."""
 
     def __init__(self, store: Store, rewind: Rewind, members: Sequence[Member]) -> None:
-        self._store, self._since_ms = store, rewind.created_at_ms
+        self._store = store
+        self._since_ms = rewind.created_at_ms
         self._read_to = {int(partition): offset for partition, offset in rewind.read_to.items()}
         kept = (MemberStatus.SKIPPED, MemberStatus.LEFT_OUT)
         self._own = {run: each.number for each in members if each.status not in kept for run in list_runs(each)}
@@ -61,7 +62,8 @@ class UseWatch:
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
         compared = {name for own in calls for call in own for name in call.compared}
         self.is_needed = any(watched) or bool(compared)
-        self._later, self._rollbacks = LaterUses[LaterUse](watched), OtherRollbacks(calls)
+        self._later = LaterUses[LaterUse](watched)
+        self._rollbacks = OtherRollbacks(calls)
         self._claims = [{claim for call in own for claim in call.claims} for own in watched]
         self._names = {claim[1:] for claims in self._claims for claim in claims} | compared
         self._overlaps = Overlaps(self._names)
@@ -122,7 +124,8 @@ class UseWatch:
         """Apply the same checks to the later workflows that the preview has named."""
         if not (member.later and undos):
             return ""
-        since_ms, later = min(each.called_at_ms for each in undos), Overlaps(self._names)
+        since_ms = min(each.called_at_ms for each in undos)
+        later = Overlaps(self._names)
         with self._store.reading_runs() as runs:
             for run, found in runs.footprints([(use.workflow_id, use.workflow_offset) for use in member.later]).items():
                 later.add(run, [call for call in found.calls + found.found if call.at_ms >= since_ms], ())

@@ -72,7 +72,8 @@ class DecisionWriter:
             return ""
         why = self._screen(self._keyring, record.partition).why_ignored(event, record)
         if not why:
-            partition, at_ms = record.partition, record.appended_at_ms
+            partition = record.partition
+            at_ms = record.appended_at_ms
             self.db.execute("DELETE FROM signed WHERE part = ? AND at_ms < ?", partition, at_ms - REMEMBERED_MS)
             row = (partition, record.offset, at_ms, record.key, portable_value(record, event))
             self.db.insert("signed", [row])
@@ -95,8 +96,10 @@ class DecisionWriter:
         step = None if after is None else after.find(step_id)
         contract = None if after is None or step is None else after.contract_of(step)
         run = event.workflow_offset if after is None else after.header.started_offset
-        tool, lane = "" if step is None else step.tool_name, "" if contract is None else lane_of(contract)
-        action, undo = action_name(event), None if step is None else step.undo
+        tool = "" if step is None else step.tool_name
+        lane = "" if contract is None else lane_of(contract)
+        action = action_name(event)
+        undo = None if step is None else step.undo
         if outcome[0] == APPLIED and undo is not None and undo.pending == action:
             outcome = APPLIED, WAITS_FOR_ATTEMPT
         amounts, children = list_stakes(after, step_id)
@@ -122,7 +125,9 @@ class DecisionWriter:
         if not ignored:
             row = (record.key, record.partition, record.offset, record.appended_at_ms, portable_value(record, event))
             self.db.insert("controls", [row])
-        action, target, subject = action_of(event), target_of(event), event.attributes.get(BREAKER_RESET_TOOL, "")
+        action = action_of(event)
+        target = target_of(event)
+        subject = event.attributes.get(BREAKER_RESET_TOOL, "")
         outcome = (UNVERIFIED, ignored + CANNOT_TELL) if ignored else (APPLIED, "")
         incident = event.attributes.get(INCIDENT_ID, "")
         tool = target.name if target is not None and target.kind == TOOL else subject if action is None else ""
@@ -158,7 +163,9 @@ class DecisionWriter:
         amounts: str | None = "",
     ) -> None:
         """Add an entry for a (run, step, tool, lane). With `amounts` None, `audit/completion.py` adds them up later."""
-        by, reason, note = deciding_operator(event), event.reason, outcome[1]
+        by = deciding_operator(event)
+        reason = event.reason
+        note = outcome[1]
         if isinstance(event, Resolution):
             reason += f" (evidence: {event.evidence})" if event.evidence else ""
             if NO_EFFECT in event.attributes:

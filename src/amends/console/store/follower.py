@@ -30,8 +30,15 @@ logger = logging.getLogger(__name__)
 
 OFFSETS_S = 300
 """How often the offsets of a ledger are checked while its id and its cluster's stay the same."""
-POLL_MS, FETCH_WAIT_MS, REQUEST_MS = 50, 100, 3_000
-ROUND_S, DISCOVER_S, GROUPS_S, PRUNE_S, RETRY_S, STOP_S = 1, 5, 10, 300, 1, 15
+POLL_MS = 50
+FETCH_WAIT_MS = 100
+REQUEST_MS = 3_000
+ROUND_S = 1
+DISCOVER_S = 5
+GROUPS_S = 10
+PRUNE_S = 300
+RETRY_S = 1
+STOP_S = 15
 CLAIM_S = 15
 LEAVE_AFTER_S = 30
 """How long a failing console keeps its partitions. Leaving the group makes all consoles rebalance."""
@@ -67,12 +74,16 @@ class Follower:
     """
 
     def __init__(self, store: Store, settings: KafkaSettings, processor_group: str = PROCESSOR_GROUP) -> None:
-        self._store, self._settings, self._topics = store, settings, settings.topics
+        self._store = store
+        self._settings = settings
+        self._topics = settings.topics
         self._processor_group = processor_group
-        self._guard, self._guarded = OffsetGuard(settings, OFFSETS_S), ("", "")  # the ids of the cluster and ledger
+        self._guard = OffsetGuard(settings, OFFSETS_S)
+        self._guarded = ("", "")  # the ids of the cluster and ledger
         self._required = (self._topics.ledger, self._topics.workflows, self._topics.incidents)
         self._source = KafkaSource(settings, lambda: store.freshness().error)
-        self._stopping, self._rebuilding = threading.Event(), threading.Event()
+        self._stopping = threading.Event()
+        self._rebuilding = threading.Event()
         self._known: Mapping[str, TopicFacts] = {}
         self._membership: Membership | None = None  # it outlasts the other clients
         self._worked_at = 0.0
@@ -102,7 +113,8 @@ class Follower:
         self._rebuilding.set()
 
     def _follow_until_stopped(self) -> None:
-        store, last_error = self._store, ""
+        store = self._store
+        last_error = ""
         while not self._stopping.is_set():
             try:
                 self._follow_or_rebuild()
@@ -134,7 +146,8 @@ class Follower:
                 membership.close()
 
     def _follow_or_rebuild(self) -> None:
-        store, settings = self._store, self._settings
+        store = self._store
+        settings = self._settings
         store.resume()
         if self._membership is not None and self._membership.database_id != store.generation:
             self._leave_group()
@@ -147,7 +160,8 @@ class Follower:
                 reading = _Reading(consumer, stack.enter_context(PartitionReader(settings)), TopicLister(settings))
                 self._discover(reading)
                 if store.database.is_shared and self._membership is None:
-                    self._membership, self._worked_at = Membership(settings, store.generation), time.monotonic()
+                    self._membership = Membership(settings, store.generation)
+                    self._worked_at = time.monotonic()
                 self._follow(reading)
         except _OutdatedError as why:
             logger.warning("rebuilding the console's database from Kafka: %s", why)
@@ -155,11 +169,14 @@ class Follower:
             self._rebuilding.clear()
 
     def _follow(self, reading: _Reading) -> None:
-        store, progress = self._store, self._store.progress
-        discover_at, prune_at = time.monotonic() + DISCOVER_S, 0.0
+        store = self._store
+        progress = self._store.progress
+        discover_at = time.monotonic() + DISCOVER_S
+        prune_at = 0.0
         while not self._stopping.is_set():
             progress.begin_round()
-            began_at, as_of_ms = time.monotonic(), time.time_ns() // 1_000_000
+            began_at = time.monotonic()
+            as_of_ms = time.time_ns() // 1_000_000
             if is_discovering := began_at >= discover_at:
                 discover_at = began_at + DISCOVER_S
                 self._discover(reading)
@@ -183,7 +200,9 @@ class Follower:
 
         Return False if it stops getting closer, so that the next round checks the connection.
         """
-        store, give_up_at, before = self._store, 0.0, -1
+        store = self._store
+        give_up_at = 0.0
+        before = -1
         while not self._stopping.is_set():
             positions = store.positions()
             if ahead := {tp: offset for tp, offset in reading.reached.items() if offset > positions.get(tp, 0)}:
@@ -195,7 +214,8 @@ class Follower:
             if not behind:
                 return True
             if behind != before:
-                give_up_at, before = time.monotonic() + DISCOVER_S, behind
+                give_up_at = time.monotonic() + DISCOVER_S
+                before = behind
             elif time.monotonic() > give_up_at:
                 _require_progress(reading)
                 break
@@ -206,7 +226,8 @@ class Follower:
         if self._rebuilding.is_set():
             raise _OutdatedError("it was requested")
         self._take_share(reading)
-        batch, reached = reading.consumer.poll_batch(POLL_MS, BATCH_MAX), reading.reached
+        batch = reading.consumer.poll_batch(POLL_MS, BATCH_MAX)
+        reached = reading.reached
         self._store.ingest(batch.records)
         if batch.records or all(reached[p] >= end for p, end in reading.ends.items() if p in reached):
             self._worked_at = time.monotonic()
@@ -233,7 +254,8 @@ class Follower:
 
     def _discover(self, reading: _Reading) -> None:
         """Check that the database still belongs to these topics, and list their partitions."""
-        topics, required = self._topics, self._required
+        topics = self._topics
+        required = self._required
 
         def is_followed(name: str) -> bool:
             return name in required or find_dead_letter_lane(topics, name) is not None
@@ -242,7 +264,8 @@ class Follower:
         if missing := [name for name in required if name not in found]:
             raise TopicsWrong([f"topic {missing[0]} does not exist; create it with `amends topics create`"])
         if (ids := (cluster_id, found[topics.ledger].id)) != self._guarded:
-            self._guard, self._guarded = OffsetGuard(self._settings, OFFSETS_S), ids
+            self._guard = OffsetGuard(self._settings, OFFSETS_S)
+            self._guarded = ids
         if problem := self._guard.find_problem():  # before the ids, so that the database is kept
             raise LedgerReplaced(problem)
         self._cluster_id = cluster_id or self._cluster_id
@@ -295,7 +318,8 @@ class Follower:
         store = self._store
         if store.keyring is None:
             return
-        keys, note = {key.key_id for key in store.keyring.trust().keys}, store.read_note("keys")
+        keys = {key.key_id for key in store.keyring.trust().keys}
+        note = store.read_note("keys")
         before = set(note.split())
         if note and store.database.is_shared and not store.announce_keys(keys, time.time_ns() // 1_000_000):
             keys &= before
@@ -325,7 +349,8 @@ class Follower:
                 self._store.changes += 1
 
     def _read_groups(self) -> ClusterView:
-        topics, start = self._topics, self._topics.undo("")
+        topics = self._topics
+        start = self._topics.undo("")
         with PartitionReader(self._settings) as offsets:
 
             def read(group: str, topic: str) -> GroupFacts:

@@ -134,7 +134,8 @@ def read_stake(db: Reader, row: IncidentRow) -> Stake:
 
 
 def build_incident_row(db: Reader, incident: Incident) -> IncidentRow:
-    name, run = incident.incident_id, (incident.workflow_id, incident.workflow_offset)
+    name = incident.incident_id
+    run = (incident.workflow_id, incident.workflow_offset)
     amounts, deadline_ms = sum_stakes(db.each(select_stakes("t.id = ?1"), name))
     if incident.kind == APPROVAL_INCIDENT and (until := incident.attributes.get("until_ms", "")).isdecimal():
         deadline_ms = int(until)
@@ -179,7 +180,8 @@ def _from_incidents(query: IncidentFilter) -> str:
 def list_incidents(
     db: Reader, query: IncidentFilter, after: str | None, limit: int | None, order: Order = NEWEST_FIRST
 ) -> Page[IncidentRow]:
-    where, table = _match_incidents(query), _from_incidents(query)
+    where = _match_incidents(query)
+    table = _from_incidents(query)
     total = db.one(f"SELECT count(*) FROM {table} WHERE {where}", *where.parameters)
     matches = f"SELECT t.opened_at_ms AS at_ms, t.id, t.workflow_id, t.tool FROM {table} WHERE {where}"
     return _read_page(db, matches, where, order, after, limit, lambda name: read_incident_row(db, name), total)

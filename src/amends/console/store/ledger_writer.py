@@ -74,7 +74,8 @@ class LedgerWriter:
     """
 
     def __init__(self, db: Transaction, config: PartitionConfig, decisions: DecisionWriter) -> None:
-        self._config, self._decisions = config, decisions
+        self._config = config
+        self._decisions = decisions
         self._contracts = PartitionContracts()
         self._loaded: OrderedDict[bytes, LoadedWorkflow] = OrderedDict()  # least recently changed first
         self._changed: dict[bytes | None, LoadedWorkflow] = {}
@@ -83,7 +84,9 @@ class LedgerWriter:
 
     def begin(self, db: Transaction, source: LedgerSource | None) -> None:
         """Continue in another transaction. Without a source, no run is archived."""
-        self._db, self._archive, self._archives = db, Archive(source), source is not None
+        self._archive = Archive(source)
+        self._db = db
+        self._archives = source is not None
 
     def load(self, records: Iterable[Record]) -> None:
         """Bring the workflows of these records into memory. New ones cost one query for all of them."""
@@ -116,7 +119,8 @@ class LedgerWriter:
         """Load a workflow id from the copies of its records, and note the run to which each was applied."""
         db = self._db
         before = dict(db.all("SELECT offset, run FROM events WHERE workflow_id = ?", workflow_id))
-        replay, runs = start_replay(db, workflow_id, self._config, self._contracts), before.copy()
+        replay = start_replay(db, workflow_id, self._config, self._contracts)
+        runs = before.copy()
         loaded = LoadedWorkflow(replay, partition, True, list_archived(db, workflow_id), has_copies=True)
         partitions = dict(db.all("SELECT run, part FROM runs WHERE workflow_id = ?", workflow_id))
         visit = loaded.visitor(runs, partitions, list_misplaced(db, workflow_id))
@@ -133,7 +137,8 @@ class LedgerWriter:
 
     def apply(self, record: Record, previous_at_ms: int, counts: Counts) -> None:
         """Apply a record. `previous_at_ms` is the time of the record just before it, or 0 if that was not read."""
-        offset, at_ms = record.offset, record.appended_at_ms
+        offset = record.offset
+        at_ms = record.appended_at_ms
         if previous_at_ms and at_ms - previous_at_ms >= IDLE_GAP_MIN_MS:
             self._gaps[record.partition, at_ms] = at_ms - previous_at_ms
         loaded = self._changed.get(record.key)
@@ -144,13 +149,17 @@ class LedgerWriter:
         event = parse_event(record)
         if loaded.archived and event is not None:
             loaded = self._restore_runs(loaded, _select_concerned(loaded.archived, event))
-        replay, phases, ignored, before = loaded.replay, loaded.phases, "", None
+        replay = loaded.replay
+        phases = loaded.phases
+        ignored = ""
+        before = None
         gaps: Gaps = ()
         if event is None:
             counts.totals["unreadable", ""] += 1
         elif type(event) is not StepEvent:
             runs = replay.runs()
-            ignored, gaps = self._decisions.why_ignored(event, record), self._find_gaps(record, event, runs)
+            ignored = self._decisions.why_ignored(event, record)
+            gaps = self._find_gaps(record, event, runs)
             if ignored or is_operator_decision(event):
                 before = {run.header.started_offset: RunState.capture(run) for run in runs}
         workflow = None if ignored else replay.apply(record, event, gaps)
@@ -161,7 +170,8 @@ class LedgerWriter:
             if ignored and run not in phases:  # a forged record must not name a run into existence
                 run = max(phases, default=NOWHERE)
         value = None if event is None else portable_value(record, event)  # an unreadable one is kept as a dead letter
-        tracker, is_snapshot = loaded.track(run, record.partition), type(event) is Carry
+        tracker = loaded.track(run, record.partition)
+        is_snapshot = type(event) is Carry
         is_misplaced = record.partition != tracker.partition
         context = build_context(record, gaps, ignored, is_misplaced=is_misplaced)
         loaded.unwritten.append((replay.workflow_id, offset, run, at_ms, is_snapshot, context, value))
@@ -189,14 +199,16 @@ class LedgerWriter:
             return
         if found is None or not is_lane(found.lane):
             return
-        before, sql = read_check_reports(self._db, found.lane), "SELECT count(*) FROM meta WHERE name LIKE ?"
+        before = read_check_reports(self._db, found.lane)
+        sql = "SELECT count(*) FROM meta WHERE name LIKE ?"
         if before or self._db.one(sql, f"{_CHECKS_NOTE}%") < CHECKED_LANES_MAX:
             reports = encode_json(with_report(before, found.by, found.report))
             self._db.insert("meta", [(_CHECKS_NOTE + found.lane, reports)], replacing("name", "value"))
 
     def _write_copies(self, loaded: LoadedWorkflow) -> None:
         self._db.insert("events", loaded.unwritten)
-        loaded.unwritten, loaded.has_copies = [], True
+        loaded.unwritten = []
+        loaded.has_copies = True
 
     def _restore_runs(self, loaded: LoadedWorkflow, runs: Sequence[ArchivedRun]) -> LoadedWorkflow:
         if not restore_copies(self._db, self._archive, runs):
@@ -216,7 +228,8 @@ class LedgerWriter:
 
         A STARTED that seemed to begin a run may turn out to have resumed one, and the other way round.
         """
-        db, workflow_id = self._db, loaded.replay.workflow_id
+        db = self._db
+        workflow_id = loaded.replay.workflow_id
         self._write_copies(loaded)
         restore_copies(db, self._archive, loaded.archived)
         moves = []
@@ -256,7 +269,9 @@ class LedgerWriter:
             except Exception:  # a faulty value, or a bug that one workflow triggers, must not stop the console
                 logger.exception("cannot store workflow %r", loaded.replay.workflow_id)
             batch.events += loaded.unwritten
-            loaded.unwritten, loaded.changed, loaded.has_copies = [], {}, True
+            loaded.unwritten = []
+            loaded.changed = {}
+            loaded.has_copies = True
             if (is_closed or loaded.has_misplaced) and key is not None:  # another console may own its partition
                 del self._loaded[key]
         self._changed.clear()
@@ -292,7 +307,8 @@ def _select_concerned(archived: Sequence[ArchivedRun], event: Fact) -> Sequence[
 
 
 def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | None, workflow: Workflow) -> None:
-    header, minute = workflow.header, record.appended_at_ms // 60_000
+    header = workflow.header
+    minute = record.appended_at_ms // 60_000
     if isinstance(event, UndoEvent) and event.status in _UNDO_RATES:
         counts.minutes[minute, _UNDO_RATES[event.status]] += 1
     if (

@@ -55,7 +55,8 @@ class Membership:
         )
 
     def _take(self, partitions: list[TopicPartition]) -> None:
-        self.partitions, self._needs_pause = frozenset(tp.partition for tp in partitions), True
+        self.partitions = frozenset(tp.partition for tp in partitions)
+        self._needs_pause = True
 
     def poll(self) -> None:
         """Update `partitions`, without waiting. After a KafkaFault, every call raises it."""

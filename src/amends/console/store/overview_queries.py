@@ -34,7 +34,8 @@ from amends.schemas.rules.incident_decisions import BREAKER_OPEN, PAUSED_KIND
 from amends.schemas.rules.operator_actions import target_of
 from amends.schemas.undo_checks import combine_reports
 
-CAUSES_MAX, WINDOWS_MAX = 100, 20
+CAUSES_MAX = 100
+WINDOWS_MAX = 20
 CLOSING_WITHIN_MS = 86_400_000
 _WAITING = (
     "SELECT workflow_id, run, step_id, tool, lane, tenant, amount, currency, state, since_ms, retry_at_ms, "
@@ -180,7 +181,8 @@ def list_lanes(db: Reader, cluster: ClusterView) -> tuple[LaneRow, ...]:
     pauses = {pause.name: pause for pause in list_pauses(db) if pause.scope == "lane"}
     rows = []
     for lane in sorted({*cluster.lanes, *waiting, *pauses}):
-        facts, (count, abandoned, oldest_ms) = cluster.lanes.get(lane, GroupFacts()), waiting.get(lane, (0, 0, None))
+        facts = cluster.lanes.get(lane, GroupFacts())
+        count, abandoned, oldest_ms = waiting.get(lane, (0, 0, None))
         checks = combine_reports(read_check_reports(db, lane), time.time_ns() // 1_000_000)
         rows.append(LaneRow(lane, facts.members, facts.lag, count, abandoned, oldest_ms, pauses.get(lane), checks))
     return tuple(rows)
@@ -193,9 +195,11 @@ def list_lane_names(db: Reader, cluster: ClusterView) -> list[str]:
 
 
 def _build_cause_row(db: Reader, cause: Cause, count: int, oldest_at_ms: int) -> CauseRow:
-    where, parameters = "t.is_open AND t.kind = ?1 AND t.tool = ?2 AND t.lane = ?3", astuple(cause)
+    where = "t.is_open AND t.kind = ?1 AND t.tool = ?2 AND t.lane = ?3"
+    parameters = astuple(cause)
     if cause == WAITING_PARENTS:
-        where, parameters = _IS_STALLED_PARENT, (cause.kind,)
+        where = _IS_STALLED_PARENT
+        parameters = (cause.kind,)
     amounts, deadline_ms = sum_stakes(db.each(select_stakes(where), *parameters))
     oldest = db.one(f"SELECT id FROM incidents t WHERE {where} ORDER BY opened_at_ms, id LIMIT 1", *parameters)
     return CauseRow(cause, count, amounts, oldest_at_ms, deadline_ms, read_incident_row(db, oldest))

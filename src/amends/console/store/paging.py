@@ -77,7 +77,9 @@ def read_sorted_page(
 
     The cursor holds the values of the last row, so rows that come or go between two pages do not shift the others.
     """
-    (sql, parameters), names, where = source, ", ".join(columns), Where()
+    sql, parameters = source
+    names = ", ".join(columns)
+    where = Where()
     if after:
         values = _parse_cursor(after, order, tuple(columns.values()))
         where.add(f"({names}) {'<' if order.is_descending else '>'} ({', '.join('?' * len(values))})", *values)

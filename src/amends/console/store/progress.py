@@ -26,7 +26,8 @@ class Progress:
         self.records_behind = 0
         self._as_of_ms = as_of_ms
         self._begun = self._finished = 0
-        self._connected, self._error = False, ""
+        self._connected = False
+        self._error = ""
 
     def begin_round(self) -> None:
         """Call this before asking for the end offsets."""
@@ -35,16 +36,19 @@ class Progress:
             self.is_wanted = False
 
     def connect(self) -> None:
-        self._connected, self._error = True, ""
+        self._connected = True
+        self._error = ""
 
     def finish_round(self, as_of_ms: int) -> None:
         with self._condition:
-            self._as_of_ms, self._finished = as_of_ms, self._begun
+            self._as_of_ms = as_of_ms
+            self._finished = self._begun
             self._condition.notify_all()
 
     def fail(self, error: str) -> None:
         with self._condition:
-            self._connected, self._error = False, error
+            self._connected = False
+            self._error = error
             self._condition.notify_all()
 
     def reset(self) -> None:
@@ -67,7 +71,8 @@ class Progress:
     def catch_up(self, timeout_s: float) -> bool:
         """Wait for a round that begins after this call. Return False at once while Kafka cannot be read."""
         with self._condition:
-            begun, self.is_wanted = self._begun, True
+            begun = self._begun
+            self.is_wanted = True
             self._condition.wait_for(lambda: self._finished > begun or bool(self._error), timeout_s)
             return self._finished > begun
 

@@ -97,7 +97,8 @@ from amends.schemas.topics import Topics
 
 logger = logging.getLogger(__name__)
 
-BATCH_MAX, BATCH_BYTES_MAX = 5_000, 16_000_000
+BATCH_MAX = 5_000
+BATCH_BYTES_MAX = 16_000_000
 PAGE = 50
 IN_USE_MS = 60_000
 """How long a console counts as using a shared database after its last `claim` or `announce_keys`."""
@@ -238,12 +239,15 @@ class Store:
                     "a console with another grace_ms, dead-letter prefix or trust file has rebuilt the database: "
                     "give all consoles the same settings"
                 )
-            self._writer, self._seen = None, {}
+            self._writer = None
+            self._seen = {}
             if (generation := _read_note(db, "generation")) != self.generation:
                 self._start_again(generation)
 
     def _start_again(self, generation: str) -> None:
-        self._writer, self._seen, self.generation = None, {}, generation
+        self._writer = None
+        self._seen = {}
+        self.generation = generation
         self._cases = CaseReader(self._config)
         self.progress.reset()
         self.changes += 1
@@ -600,7 +604,8 @@ def _split(records: Iterable[Record]) -> Iterator[list[Record]]:
         size += len(record.value or b"")
         if len(batch) == BATCH_MAX or size > BATCH_BYTES_MAX:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch
 

@@ -51,7 +51,12 @@ _RELEASE = "SELECT min(value) FROM terms INDEXED BY terms_by_run WHERE sort = ? 
 FEW = 10_000
 """A condition that matches fewer runs than this is read whole and sorted. Any other is read in the list's order."""
 MANY = 200_000
-RUNS_MAX, STEPS_MAX, EVENTS_MAX, INCIDENTS_MAX, HOLDERS_MAX, LINE_MAX = 20, 500, 2_000, 200, 1_000, 1_000
+RUNS_MAX = 20
+STEPS_MAX = 500
+EVENTS_MAX = 2_000
+INCIDENTS_MAX = 200
+HOLDERS_MAX = 1_000
+LINE_MAX = 1_000
 _COLUMNS = (
     "t.sort, t.workflow_id, t.run, t.phase, t.agent, t.tenant, t.started_at_ms, t.updated_at_ms, t.steps, t.tools, "
     "t.reason"
@@ -111,7 +116,8 @@ def _alternatives(query: WorkflowQuery) -> list[list[_Condition]]:
     by_phase = [[_Condition("SELECT sort FROM runs WHERE phase = ?", "+t.phase = ?", (p.value,))] for p in query.phases]
     by_text: list[list[_Condition]] = []
     if text := query.text.strip():
-        source, test = "SELECT sort FROM runs WHERE workflow_id BETWEEN ? AND ?", "+t.workflow_id BETWEEN ? AND ?"
+        source = "SELECT sort FROM runs WHERE workflow_id BETWEEN ? AND ?"
+        test = "+t.workflow_id BETWEEN ? AND ?"
         by_text = [[_Condition(source, test, prefix_range(text), is_ordered=False)]]
         by_text += [[_term(kind, text)] for kind in SEARCHED]
     return [[*common, *phase, *found] for phase in by_phase or [[]] for found in by_text or [[]]]
@@ -141,10 +147,13 @@ def list_workflows(
 
 
 def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -> _Match:
-    driver, where = _choose_driver(db, conditions), Where()
-    table, sort = ("runs t", "t.sort")
+    driver = _choose_driver(db, conditions)
+    where = Where()
+    table = "runs t"
+    sort = "t.sort"
     if driver is not _ALL:
-        table, sort = f"({driver.source}) d CROSS JOIN runs t ON t.sort = d.sort", "d.sort"
+        table = f"({driver.source}) d CROSS JOIN runs t ON t.sort = d.sort"
+        sort = "d.sort"
         sort = sort if driver.is_ordered else f"+{sort}"
     where.add("+t.phase != ?", Phase.NONE.value)
     for condition in conditions:
@@ -177,7 +186,8 @@ def _list_sorted(
 
 def list_statuses(db: Reader, wanted: WorkflowFilter, limit: int | None) -> Page[WorkflowEcho]:
     counts = Counter(db.each("SELECT workflow_id, run FROM incidents INDEXED BY incidents_open WHERE is_open"))
-    rows, total = [], 0
+    rows = []
+    total = 0
     for (value,) in db.each("SELECT value FROM statuses INDEXED BY statuses_by_time ORDER BY started_at_ms DESC"):
         status = decode_as(WorkflowEcho, value)
         if (count := counts[status.workflow_id, status.workflow_offset]) != status.incidents_open:
@@ -200,7 +210,8 @@ def list_holders(db: Reader, kind: str, value: str, since_ms: int) -> list[Workf
 
 def list_names(db: Reader, kind: str) -> list[str]:
     """Return the distinct terms of a kind, by jumping through the index from one to the next."""
-    names, sql = [""], "SELECT min(value) FROM terms WHERE kind = ? AND value > ?"
+    names = [""]
+    sql = "SELECT min(value) FROM terms WHERE kind = ? AND value > ?"
     while len(names) <= FEW and (name := db.one(sql, kind, names[-1])) is not None:
         names.append(name)
     return names[1:]
@@ -230,7 +241,8 @@ class _RunRecorder:
     """Collects the timeline and the step values of one run during a replay, within fixed limits."""
 
     def __init__(self, offsets: set[int], wanted_step: str | None) -> None:
-        self._offsets, self._wanted_step = offsets, wanted_step
+        self._offsets = offsets
+        self._wanted_step = wanted_step
         self.tools: dict[str, str] = {}
         self.values: defaultdict[str, StepValues] = defaultdict(StepValues)
         self.timeline: deque[TimelineEvent] = deque(maxlen=EVENTS_MAX)
@@ -248,7 +260,8 @@ class _RunRecorder:
         who, what = ("", UNREADABLE) if event is None else describe_ledger_event(event, self.tools)
         kind, status = classify_event(event)
         if record.ignored:
-            status, what = "ignored", f"ignored, because {record.ignored}: {what}"
+            status = "ignored"
+            what = f"ignored, because {record.ignored}: {what}"
         what = what if len(what) <= LINE_MAX else what[: LINE_MAX - 1] + "…"
         line = TimelineEvent(record.offset, record.appended_at_ms, kind, status, step_id, truncate_text(who), what)
         last = self.timeline[-1] if self.timeline else None
@@ -281,7 +294,8 @@ def find_workflow(
     except PayloadsUnavailableError as why:
         return _describe_from_summary(db, config, row, runs, str(why))
     workflow = replay.find_run(row.workflow_offset) or Workflow(Header(row.workflow_id, row.workflow_offset), {})
-    header, obstacles = workflow.header, _read_obstacles(db)
+    header = workflow.header
+    obstacles = _read_obstacles(db)
     by_importance = sorted(
         workflow.steps,
         key=lambda step: (
@@ -327,7 +341,8 @@ def find_workflow(
 def _describe_from_summary(
     db: Reader, config: PartitionConfig, row: WorkflowRow, runs: tuple[WorkflowRow, ...], why: str
 ) -> WorkflowDetail:
-    name, run = row.workflow_id, row.workflow_offset
+    name = row.workflow_id
+    run = row.workflow_offset
     calls = list_calls(db, config, name, run)
     status = WorkflowEcho(name, run, 0, row.phase, -1, agent_id=row.agent, started_at_ms=row.started_at_ms)
     return WorkflowDetail(

@@ -78,7 +78,9 @@ class Writer:
     """
 
     def __init__(self, db: Transaction, config: PartitionConfig, keyring: Keyring | None, seen: Offsets) -> None:
-        self._db, self._topics, self._seen = db, config.topics, seen
+        self._db = db
+        self._topics = config.topics
+        self._seen = seen
         self._decisions = DecisionWriter(db, keyring)
         self._ledger = LedgerWriter(db, config, self._decisions)
         self._positions: dict[tuple[str, int], tuple[int, int]] = {}  # the next offset, and the last record's time
@@ -118,7 +120,8 @@ class Writer:
 
         With `skip`, only count them as unreadable.
         """
-        counts, topics = Counts(), self._topics
+        counts = Counts()
+        topics = self._topics
         self._take({(record.topic, record.partition) for record in records})
         records = [record for record in records if record.offset >= self._positions[record.topic, record.partition][0]]
         self._ledger.load(record for record in records if record.topic == topics.ledger and not skip)
@@ -133,7 +136,8 @@ class Writer:
         return bool(records)
 
     def _apply(self, records: Iterable[Record], counts: Counts, *, skip: bool) -> None:
-        positions, ledger = self._positions, self._topics.ledger
+        positions = self._positions
+        ledger = self._topics.ledger
         for record in records:
             tp = record.topic, record.partition
             next_offset, at_ms = positions[tp]
@@ -203,7 +207,8 @@ class Writer:
         if_newer = replacing("workflow_id", "folded_to, started_at_ms, value")
         if_newer += " WHERE excluded.folded_to >= statuses.folded_to"
         self._db.insert("statuses", list(self._statuses.values()), if_newer)
-        self._statuses, self._evicted = {}, set()
+        self._statuses = {}
+        self._evicted = set()
 
     def _write_incident(self, record: Record) -> None:
         self._db.lock(SHARED_ROWS)
@@ -235,7 +240,8 @@ class Writer:
         self._add_history(now, record.appended_at_ms)
 
     def _add_history(self, incident: Incident, published_at_ms: int) -> None:
-        name, attributes = incident.incident_id, incident.attributes
+        name = incident.incident_id
+        attributes = incident.attributes
         if not is_open(incident):
             at_ms = incident.closed_at_ms or published_at_ms
             text = f"closed by {incident.closed_by}" if incident.closed_by else "closed"
@@ -243,7 +249,8 @@ class Writer:
             at_ms = published_at_ms
             text = f"{attributes.get(UNCONFIRMED_BY)} decided {attributes[UNCONFIRMED]}; it needs a second operator"
         else:
-            at_ms, text = incident.opened_at_ms, "opened: " + incident.detail.partition("\n")[0].removeprefix("Why: ")
+            at_ms = incident.opened_at_ms
+            text = "opened: " + incident.detail.partition("\n")[0].removeprefix("Why: ")
         change = (incident.state.value, incident.version, truncate_text(text))
         known = self._db.all("SELECT number, state, version, text FROM incident_changes WHERE id = ? ORDER BY 1", name)
         # Each partition reports a shared incident with its own version and text.
@@ -259,7 +266,8 @@ class Writer:
 
     def _write_dead_letter(self, record: Record, lane: str) -> None:
         row = dead_letter_row(record, lane)
-        letter, brief = row.letter, None
+        letter = row.letter
+        brief = None
         if letter is not None:
             texts = {name: getattr(letter, name)[: 2 * TEXT_MAX] for name in ("reason", "text", "last_error")}
             arguments = letter.arguments if len(letter.arguments) <= 4 * TEXT_MAX else b"{}"

@@ -57,6 +57,7 @@ def simplify_error(text: str) -> str:
 
 
 def _join_arguments(found: re.Match[str]) -> str:
-    first, rest = found[1] or found[2] or found[3], found[4]
+    first = found[1] or found[2] or found[3]
+    rest = found[4]
     is_one_string = rest[0] in "'\"" and rest.find(rest[0], 1) == len(rest) - 1
     return f"{first.rstrip('.')}: {rest[1:-1] if is_one_string else rest}"

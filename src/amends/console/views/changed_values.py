@@ -23,14 +23,17 @@ from amends.schemas.payload.placeholders import FORM
 FIELDS_MAX = 40
 DEPTH_MAX = 8
 TEXT_CHARACTERS_MAX = 160
-WHOLE, ABSENT, UNKNOWN = "(whole value)", "(absent)", "(not recorded)"
+WHOLE = "(whole value)"
+ABSENT = "(absent)"
+UNKNOWN = "(not recorded)"
 
 _BEFORE_DIFFERENCE = 40
 _NESTING_MAX = 200
 _PLAIN_NAME = re.compile(r"\w+", re.ASCII)
 _ONE_WORD = re.compile(r"[^\s\\,\[{]{1,60}")
 _IN_LIST = re.compile(r"\[\d+\]")
-_NO_FIELD, _NO_VALUE = object(), object()
+_NO_FIELD = object()
+_NO_VALUE = object()
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +66,9 @@ def find_comparison(incident: Incident, entries: Iterable[LedgerEntry]) -> Compa
     """Return the values behind this version of an incident, or None if its undo does not restore a value."""
     if incident.kind != "changed_since":
         return None
-    old, failed, read_at_ms = None, None, 0
+    old = None
+    failed = None
+    read_at_ms = 0
     for entry in entries:
         event = entry.fact
         if not incident.workflow_offset <= entry.offset <= incident.folded_to:
@@ -73,7 +78,8 @@ def find_comparison(incident: Incident, entries: Iterable[LedgerEntry]) -> Compa
         elif isinstance(event, UndoEvent) and event.step_id == incident.step_id:
             is_newer = failed is None or (event.generation, event.attempt) > (failed.generation, failed.attempt)
             if is_newer and event.error is not None and event.error.type == CHANGED_SINCE:
-                failed, read_at_ms = event, entry.appended_at_ms
+                failed = event
+                read_at_ms = entry.appended_at_ms
     if failed is None or (old is None and failed.current is None):
         return None
     return compare_values(old, failed.expected, failed.current, read_at_ms)

@@ -9,7 +9,10 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Header, Step
 from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent
 
-APPLIED, UNCONFIRMED, IGNORED, REJECTED = "applied", "unconfirmed", "ignored", "rejected"
+APPLIED = "applied"
+UNCONFIRMED = "unconfirmed"
+IGNORED = "ignored"
+REJECTED = "rejected"
 UNVERIFIED = "unverified"
 """The console does not accept the signature. The outcome changes once it is known what the processor did."""
 CANNOT_TELL = ", and the console cannot tell whether the processor ignored it"

@@ -160,7 +160,8 @@ def describe_calls(events: Iterable[Fact], context: RunContext) -> list[Exported
     judged = _judge_undos(calls, context)
     exported = []
     for step_id, call in calls.items():
-        step, terms = _find_step(context.replayed, step_id), call.terms
+        step = _find_step(context.replayed, step_id)
+        terms = call.terms
         progress, note = judged[step_id]
         for number, named in enumerate(calls if "step " in note else (), start=1):
             note = note.replace(f"step {named}", f"call {number}")
@@ -200,7 +201,8 @@ def _collect_calls(events: Iterable[Fact], context: RunContext) -> dict[str, _Ca
         elif isinstance(event, Resolution) and event.step_id in calls:
             _apply_resolution(calls[event.step_id], event)
         elif isinstance(event, Timeout) and event.kind is TimeoutKind.UNDO and event.step_id in calls:
-            undos, name = calls[event.step_id].undos, (event.generation or 0, event.undo_attempt or 0)
+            undos = calls[event.step_id].undos
+            name = (event.generation or 0, event.undo_attempt or 0)
             if undos.get(name) is UndoStatus.STARTED:
                 undos[name] = UndoStatus.UNKNOWN
     for event in context.unverified:
@@ -229,7 +231,8 @@ def _apply_step_event(call: _Call, event: StepEvent) -> None:
     if known is not CallOutcome.TOOK_EFFECT:
         call.attempts[event.attempt] = _ENDS.get(event.status, known)
     if event.status is StepStatus.SUCCEEDED:
-        call.origin, call.output = event.origin, event.output_payload
+        call.origin = event.origin
+        call.output = event.output_payload
     if event.status in (StepStatus.STARTED, StepStatus.SUCCEEDED) and call.undos:
         call.is_made_after_undo = True
     if event.contract is not None:
@@ -245,7 +248,8 @@ def _apply_step_event(call: _Call, event: StepEvent) -> None:
 
 def _apply_undo_event(call: _Call, event: UndoEvent) -> None:
     name = event.generation, event.attempt
-    known, is_callback = call.undos.get(name), CALLBACK in event.attributes
+    known = call.undos.get(name)
+    is_callback = CALLBACK in event.attributes
     if event.status is UndoStatus.STARTED:
         call.undos.setdefault(name, event.status)  # a compensator that lost the attempt may write after its outcome
         call.owners.setdefault(name, event.owner)
@@ -261,7 +265,8 @@ def _apply_undo_event(call: _Call, event: UndoEvent) -> None:
 
 def _apply_resolution(call: _Call, event: Resolution) -> None:
     if event.decision is Decision.PRESENT:
-        call.attempts[""], call.origin = CallOutcome.TOOK_EFFECT, event.origin
+        call.attempts[""] = CallOutcome.TOOK_EFFECT
+        call.origin = event.origin
         call.output = call.output or event.output_payload
         call.undo_arguments = call.undo_arguments or event.undo_arguments
     elif event.decision is Decision.ABSENT:

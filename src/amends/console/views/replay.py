@@ -202,7 +202,9 @@ def replay_entries(
     if status is not None and status.workflow_offset == started:
         own = [entry for entry in own if not is_heartbeat_timeout(entry, status.epoch)]
     replay = WorkflowReplay(workflow_id)
-    workflow, outcomes, ever_open = None, dict[int, str](), set[IncidentKey]()
+    workflow = None
+    outcomes = dict[int, str]()
+    ever_open = set[IncidentKey]()
     if not own or own[0].offset != started:
         replay.restore(started, _encode_snapshots(workflow_id, own))
         if (workflow := replay.find_run(started)) is None:

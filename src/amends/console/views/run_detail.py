@@ -126,7 +126,8 @@ class StepValues:
         blank = AttemptDetail(event.attempt + 1, "started", at_ms, key_version=event.generation)
         attempt = self.undo_attempts.setdefault(key, blank)
         if event.status is not UndoStatus.STARTED and attempt.status != "undone":
-            error, result = _error_text(event.error), shorten_value(event.output_payload)
+            error = _error_text(event.error)
+            result = shorten_value(event.output_payload)
             status = event.status.value.lower()
             self.undo_attempts[key] = replace(attempt, status=status, ended_at_ms=at_ms, error=error, result=result)
         if len(self.undo_attempts) > ATTEMPTS_MAX:
@@ -143,7 +144,8 @@ def describe_step(
     workflow: Workflow, step: Step, values: StepValues, amount: Money | None, obstacles: Obstacles
 ) -> StepDetail:
     """Describe a step, given the values from its events."""
-    contract, undo = workflow.contract_of(step), step.undo
+    contract = workflow.contract_of(step)
+    undo = step.undo
     terms = None if contract is None else contract.undo
     lane = "" if contract is None else lane_of(contract)
     is_closed = undo is not None and undo.state in CLOSED_UNDO

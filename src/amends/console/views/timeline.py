@@ -253,7 +253,8 @@ def _waits(
         return []
     if workflow is None:
         return [*_pause(status), "its events cannot be replayed, so its open steps and what they wait for are unknown"]
-    asked, lines = {incident.step_id for incident in to_decide}, []
+    asked = {incident.step_id for incident in to_decide}
+    lines = []
     for step in workflow.steps:
         wait = describe_step_wait(workflow, step, obstacles)
         if wait and step.child is not None:

@@ -26,7 +26,8 @@ from amends.console.views.times import format_timestamp
 from amends.console.web import links
 from amends.console.web.display import folding, money, rewinds, text, times, words, workflows
 
-THEME_COOKIE, ZONE_COOKIE = "amends_theme", "amends_zone"
+THEME_COOKIE = "amends_theme"
+ZONE_COOKIE = "amends_zone"
 THEMES = ("light", "dark")
 
 
@@ -85,7 +86,8 @@ def find_zone(request: Request) -> tzinfo:
 
 def render_page(request: Request, template: str, *, status: int = 200, **context: object) -> HTMLResponse:
     """Render a page inside the console's frame."""
-    store, identity = services_of(request).store, identity_of(request)
+    store = services_of(request).store
+    identity = identity_of(request)
     incidents, approvals, _ = store.open_counts()
     frame = {
         "identity": identity,

@@ -94,7 +94,8 @@ def _report(sources: list[str]) -> tuple[Sequence[ToolReport | Stopped], list[st
     for module in (source for source in others if not is_file(source)):
         _load(module, lambda name: find_ready_made(name) or importlib.import_module(name))
     values = {reference: _load_attribute(reference) for reference in references}
-    catalog, registry = Catalog(others), HandlerRegistry()
+    catalog = Catalog(others)
+    registry = HandlerRegistry()
     registry.load(others)
     if references:
         return _report_on_agents(values, catalog)
@@ -109,7 +110,8 @@ def _report(sources: list[str]) -> tuple[Sequence[ToolReport | Stopped], list[st
 
 def _report_on_agents(values: dict[str, object], catalog: Catalog) -> tuple[list[ToolReport | Stopped], list[str]]:
     findings: list[ToolReport | Stopped] = []
-    catalogs, names = [catalog], set[str]()
+    catalogs = [catalog]
+    names = set[str]()
     seen: set[Protection] = set()
     for reference, value in values.items():
         for agent in _inspect(reference, value, catalog):
@@ -182,7 +184,8 @@ def _show_lanes(lanes: list[LaneReport]) -> None:
     for problem in filter(None, (lane.problem for lane in lanes)):
         typer.echo(f"\nWarning: {escape_line(problem)}")
     if unchecked := [lane for lane in lanes if lane.unchecked]:
-        names, why = ", ".join(lane.name for lane in unchecked), escape_line(str(unchecked[0].unchecked))
+        names = ", ".join(lane.name for lane in unchecked)
+        why = escape_line(str(unchecked[0].unchecked))
         typer.echo(f"\nThese lanes must be in AMENDS_KAFKA__LANES and have a compensator: {escape_line(names)}.")
         typer.echo(f"Whether they are served was not checked: {why}")
 

@@ -75,7 +75,8 @@ def _tools(value: Any, seen: dict[int, object], *, is_member: bool) -> Iterator[
 
 
 def _parts(value: object, seen: dict[int, object], *, is_member: bool) -> Iterator[FrameworkTool]:
-    members, agents = _collections(value, _MEMBERS), _collections(value, _AGENTS)
+    members = _collections(value, _MEMBERS)
+    agents = _collections(value, _AGENTS)
     nodes = _at(value, "nodes")
     if isinstance(nodes, Mapping):
         agents.append(nodes)
@@ -91,7 +92,8 @@ def _parts(value: object, seen: dict[int, object], *, is_member: bool) -> Iterat
 
 def _rename(tool: FrameworkTool, wrapper: object) -> FrameworkTool:
     """Return a tool under the name that the model sees, if Pydantic AI's prefixed or renamed toolset wraps it."""
-    prefix, names = _at(wrapper, "prefix"), _at(wrapper, "name_map")
+    prefix = _at(wrapper, "prefix")
+    names = _at(wrapper, "name_map")
     if tool.is_opaque or not type(wrapper).__name__.endswith("Toolset"):
         return tool
     if isinstance(names, Mapping):

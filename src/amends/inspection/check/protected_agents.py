@@ -76,7 +76,9 @@ def find_protected_agents(tool: FrameworkTool) -> list[Protection]:
 
 
 def _inspect(agent: object, catalog: Catalog) -> CheckedAgent:
-    found, protection, refusal = find_tools(agent), _find_protection(agent), ""
+    found = find_tools(agent)
+    protection = _find_protection(agent)
+    refusal = ""
     if protection is None and (adapter := find_adapter(agent)):
         try:
             protection = protect_with(adapter, agent, catalog).protection

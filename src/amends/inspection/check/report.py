@@ -91,13 +91,15 @@ def _rows_by_name(catalog: Catalog, names: Iterable[str]) -> list[ToolReport]:
     shipped = {name: entry for each in ready_made_among(catalog.sources) for name, entry in each.tools.items()}
     rows = []
     for name in names:
-        row, entry = _row(catalog.resolve(name, through_proxy=True)), shipped.get(name)
+        row = _row(catalog.resolve(name, through_proxy=True))
+        entry = shipped.get(name)
         rows.append(row if entry is None else replace(row, tested_against=entry["tested_against"], docs=entry["docs"]))
     return rows
 
 
 def _row(entry: ToolEntry, name: str | None = None) -> ToolReport:
-    contract, compares = entry.contract, entry.contract.restores == COMPARE
+    contract = entry.contract
+    compares = entry.contract.restores == COMPARE
     if not entry.has_contract:
         why = f"{entry.name} has no contract: an operator must decide if its workflow is rolled back"
         return ToolReport(entry.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))

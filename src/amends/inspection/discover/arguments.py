@@ -59,7 +59,8 @@ def _is_key(name: str) -> bool:
 
 def _shared_path(tool: FoundTool, undo: FoundTool) -> dict[str, str]:
     """Map the parameters of a path that continues the tool's path by position, whatever their names."""
-    own, other = tool.target, undo.target
+    own = tool.target
+    other = undo.target
     if not isinstance(own, HttpOperation) or not isinstance(other, HttpOperation):
         return {}
     if not path_shape(other.path).startswith(path_shape(own.path)):

@@ -158,7 +158,8 @@ def _ask_llm(endpoint: Endpoint, tools: list[FoundTool]) -> tuple[list[Suggestio
     """Return the suggestions, why parts of the answers were dropped, and the failure that ended the asking, if any."""
     suggestions: list[Suggestion] = []
     malformed: list[str] = []
-    batches, known = build_batches(tools), {tool.name for tool in tools}
+    batches = build_batches(tools)
+    known = {tool.name for tool in tools}
     for number, batch in enumerate(batches, 1):
         where = f"request {number} of {len(batches)}"
         if len(batches) > 1:

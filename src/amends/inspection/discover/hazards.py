@@ -28,7 +28,8 @@ from amends.inspection.discover.arguments import InvalidSuggestion
 from amends.inspection.discover.model import FoundTool, HttpOperation
 from amends.inspection.discover.names import head_nouns, word_set, words
 
-SENDS, PAYS = "send a message or place a call", "move money"
+SENDS = "send a message or place a call"
+PAYS = "move money"
 
 _MESSAGES = word_set("message sms mms email mail fax call notification push letter postcard broadcast voicemail")
 _PAYMENTS = word_set(
@@ -94,7 +95,8 @@ _HAS_SIDE_EFFECT = re.compile(
 
 def find_outside_effect(tool: FoundTool) -> str:
     """Return `SENDS` or `PAYS` if the call seems to do something that deleting a record cannot take back, or ""."""
-    verb, name_words = names.find_verb(tool), words(tool.name)
+    verb = names.find_verb(tool)
+    name_words = words(tool.name)
     if verb in names.READING or names.overwrites(tool) or names.removes(tool):
         return ""
     heads = head_nouns(tool)
@@ -184,7 +186,8 @@ def check_undo(tool: FoundTool, undo: FoundTool, arguments: Mapping[str, str]) -
 
 
 def _check_outside_effect(tool: FoundTool, undo: FoundTool) -> Iterator[str]:
-    effect, heads = find_outside_effect(tool), head_nouns(tool)
+    effect = find_outside_effect(tool)
+    heads = head_nouns(tool)
     undo_words = {*words(undo.name), _first_word(undo), *head_nouns(undo)}
     if (
         effect

@@ -63,7 +63,8 @@ def _parse(answer: object, key: str) -> tuple[list[Suggestion], list[str]]:
     items = answer.get("proposals") if isinstance(answer, dict) else answer
     if not isinstance(items, list):
         return [], ["the whole answer: it has no list of proposals"]
-    suggestions, dropped = [], []
+    suggestions = []
+    dropped = []
     for number, given in enumerate(items, 1):
         if key and json.dumps(key)[1:-1] in json.dumps(given):
             dropped.append(f"item {number}: it contains the key")

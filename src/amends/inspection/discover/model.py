@@ -8,7 +8,10 @@ from typing import Any
 
 from amends.inspection.discover.schemas import Schema
 
-READ_ONLY, REVERSIBLE, COMPENSABLE, IRREVERSIBLE = "read_only", "reversible", "compensable", "irreversible"
+READ_ONLY = "read_only"
+REVERSIBLE = "reversible"
+COMPENSABLE = "compensable"
+IRREVERSIBLE = "irreversible"
 UNDOABLE = (REVERSIBLE, COMPENSABLE)
 EFFECTS = (READ_ONLY, *UNDOABLE, IRREVERSIBLE)
 

@@ -108,7 +108,8 @@ def find_verb(tool: FoundTool) -> str:
 
 def head_nouns(tool: FoundTool) -> frozenset[str]:
     """Return what a tool's name and path say that it acts on: `template` for `create_email_template_for_user`."""
-    name_words, verb = words(tool.name), verb_and_nouns(tool.name)[0]
+    name_words = words(tool.name)
+    verb = verb_and_nouns(tool.name)[0]
     if verb:
         name_words.remove(verb)
     phrases = [list(takewhile(lambda word: word not in _PREPOSITIONS, name_words))]
@@ -120,7 +121,8 @@ def head_nouns(tool: FoundTool) -> frozenset[str]:
 
 def overwrites(tool: FoundTool) -> bool:
     """Return whether a tool seems to change an object that exists. Some APIs do that with `POST /things/{id}`."""
-    verb, target = find_verb(tool), tool.target
+    verb = find_verb(tool)
+    target = tool.target
     if not isinstance(target, HttpOperation):
         return verb in _OVERWRITING
     if target.method != "POST":

@@ -58,16 +58,19 @@ def _parsed(path: Path) -> object:
 def _operation(document: object, url: str, method: str, item: Mapping[str, Any], connection: str) -> FoundTool:
     operation = mapping(item[method])
     location, body = _content(dereference(operation.get("requestBody"), document), document)
-    properties, required = dict(body.properties or {}), set(body.required & set(body.properties or ()))
+    properties = dict(body.properties or {})
+    required = set(body.required & set(body.properties or ()))
     locations = dict.fromkeys(properties, location)
     implied = [{"name": name, "in": "path"} for name in re.findall(r"\{([^}]*)\}", url)]
     for given in (*implied, *sequence(item.get("parameters")), *sequence(operation.get("parameters"))):
         parameter = dereference(given, document)
-        name, where = str(parameter.get("name")), _LOCATIONS.get(str(parameter.get("in")))
+        name = str(parameter.get("name"))
+        where = _LOCATIONS.get(str(parameter.get("in")))
         if where is not None and name.lower() != "authorization":  # a connection supplies the credentials
             schema = read_schema(parameter.get("schema"), document)
             # A URL holds only text, so the id "10000" of a response fits a parameter that is declared as a number.
-            properties[name], locations[name] = Schema(SCALARS) if schema.is_scalar else schema, where
+            properties[name] = Schema(SCALARS) if schema.is_scalar else schema
+            locations[name] = where
             if where == "path" or parameter.get("required"):
                 required.add(name)
     responses = sorted(mapping(operation.get("responses")).items(), key=lambda each: str(each[0]))

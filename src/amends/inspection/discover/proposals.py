@@ -34,7 +34,8 @@ from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.patterns import is_pattern
 from amends.tools.errors import ContractError
 
-BY_NAMES, BY_LLM = "names", "llm"
+BY_NAMES = "names"
+BY_LLM = "llm"
 _SEVERAL = "any of"
 
 
@@ -43,7 +44,8 @@ def propose(tools: Sequence[FoundTool], from_llm: Sequence[Suggestion] = ()) -> 
 
     Both kinds pass `hazards`, so the LLM can neither remove a note nor bring back a rejected undo.
     """
-    findings, known = Findings(), {tool.name: tool for tool in tools}
+    findings = Findings()
+    known = {tool.name: tool for tool in tools}
     chosen = {tool.name: tool.skip or _from_names(tool, known) for tool in tools}
     counts = Counter(each.tool for each in from_llm)
     for suggestion in from_llm:

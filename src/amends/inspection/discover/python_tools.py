@@ -69,7 +69,8 @@ def _attribute(owner: object, path: str) -> Any:
 
 
 def describe_tool(tool: FrameworkTool) -> FoundTool:
-    function, is_declared = tool.function, decorated_tool(tool.function) is not None
+    function = tool.function
+    is_declared = decorated_tool(tool.function) is not None
     skip = "its decorator declares it" if is_declared else "it is not a local tool" if tool.is_opaque else ""
     hints = _type_hints(function)
     return FoundTool(
@@ -84,7 +85,8 @@ def describe_tool(tool: FrameworkTool) -> FoundTool:
 
 def find_reference(function: AnyCallable) -> str:
     """Return where a compensator finds the function. A framework's decorator may have put its own object there."""
-    module, name = inspect.getmodule(function), getattr(function, "__qualname__", "")
+    module = inspect.getmodule(function)
+    name = getattr(function, "__qualname__", "")
     for path in (name, *(f"{name}.{inner}" for inner in ("func", "coroutine", "function", "__wrapped__"))):
         if module is not None and _attribute(module, path) is function:
             return f"{module.__name__}:{path}"

@@ -39,7 +39,8 @@ def check_canary(kafka: KafkaSettings, lane: str, timeout_ms: int) -> Finding:
         return Finding("canary", Status.FAILED, str(refused), "Grant the ACLs of agents, or pass --no-canary.", lane)
     nonce = secrets.token_hex(8)
     workflow_id = f"amends-canary-{lane}-{secrets.token_hex(4)}"
-    key, ledger = record_key(workflow_id), kafka.topics.ledger
+    key = record_key(workflow_id)
+    ledger = kafka.topics.ledger
     with PartitionReader(kafka) as reader:
         _, start = reader.watermarks(TopicPartition(ledger, partition_for(key, reader.partitions_of(ledger))))
     settings = ProducerSettings(agent_id=AGENT, standing_within_ms=timeout_ms)
@@ -59,7 +60,8 @@ def check_canary(kafka: KafkaSettings, lane: str, timeout_ms: int) -> Finding:
         )
     errors = [undo.error.message for undo in undos if undo.error is not None]
     if is_undone:
-        why, advice = "the undo ran, but no processor confirmed it", "Read the processors' logs."
+        why = "the undo ran, but no processor confirmed it"
+        advice = "Read the processors' logs."
     elif undos:
         why = errors[-1] if errors else "the ledger does not show that the handler ran"
         advice = "Read the compensators' logs. Releases before 0.3.0 lack the canary's handler."

@@ -107,14 +107,16 @@ def check_undo_credentials(
     """Judge what a lane's running compensators report, and the failures that stopped ones have left in its incident."""
     incident = next((each for each in open_incidents if each.incident_id == check_incident_id(lane)), None)
     left = {} if incident is None else parse_reports(incident.attributes.get(FAILURES, ""))
-    checks, name = combine_reports({**left, **reports}, now_ms), "undo_credentials"
+    checks = combine_reports({**left, **reports}, now_ms)
+    name = "undo_credentials"
     if not checks:
         advice = (
             "To learn early that an undo's credentials have expired, give its contract an `undo_credentials` check. "
             "No check is reported while RECORDS_OF names 0.3.0 or older."
         )
         return Finding(name, Status.SKIPPED, "unchecked: no running compensator reports a check", advice, lane)
-    detail, worst = "\n".join(f"{check.status}: {check}" for check in checks), checks[0].status
+    detail = "\n".join(f"{check.status}: {check}" for check in checks)
+    worst = checks[0].status
     if worst == "failed":
         return Finding(name, Status.FAILED, detail, INCIDENT_KINDS[UNDO_CHECK_FAILED].press, lane)
     if (silent := _count_members(kafka, lane) - len(reports)) > 0 and len(reports) < COMPENSATORS_MAX:

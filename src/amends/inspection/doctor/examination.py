@@ -119,7 +119,8 @@ def _examine_services(
     try:
         incidents = [incident for incident in read_incidents(kafka) if incident.state is IncidentState.OPEN]
     except (KafkaFault, SettingsWrong) as error:
-        pauses, incidents = None, []
+        pauses = None
+        incidents = []
         yield from (*_skip(("pauses",), "needs the incidents"), error_finding("incidents", error))
     else:
         pauses = cluster_checks.find_pauses(incidents)

@@ -122,7 +122,8 @@ def check_console() -> Finding:
     advice = "Start `amends console`, or correct AMENDS_CONSOLE__URL. A login proxy must let /healthz pass."
     try:
         health = json.loads(send_request(f"{url}/healthz", timeout_s=REQUEST_S, bytes_max=_RESPONSE_BYTES_MAX).body)
-        is_healthy, reason = health["healthy"], health["reason"]
+        is_healthy = health["healthy"]
+        reason = health["reason"]
     except NoResponseError as error:
         return Finding("console", Status.FAILED, f"no answer from {url} ({error})", advice)
     except (ValueError, KeyError, TypeError):

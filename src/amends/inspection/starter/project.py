@@ -64,10 +64,12 @@ def inspect_project(sources: Sequence[str]) -> Project:
     findings = propose([replace(each, skip="it has a contract") if each.name in declared else each for each in found])
 
     proposed = {"tools": {each.name: each.contract for each in findings.proposals}}
-    catalog, registry = Catalog([*existing, proposed]), HandlerRegistry()
+    catalog = Catalog([*existing, proposed])
+    registry = HandlerRegistry()
     registry.load([*existing, proposed])
     handlers = [each.shape.function for tool in registry for role in Role if (each := registry.find(role, tool.name))]
-    lanes, calls = set(registry.lanes), []
+    lanes = set(registry.lanes)
+    calls = []
     for tool, described in zip(tools, found, strict=True):
         contract = catalog.resolve(tool.name, tool.schema, tool.function).contract
         if lane := find_needed_lane(contract):
@@ -98,5 +100,6 @@ def _read_patterns(name: str) -> list[str]:
 
 def _translate_git_pattern(line: str) -> str:
     """Return a pattern in Docker's syntax. Git matches a name at any depth, and Docker only at the top."""
-    negation, pattern = "!" if line.startswith("!") else "", line.removeprefix("!").rstrip("/").replace("[!", "[^")
+    negation = "!" if line.startswith("!") else ""
+    pattern = line.removeprefix("!").rstrip("/").replace("[!", "[^")
     return negation + (pattern.lstrip("/") if "/" in pattern else f"**/{pattern}")

@@ -143,7 +143,8 @@ def _protect(agent: Agent, options: Options, *, is_automatic: bool) -> None:
     for tool in _list_tools(agent):
         if (sub_agent := _agent_of(tool)) is not None and not _in_place.is_protected(sub_agent):
             _protect(sub_agent, _in_place.sub_agent_options(options), is_automatic=True)
-    own, (inner, sub_agents) = _describe(agent), find_inner(_find_called_agents(agent), _inspect)
+    own = _describe(agent)
+    inner, sub_agents = find_inner(_find_called_agents(agent), _inspect)
     agent_protection = Protection(
         _Adapter(), own.functions, options, gated=own.gated, schemas=own.schemas, inner=inner, sub_agents=sub_agents
     )
@@ -205,7 +206,8 @@ def _watch_inner_agents() -> None:
             return _run(agent, inherited, functools.partial(original, agent), messages, stream, kwargs)
         if not is_plain or find_parent(_Adapter) is None or not _may_have_tools(agent, kwargs):
             return original(agent, messages, stream=stream, **kwargs)
-        child, runs = copy.copy(agent), AgentRuns(_Adapter)
+        child = copy.copy(agent)
+        runs = AgentRuns(_Adapter)
         child.middleware = [_Outermost(runs), _OutermostChat(runs), *(agent.middleware or ())]
         return _run(child, runs, functools.partial(original, child), messages, stream, kwargs)
 
@@ -342,8 +344,11 @@ class _AgentRunCall:
         kwargs: dict[str, Any],
         options: dict[str, Any],
     ) -> None:
-        self._run_agent, self._messages, self._kwargs = run_agent, messages, kwargs
-        session, self._state = kwargs.get("session"), state
+        self._run_agent = run_agent
+        self._messages = messages
+        self._kwargs = kwargs
+        session = kwargs.get("session")
+        self._state = state
         self._answers = _answers(messages)
         if self._answers and _TASK in state and any(message.text for message in _list_new(messages)):
             self._answers = _omit_old_approvals(self._answers, session)
@@ -523,11 +528,13 @@ class _Turns(ChatMiddleware):  # type: ignore[misc]
 
 class _Recorder(FunctionMiddleware):  # type: ignore[misc]
     def __init__(self, run: Run, turns: _Turns) -> None:
-        self._run, self._turns = run, turns
+        self._run = run
+        self._turns = turns
 
     async def process(self, context: FunctionInvocationContext, call_next: Next) -> None:
         _ENDINGS[self._run].on_call(context)
-        tool, given = context.function, dict(context.arguments)
+        tool = context.function
+        given = dict(context.arguments)
         is_retry = False
 
         async def invoke(arguments: dict[str, Any]) -> Any:
@@ -535,7 +542,8 @@ class _Recorder(FunctionMiddleware):  # type: ignore[misc]
             # For equal arguments, the framework reuses the dict of the previous try, whose values the tool may change.
             if is_retry and isinstance(context.arguments, dict):
                 context.arguments.update(arguments)
-            context.arguments, is_retry = arguments, True
+            context.arguments = arguments
+            is_retry = True
             token = _IN_AGENT_TOOL.set(_agent_of(tool) is not None)
             try:
                 await call_next()

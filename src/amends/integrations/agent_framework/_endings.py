@@ -46,9 +46,12 @@ class Endings:
     async def around_request(self, context: Any, call_next: Next) -> None:
         """Run the user's chat middleware."""
         has_tools = not forbids_tools(context.options)
-        is_forced, self._had_tools = self._had_tools and not has_tools, self._had_tools or has_tools
+        is_forced = self._had_tools and not has_tools
+        self._had_tools = self._had_tools or has_tools
         self._stop = f"the tool loop reached its limit ({_LIMITS})" if is_forced else ""
-        self._error, self._has_asked, self._has_streamed = "", False, False
+        self._error = ""
+        self._has_asked = False
+        self._has_streamed = False
         terminated_with = None
         try:
             await call_next()
@@ -73,7 +76,8 @@ class Endings:
 
     async def request(self, context: Any, call_next: Next) -> None:
         """Ask the model."""
-        self._has_asked, self._error = True, ""
+        self._has_asked = True
+        self._error = ""
         try:
             await call_next()
         except Exception as error:

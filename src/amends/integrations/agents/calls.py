@@ -74,7 +74,8 @@ class Calls:
         settings: Settings,
         toolbox: Toolbox,
     ) -> None:
-        self.index, self.journal = index, index.journal
+        self.index = index
+        self.journal = index.journal
         self._invalid: tuple[str, str | None] = "", None  # the tool and the turn of `note_invalid`
         self._stopped: AmendsError | None = None
         self.must_wait = False  # the user has set how long a call waits for an approval
@@ -83,9 +84,12 @@ class Calls:
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
         self.is_enforced = self.handle is not None and self.handle.is_enforced
-        self._run, self._workflow = run, opened
+        self._run = run
+        self._workflow = opened
         self._replaced: list[tuple[ToolCall, ToolCall]] = []  # failed calls, each with an alternative that was tried
-        self._adapter, self._settings, self._toolbox = adapter, settings, toolbox
+        self._adapter = adapter
+        self._settings = settings
+        self._toolbox = toolbox
 
     @property
     def stopped(self) -> AmendsError | None:
@@ -134,7 +138,8 @@ class Calls:
     async def resolve(self, mode: Mode) -> None:
         """Wait a limited time for unknown outcomes to be resolved."""
         if self.journal.has_unknown():
-            workflow, within = self._workflow, self._settings.resolve_within
+            workflow = self._workflow
+            within = self._settings.resolve_within
             found = await mode.either(workflow.resolve_calls, workflow.resolve_calls_async, within=within)
             self.journal.resolve({each.step_id: each.took_effect for each in found})
 
@@ -301,11 +306,13 @@ class Calls:
             return None
         if passing.verdict is not Verdict.OK or passing.refusal is not None or passing.pending is not None:
             return None
-        name, records = tool.entry.tool.name, passing.records
+        name = tool.entry.tool.name
+        records = passing.records
         names = {name, *(each.name for each in tool.tools)}
         if any(each.tool in names or not (each.succeeded or each._is_request) for each in records):
             return None
-        step_id, turn = passing.call.id or uuid4().hex, passing.call.turn
+        step_id = passing.call.id or uuid4().hex
+        turn = passing.call.turn
         self.journal.add(CallRecord(name, True, False, _effect=Effect.NONE, _step_id=step_id, _turn=turn))
         contract = Contract(name, Effect.NONE, duplicates=ALLOW)
         # If it made other calls, the first of them has the model's id.

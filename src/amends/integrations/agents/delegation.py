@@ -49,7 +49,8 @@ def _search(value: object, agent_type: type, home: object, depth: int, seen: set
     if type(value) is functools.partial:
         value = value.func
     if type(value) is MethodType:
-        owner, value = value.__self__, value.__func__
+        owner = value.__self__
+        value = value.__func__
     if type(value) is not FunctionType:
         yield from (each for each in (_attribute(value, "protection"), value) if issubclass(type(each), agent_type))
         if depth < _DEPTH_MAX:

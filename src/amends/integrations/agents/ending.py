@@ -131,7 +131,8 @@ def find_unrecovered(
 
 def find_replaced(calls: Sequence[CallRecord], optional: Collection[str]) -> list[str]:
     """Return the tools that have failed, and have succeeded only with other arguments."""
-    tools, digests = {call.tool for call in calls if call.succeeded}, {call._digest for call in calls if call.succeeded}
+    tools = {call.tool for call in calls if call.succeeded}
+    digests = {call._digest for call in calls if call.succeeded}
     return sorted(tools & {call.tool for call in calls if _is_failure(call, optional) and call._digest not in digests})
 
 

@@ -93,8 +93,14 @@ class ToolInvocation(CallInterceptor):
         known: KnownTool,
         rules_of: Callable[[Tool], AgentRules],
     ) -> None:
-        self.call, self.adapter, self.index, self.journal, self._handle = call, adapter, index, index.journal, handle
-        self.tool, self._has_contract, self._rules_of = known.entry.tool, known.entry.has_contract, rules_of
+        self.call = call
+        self.adapter = adapter
+        self.index = index
+        self.journal = index.journal
+        self._handle = handle
+        self.tool = known.entry.tool
+        self._has_contract = known.entry.has_contract
+        self._rules_of = rules_of
         self.supplied: dict[str, Any] = {}
         self.compared = call
         if self.tool.shape.supplied and declares_effects(known.entry.contract):
@@ -152,10 +158,13 @@ class ToolInvocation(CallInterceptor):
 
     def returned(self, result: Any) -> None:
         """Note the framework's result."""
-        self.result, self.error, self.verdict = result, None, self.adapter.judge_result(result)
+        self.verdict = self.adapter.judge_result(result)
+        self.result = result
+        self.error = None
         self._text_error = None
         if self._recorded is not NO_RESULT:
-            self.result, self.verdict = Answer(self._recorded), Verdict.OK
+            self.result = Answer(self._recorded)
+            self.verdict = Verdict.OK
             return
         if self.verdict is not Verdict.OK:
             return
@@ -166,7 +175,8 @@ class ToolInvocation(CallInterceptor):
             if reported_error(value, Source.AGENT_RESULT):
                 self.verdict = Verdict.ERROR
             elif self._reads_text() and (error := error_in_text(value, self._rules_of(self.tool))) is not None:
-                self.verdict, self._text_error = Verdict.ERROR, error
+                self.verdict = Verdict.ERROR
+                self._text_error = error
 
     def _reads_text(self) -> bool:
         """Return whether the tool is known to have side effects. If not, its text may be what it has read."""
@@ -174,9 +184,12 @@ class ToolInvocation(CallInterceptor):
 
     def raised(self, error: Exception) -> None:
         """Note the framework's exception."""
-        self.error, self.verdict = error, self.adapter.judge_error(error)
+        self.verdict = self.adapter.judge_error(error)
+        self.error = error
         if self._recorded is not NO_RESULT:
-            self.result, self.error, self.verdict = Answer(self._recorded), None, Verdict.OK
+            self.result = Answer(self._recorded)
+            self.error = None
+            self.verdict = Verdict.OK
 
     def answer_from_record(self, value: Any) -> None:
         """Give the model a recorded value, whatever the framework makes of the call."""
@@ -234,7 +247,8 @@ class ToolInvocation(CallInterceptor):
         self.give_up()
         if self.refusal is None and all(each.succeeded for each in self.records):
             for record in self.records:
-                record.succeeded, record.error = False, "the tool reported an error after this step"
+                record.succeeded = False
+                record.error = "the tool reported an error after this step"
 
     # --- the ledger's side ------------------------------------------------------------------------------------------
 
@@ -247,7 +261,8 @@ class ToolInvocation(CallInterceptor):
         if self.paused_calls is not None and (conflict := self.paused_calls.find_conflict(bound)) is not None:
             self.stop(conflict)
             raise conflict
-        options, number = bound.options, len(self._steps)
+        options = bound.options
+        number = len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
         if self.call.id and options.call_id is None and options.tool_call_id is None:
             if equal is not None and equal.has_failed:
@@ -300,7 +315,8 @@ class ToolInvocation(CallInterceptor):
 
     def repeat(self, done: DoneCall) -> None:
         """Answer the call with the result of another agent's equal call."""
-        self.is_repeat, contract = True, self.tool.contract
+        self.is_repeat = True
+        contract = self.tool.contract
         message = f"{self.tool.name} has already succeeded with these arguments in workflow {done.maker!r}"
         if contract.duplicates == REFUSE:
             self.refusal = AlreadyDone(message)
@@ -312,7 +328,8 @@ class ToolInvocation(CallInterceptor):
         self.note_skipped(called_as(contract))
         step_id = f"{REPEAT}{done.tool}/{done.find_key()}"
         record = CallRecord(called_as(contract), True, True, "", Effect.NONE, step_id, step_id)
-        record._turn, record._call_id = self.call.turn, self.call.id or ""
+        record._turn = self.call.turn
+        record._call_id = self.call.id or ""
         self.journal.add(record)
         save_notes(self._handle, lambda: [build_note(record)])
 
@@ -365,7 +382,8 @@ class ToolInvocation(CallInterceptor):
             logger.warning("workflow %r did not make a call: %s", handle.config.workflow_id, why)
         effect = declared_effect(call.contract)
         record = CallRecord(called_as(call.contract), is_done, took_effect, why, effect, digest, step_id)
-        record._turn, record._call_id = self.call.turn, self.call.id or ""
+        record._turn = self.call.turn
+        record._call_id = self.call.id or ""
         record._is_request = call.own_key is not None and not handle.config.is_upgrading
         self.records.append(self.journal.add(record))
         if took_effect is False and not record._is_request:

@@ -89,21 +89,27 @@ class Journal:
             tool, succeeded, effect, digest, step_id, call_id = note.call_without_step
             why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
             record = self.add(CallRecord(tool, succeeded, succeeded, why, effect, digest, step_id))
-            record._turn, record._call_id = name_turn(call_id), call_id
-        kept, abandoned = steps_in(event.attributes, KEPT), steps_in(event.attributes, ABANDONED)
+            record._turn = name_turn(call_id)
+            record._call_id = call_id
+        kept = steps_in(event.attributes, KEPT)
+        abandoned = steps_in(event.attributes, ABANDONED)
         for call in self.calls() if kept or abandoned or note.kept_open else ():
             call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
             call._is_handled = call._is_handled and call._step_id not in abandoned
             call.from_earlier_turn |= note.kept_open
         for step_id in event.handled:
             for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
-                call._is_left, call._is_handled = call._is_error_text, not call._is_error_text
+                call._is_left = call._is_error_text
+                call._is_handled = not call._is_error_text
 
     def begin(self, event: StepEvent, contract: Contract, turn: str | None) -> None:
         """Add an attempt from its STARTED event."""
-        now, name, effect = next(self._clock), called_as(contract), declared_effect(contract)
+        now = next(self._clock)
+        name = called_as(contract)
+        effect = declared_effect(contract)
         record = CallRecord(name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
-        record._call_id, record._overwrites = event.call_id, event.captured is not None
+        record._call_id = event.call_id
+        record._overwrites = event.captured is not None
         record._is_request = event.is_request
         record._is_slow = contract.probe is not None and contract.call.settle_ms > PROMPT_MS
         self._attempts.setdefault(event.attempt, record)
@@ -112,7 +118,9 @@ class Journal:
 
     def end(self, event: StepEvent) -> CallRecord | None:
         """Apply a later event of an attempt. Return the attempt if the event is its outcome and it was made."""
-        record, status, error = self._attempts.get(event.attempt), event.status, event.error
+        record = self._attempts.get(event.attempt)
+        status = event.status
+        error = event.error
         if status is StepStatus.NOT_EXECUTED or (error is not None and error.type in _NOT_FAILURES):
             self._attempts.pop(event.attempt, None)
             self.changes.drop(event.attempt)
@@ -139,7 +147,8 @@ class Journal:
         """Count an attempt that is still running as failed from now on, because its caller has stopped waiting."""
         self._given_up.add(attempt)
         if (record := self._attempts.get(attempt)) is not None:
-            record._ended, record.error = next(self._clock), "it did not finish in time"
+            record._ended = next(self._clock)
+            record.error = "it did not finish in time"
 
     def add(self, record: CallRecord) -> CallRecord:
         """Add a call for which no event was written, because it was rejected or answered from the record."""
@@ -187,7 +196,8 @@ class Journal:
             if call.took_effect is None and (found := took_effect.get(call._step_id)) is not None:
                 call.took_effect = found
                 if call.succeeded and not found:
-                    call.succeeded, call.error = False, "it was accepted, but never carried out"
+                    call.succeeded = False
+                    call.error = "it was accepted, but never carried out"
                     self._dropped.add(call._step_id)
 
     def has_failed_call(self) -> bool:

@@ -107,7 +107,10 @@ class StepObserver:
     """
 
     def __init__(self, bound: BoundCall, invocation: Invocation, handle: WorkflowHandle, rules: AgentRules) -> None:
-        self.bound, self._invocation, self._handle, self._rules = bound, invocation, handle, rules
+        self.bound = bound
+        self._invocation = invocation
+        self._handle = handle
+        self._rules = rules
         self.has_failed = False
         self._is_by_name = (
             bound.tool is invocation.tool and bound.tool.wrapper is None
@@ -128,7 +131,8 @@ class StepObserver:
         return self._handle.config.approval_ms(call.contract) is not None
 
     def on_event(self, event: StepEvent) -> None:
-        invocation, contract = self._invocation, self._call.contract
+        invocation = self._invocation
+        contract = self._call.contract
         if event.status is StepStatus.STARTED:
             self._started = event
             if self._is_by_name:
@@ -178,7 +182,8 @@ class StepObserver:
     def _check_value(self, value: Any) -> Any:
         """Record a value that reports an error like an exception. The caller still gets the value."""
         error: Exception | None = None
-        wrapper, has_paused = self.bound.tool.wrapper, self._invocation.call.has_paused
+        wrapper = self.bound.tool.wrapper
+        has_paused = self._invocation.call.has_paused
         if has_paused is not None and wrapper is not None and wrapper is self._invocation.tool.wrapper and has_paused():
             error = error_for_control(Verdict.CONTROL, self._rules, self._handle)
         elif not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules

@@ -112,7 +112,8 @@ class Protection:
         """
         self._toolbox.add_gated(gated)
         child = copy.copy(self)
-        child._settings, child.last_run = self._settings.for_child(), None
+        child._settings = self._settings.for_child()
+        child.last_run = None
         return child
 
     def _with_options(self, options: Options) -> Protection:
@@ -152,7 +153,8 @@ class Protection:
         check_id(workflow_id)
         options = {**self._settings.of_workflow, "parent": None, "detached": True}
         settings = replace(self._settings, keep_open=None, requires=(), of_workflow=options, **rule)
-        runtime, paused_by = recording_runtime(options.get("runtime")), None
+        runtime = recording_runtime(options.get("runtime"))
+        paused_by = None
         if runtime is not None and runtime.settings.mode == "enforce":
             paused_by = OpenTasks(runtime, []).find_pause(workflow_id, must_be_kept=not failure)
         request = Request(resuming=True, workflow_id=workflow_id, paused_by=paused_by)

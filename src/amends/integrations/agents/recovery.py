@@ -55,7 +55,10 @@ def find_failures(invocation: ToolInvocation) -> list[CallRecord]:
 
 def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternatives: Iterable[ToolCall]) -> RecoveryFlow:
     """Recover the call that `first` failed to make, as far as the policy allows."""
-    name, last, failures, tries = first.call.name, first, find_failures(first), 1
+    name = first.call.name
+    last = first
+    failures = find_failures(first)
+    tries = 1
     others = list(alternatives)
     if isinstance(first.refusal, OutcomeUnknown):  # such as a call that was running when its process was killed
         yield Resolve()
@@ -71,7 +74,8 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
             if any(each.took_effect is None for each in failures):
                 break
         last = yield Retry(doubled_ms(delay_ms, tries - 1, _DELAY_MAX_MS))
-        failures, tries = [*failures, *find_failures(last)], tries + 1
+        failures = [*failures, *find_failures(last)]
+        tries = tries + 1
     if not find_failures(last):
         return last
     if others and any(each.took_effect is None for each in failures):

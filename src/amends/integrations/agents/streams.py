@@ -33,7 +33,9 @@ def stream(
         yield from open()
 
     run.start()
-    scope, source, held = run.active(), items(), list[T]()
+    scope = run.active()
+    source = items()
+    held = list[T]()
     try:
         try:
             while True:
@@ -60,7 +62,8 @@ async def stream_async(
 ) -> AsyncGenerator[T, None]:
     """Async version of `stream`."""
     await run.start_async()
-    scope, held = run.active(), list[T]()
+    scope = run.active()
+    held = list[T]()
     try:
         with scope:
             source = aiter(open())

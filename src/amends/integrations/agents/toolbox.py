@@ -103,8 +103,11 @@ class Toolbox:
         unblocked: Collection[str] = (),
         inner: Sequence[AgentTools] = (),
     ) -> None:
-        self._catalog, self._settings, self._schemas = catalog, settings, dict(schemas)
-        self._gated, self._agent_type = set(gated), agent_type
+        self._catalog = catalog
+        self._settings = settings
+        self._schemas = dict(schemas)
+        self._gated = set(gated)
+        self._agent_type = agent_type
         self._unblocked = frozenset(unblocked if settings.unclassified is Unclassified.BLOCK else ())
         self._rules: dict[object, AgentRules] = {}  # by a decorated tool's function
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
@@ -125,7 +128,9 @@ class Toolbox:
             return
         self.add_gated(agent.gated)
         for name, function in agent.functions.items():
-            known, key, schema = self._tools.get(name), _key_of(name, function), agent.schemas.get(name)
+            known = self._tools.get(name)
+            key = _key_of(name, function)
+            schema = agent.schemas.get(name)
             if known is None:
                 self._schemas[name] = schema
                 self._tools[name] = self._resolve(name, function)
@@ -190,7 +195,8 @@ class Toolbox:
         if delegates:
             tools = tuple(each for each in delegates if isinstance(each, Tool))
         if entry.decorated:
-            route, self._rules[entry.tool.wrapper] = Route.DECORATED, entry.tool.rules
+            route = Route.DECORATED
+            self._rules[entry.tool.wrapper] = entry.tool.rules
         elif function is delegating_tool and entry.effect is Effect.NONE:
             route = Route.DELEGATING
         elif entry.has_contract and not delegates:
@@ -246,7 +252,8 @@ class Toolbox:
 
     def is_essential(self, name: str) -> bool:
         """Return whether a tool has declared side effects and is not optional."""
-        known, optional = self._tools.get(name), self.optional()
+        known = self._tools.get(name)
+        optional = self.optional()
         return known is not None and any(
             declares_effects(tool.contract) and tool.name not in optional for tool in known.tools
         )

@@ -133,7 +133,8 @@ class Edit(ABC):
 
     def _find_reverted(self, step: Step, current: Json) -> list[str]:
         """Return the fields that the call changed, and to which another writer has given their previous values."""
-        before, after = self.fields(step, self.before_image(step)), self.fields(step, self.after_image(step))
+        before = self.fields(step, self.before_image(step))
+        after = self.fields(step, self.after_image(step))
         names = [
             name
             for name in sorted(before.keys() | after.keys())
@@ -144,12 +145,14 @@ class Edit(ABC):
 
     def _compare(self, step: Step) -> tuple[Json, Json, list[str]]:
         """Return the values that are still to be restored, the present values, and the fields changed by others."""
-        before, after = self.fields(step, self.before_image(step)), self.fields(step, self.after_image(step))
+        before = self.fields(step, self.before_image(step))
+        after = self.fields(step, self.after_image(step))
         if contains_not_kept(after) or HIDDEN_TEXT in repr(before):
             raise NeedsOperatorError("a field that the call changed was not recorded, because it is secret or too long")
         found = self.read(step)
         current = self.fields(step, found)
-        previous, changed_since = {}, []
+        previous = {}
+        changed_since = []
         for name in sorted(before.keys() | after.keys()):
             was, written, now = (each.get(name, self.blank) for each in (before, after, current))
             if was not in (written, now) and self.matters(name, found):

@@ -123,7 +123,8 @@ def recording(run: Run, protection: Protection, target: Any) -> Iterator[None]:
         hooks[point] = [*(other for other in hooks[point] if other is not hook), hook]
     kickoff = _Kickoff(run, protection, Endings(target))
     if run.is_sub_agent and (outer := _KICKOFF.get()) is not None:
-        kickoff.outer, kickoff.caches = outer, outer.caches
+        kickoff.outer = outer
+        kickoff.caches = outer.caches
 
     def observe(source: Any, event: Any) -> None:
         if _KICKOFF.get() is kickoff:  # A sub-agent is judged on its own.
@@ -361,7 +362,8 @@ def _delegate(ask_coworker: Callable[[], Any]) -> Any:
 @contextmanager
 def _making(request: _Request) -> Iterator[None]:
     request.entered = True
-    token, inside = _REQUEST.set(None), _INSIDE_TOOL.set(request.run)
+    token = _REQUEST.set(None)
+    inside = _INSIDE_TOOL.set(request.run)
     try:
         yield
     except Exception as error:
@@ -374,7 +376,8 @@ def _making(request: _Request) -> Iterator[None]:
 
 @contextmanager
 def _cancellable() -> Iterator[None]:
-    kickoff, task = _KICKOFF.get(), asyncio.current_task()
+    kickoff = _KICKOFF.get()
+    task = asyncio.current_task()
     assert kickoff is not None
     assert task is not None
     for each in kickoff.lineage():

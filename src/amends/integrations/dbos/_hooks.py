@@ -57,7 +57,8 @@ def _instead(hook: Function) -> Function:
 
 class _Hooks:
     def __init__(self, activities: Activities, workflows: Workflows) -> None:
-        self._activities, self._workflows = activities, workflows
+        self._activities = activities
+        self._workflows = workflows
         self._has_warned = False
 
     def invoke_step(self, dbos: Any, step_ctx: Any, func: Function, args: Any, kwargs: Any, **options: Any) -> Any:

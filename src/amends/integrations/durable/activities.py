@@ -187,7 +187,8 @@ class Activities:
         self, entry: ToolEntry, activity: Activity, invoke: Callable[[dict[str, Any]], Any], *, asynchronous: bool
     ) -> BoundCall:
         """Return an activity's call. Outside enforce mode no step spans its attempts, but they must share a key."""
-        name, key = entry.key_argument, {}
+        name = entry.key_argument
+        key = {}
         if name is not None and not self.is_enforced:
             given = activity.arguments.get(name)
             key[name] = given if given and given is not KEY else unrecorded_key(activity)

@@ -68,7 +68,9 @@ class Attempt:
         self._is_undeclared = is_undeclared
         self.runner: Runner = BareRunner()
         self._calls: ActivityCalls | ObservedActivityCalls | None = None
-        self._activity, self._entry, self._runtime = activity, entry, runtime
+        self._activity = activity
+        self._entry = entry
+        self._runtime = runtime
         self._options: dict[str, Any] = {**options, "runtime": runtime}
         self._is_enforced = runtime.settings.mode == "enforce"
         self._joined = joined_runs(runtime)
@@ -144,7 +146,8 @@ class Attempt:
 
     def join_flow(self) -> Flow:
         """Choose the runner, and load the activity's earlier attempts."""
-        handle, activity = self.handle, self._activity
+        handle = self.handle
+        activity = self._activity
         if not self._is_enforced:  # without a status, the events could not name their run
             offset = handle.started_offset
             self._status = None if offset is None else (yield AwaitProcessed(offset, OBSERVING_WAITS_MS))
@@ -170,7 +173,8 @@ class Attempt:
 
     def _require_first_run(self, handle: WorkflowHandle, *, revived: bool) -> Generator[Effect, Any, RunIndex]:
         """Fail a run that began only because the processor had evicted an earlier run of the same workflow."""
-        workflow_id, status = handle.config.workflow_id, handle.status
+        workflow_id = handle.config.workflow_id
+        status = handle.status
         assert status is not None
         first_offset = status.workflow_offset
         if revived and self._joined.get(workflow_id) is None and first_offset > 0:

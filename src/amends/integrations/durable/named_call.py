@@ -21,14 +21,17 @@ class NamedCall:
 
     def __init__(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         while isinstance(function, functools.partial):
-            args, kwargs = (*function.args, *args), {**function.keywords, **kwargs}
+            args = (*function.args, *args)
+            kwargs = {**function.keywords, **kwargs}
             function = function.func
         try:
             first = next(iter(inspect.signature(function).parameters), None)
         except ValueError:  # some built-in functions, such as `time.time`, have no signature
-            first, function = None, _with_signature(function)
+            function = _with_signature(function)
+            first = None
         if args and first in ("self", "cls"):
-            function, args = MethodType(function, args[0]), args[1:]
+            function = MethodType(function, args[0])
+            args = args[1:]
         self.function = function
         self.arguments = name_arguments(function, args, kwargs)
 

@@ -55,7 +55,9 @@ class Reporter:
     """Writes the events of one workflow run. Every method blocks, and raises an `AmendsError` if Kafka is down."""
 
     def __init__(self, runtime: Runtime, config: ScopeConfig, status: StatusView) -> None:
-        self._runtime, self._config, self._status = runtime, config, status
+        self._runtime = runtime
+        self._config = config
+        self._status = status
 
     @classmethod
     def from_status(cls, runtime: Runtime, last: WorkflowEcho) -> Reporter:

@@ -23,7 +23,8 @@ def await_rollback(runtime: Runtime, failed_id: str) -> None:
     Raises:
         LedgerUnavailable: The rollback is still in progress after `ROLLBACK_WITHIN_S`.
     """
-    deadline, status = time.monotonic() + ROLLBACK_WITHIN_S, runtime.ledger.last_status(failed_id)
+    deadline = time.monotonic() + ROLLBACK_WITHIN_S
+    status = runtime.ledger.last_status(failed_id)
     if status is not None and status.phase is Phase.RUNNING and not status.vacant_since_ms:
         end_workflow(failed_id, Execution(State.FAILED, "it failed, and the engine runs it again"), runtime)
     while status is not None and _is_in_progress(status):

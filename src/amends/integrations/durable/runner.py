@@ -40,7 +40,9 @@ class ActivityCalls(ActivityInterceptor):
     ) -> None:
         super().__init__(activity.id)
         self.has_calls = False
-        self._handle, self._entry, self._index = handle, entry, index
+        self._handle = handle
+        self._entry = entry
+        self._index = index
         self._has_all = not skips_history or not handle.is_resumed
         self._loaded: set[str] = set()
 
@@ -62,7 +64,8 @@ class ActivityCalls(ActivityInterceptor):
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
         """Return the flow of `call`. It is never repeatable, because the engine's retry would repeat its effect."""
         self.has_calls = True
-        tool, name = self._entry.tool, call.contract.tool_name
+        tool = self._entry.tool
+        name = call.contract.tool_name
         call = replace(call, repeatable=False)
         if name == tool.name and call.call_id is None:
             digest = call_digest(canonical_call(name, call.arguments))

@@ -63,7 +63,8 @@ class Judge:
 
     async def judge(self, workflow_id: str, *failed: str) -> Finding:
         """Return the verdict on a workflow that the callers in `failed` no longer need."""
-        callers, status = await self.find_callers(workflow_id), self.statuses.get(workflow_id)
+        callers = await self.find_callers(workflow_id)
+        status = self.statuses.get(workflow_id)
         if not callers.parent and not (status and status.parent_workflow_id):
             return Verdict.KEEP, f"{workflow_id} has succeeded"
         joined = [] if status is None else read_callers(status.attributes)

@@ -25,7 +25,9 @@ class Statuses:
     """Reads the compacted status topic from its start, and from then on only what is new."""
 
     def __init__(self, runtime: Runtime, prefix: str) -> None:
-        self._runtime, self._prefix, self._key_prefix = runtime, prefix, record_key(prefix)
+        self._runtime = runtime
+        self._prefix = prefix
+        self._key_prefix = record_key(prefix)
         self._thread = ThreadPoolExecutor(1, "amends-statuses")  # a consumer must stay in one thread
         self._reader: PartitionReader | None = None
         self._next: dict[TopicPartition, int] = {}
@@ -41,7 +43,8 @@ class Statuses:
         self._thread.shutdown(wait=False)
 
     def _read(self) -> list[WorkflowEcho]:
-        ledger, kafka = self._runtime.ledger, find_kafka_settings(self._runtime)
+        ledger = self._runtime.ledger
+        kafka = find_kafka_settings(self._runtime)
         if kafka is None:  # a ledger in memory has only the workflows of this process
             ids = (id for id in joined_runs(self._runtime).ids() if id.startswith(self._prefix))
             return [status for id in ids if (status := ledger.last_status(id)) is not None]

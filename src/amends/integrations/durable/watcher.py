@@ -90,8 +90,11 @@ class Watcher:
     ) -> None:
         if not prefix:
             raise ValueError("a watcher needs a prefix, or it would judge the workflows of other agents")
-        self._prefix, self._ask, self._given = prefix, ask, runtime
-        self._find_callers, self._note_rollback = find_callers, note_rollback
+        self._prefix = prefix
+        self._ask = ask
+        self._given = runtime
+        self._find_callers = find_callers
+        self._note_rollback = note_rollback
         self._statuses: Mapping[str, WorkflowEcho] = {}
         self._interval_ms = duration_ms(interval)
         self._lease_ms = None if lease is None else duration_ms(lease)
@@ -104,8 +107,10 @@ class Watcher:
         if (runtime := recording_runtime(self._given)) is None:
             await asyncio.Event().wait()
             return
-        statuses, schedules = Statuses(runtime, self._prefix), dict[_Key, _Schedule]()
-        slots, longest_ms = asyncio.Semaphore(AT_ONCE_MAX), self._renew_every_ms(runtime)
+        statuses = Statuses(runtime, self._prefix)
+        schedules = dict[_Key, _Schedule]()
+        slots = asyncio.Semaphore(AT_ONCE_MAX)
+        longest_ms = self._renew_every_ms(runtime)
         try:
             async with asyncio.TaskGroup() as tasks:
                 while True:
@@ -126,7 +131,8 @@ class Watcher:
         """Serve every workflow once."""
         if (runtime := recording_runtime(self._given)) is None:
             return
-        statuses, slots = Statuses(runtime, self._prefix), asyncio.Semaphore(AT_ONCE_MAX)
+        statuses = Statuses(runtime, self._prefix)
+        slots = asyncio.Semaphore(AT_ONCE_MAX)
         try:
             found = await self._read(statuses)
         finally:
@@ -178,7 +184,8 @@ class Watcher:
     def _choose_write(
         self, runtime: Runtime, status: WorkflowEcho, execution: Execution | None, schedule: _Schedule
     ) -> Callable[[], object] | None:
-        reporter, now_ms = Reporter.from_status(runtime, status), clock.elapsed_ms()
+        reporter = Reporter.from_status(runtime, status)
+        now_ms = clock.elapsed_ms()
         is_open = status.phase is Phase.RUNNING
         if execution is None or execution.state is not State.RUNNING:
             schedule.is_over = not is_open

@@ -38,7 +38,8 @@ def why_over_limits(limits: Limits, calls: Sequence[PlannedCall]) -> str | None:
 def why_over_quota(options: Mapping[str, Any], body: object, calls: Sequence[PlannedCall]) -> str | None:
     """Compare the calls with the response to a quota request. Without known calls, something must be left."""
     if CALLS_LEFT in options:
-        left, count = _read_money({AMOUNT_LEFT: options[CALLS_LEFT]}, body, ""), max(1, len(calls))
+        left = _read_money({AMOUNT_LEFT: options[CALLS_LEFT]}, body, "")
+        count = max(1, len(calls))
         if left is None:
             return f"the response has no number at {options[CALLS_LEFT]}"
         if left.amount < count:
@@ -77,7 +78,8 @@ def _totals(calls: Sequence[PlannedCall]) -> list[Money]:
 
 def _read_money(options: Mapping[str, Any], body: object, default_currency: str) -> Money | None:
     """Read an amount from a response by the same rules as from a call's arguments."""
-    root, currency = {BODY: body}, options.get(CURRENCY, default_currency)
+    root = {BODY: body}
+    currency = options.get(CURRENCY, default_currency)
     if CURRENCY in options and not is_fixed_currency(currency) and not (currency := evaluate_or_none(currency, root)):
         return None
     terms = {AMOUNT: "input.amount", CURRENCY: "input.currency", AMOUNT_UNIT: str(options.get(AMOUNT_UNIT, MAJOR))}

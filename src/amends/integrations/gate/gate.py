@@ -83,9 +83,12 @@ class Gate:
         for name, given in (("resources", resources), ("skip", skip)):
             if isinstance(given, str) or not all(isinstance(each, str | int) for each in given):
                 raise TypeError(f"{name} must be a list of strings")
-        self._within_ms, self._recent_ms = duration_ms(within), parse_period("recent", recent)
+        self._within_ms = duration_ms(within)
+        self._recent_ms = parse_period("recent", recent)
         self._cache = PassCache(parse_period("cache", cache))
-        self._own, self._skip, self._resources = name_functions(checks), frozenset(skip), tuple(resources)
+        self._own = name_functions(checks)
+        self._skip = frozenset(skip)
+        self._resources = tuple(resources)
         self._limits = None if limits is None else parse_limits("limits", limits)
         self._connections = parse_connections("connections", connections or {})
         self._functions: dict[object, tuple[Callable[[Plan], object], CheckSpec]] = {}
@@ -136,7 +139,8 @@ class Gate:
         return run_checks(checks, self._cache, started, self._within_ms)
 
     def _describe(self, request: GateRequest) -> tuple[list[GatedTool], Plan]:
-        sources, call = request.runtime.sources, request.call
+        sources = request.runtime.sources
+        call = request.call
         known = {name: (sources.of_tool(tool)[0], checks) for name, (tool, checks) in self._tools.items()}
         first = None
         if call is not None:
@@ -188,7 +192,8 @@ class Gate:
         wanted = [(tool.name, keys_of_calls(tool.calls), spec.recent_ms) for tool, spec in specs]
         for subject, keys, own_ms in (("", keys_of_ids(self._resources), None), *wanted):
             if keys:
-                recent_ms, ids = self._recent_ms if own_ms is None else own_ms, (request.workflow_id, request.parent_id)
+                recent_ms = self._recent_ms if own_ms is None else own_ms
+                ids = (request.workflow_id, request.parent_id)
                 yield Check(RESOURCES, subject, functools.partial(why_held, keys, recent_ms, *ids, self._within_ms))
 
     def _lane_checks(self, tools: Sequence[GatedTool], request: GateRequest) -> Iterator[Check]:

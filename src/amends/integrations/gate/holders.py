@@ -77,10 +77,12 @@ def why_held(keys: Keys, recent_ms: int, workflow_id: str, parent_id: str, withi
                 parent = "" if run is None else run["parent"]
             if not parent:
                 break
-            id, offset = parent, None
+            id = parent
+            offset = None
         return id
 
-    names, asked = {value: name for (_, value), name in keys.items()}, list(keys)
+    names = {value: name for (_, value), name in keys.items()}
+    asked = list(keys)
     for at in range(0, len(asked), KEYS_PER_REQUEST):
         for holder in console.read("/holders", _query(asked[at : at + KEYS_PER_REQUEST], recent_ms)):
             other = holder["workflow"]

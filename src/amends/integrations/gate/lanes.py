@@ -41,7 +41,8 @@ def why_not_served(lane: str, tools: Collection[str], kafka: KafkaSettings, with
     Only a console knows of pauses. If there is none, or it gives no current answer, Kafka says who serves the lane.
     """
     deadline = time.monotonic() + READ_SHARE * within_ms / 1000
-    console, answer = Console.find(max(1, within_ms // CONSOLE_SHARE)), None
+    console = Console.find(max(1, within_ms // CONSOLE_SHARE))
+    answer = None
     if console is not None and console_outages.is_usable(console):
         try:
             answer = _ask_console(console, lane, tools, kafka)

@@ -69,7 +69,8 @@ class PassCache:
 
 def run_checks(checks: Sequence[Check], cache: PassCache, started: float, within_ms: int) -> dict[str, str]:
     """Return the reasons of the failed checks by name, at most `within_ms` after the monotonic time `started`."""
-    deadline, due = started + within_ms / 1000, [check for check in checks if not cache.has(check)]
+    deadline = started + within_ms / 1000
+    due = [check for check in checks if not cache.has(check)]
     late = f"it did not finish within {within_ms / 1000:g} s"
     reasons: list[str | None] = [late] * len(due)
 

@@ -86,7 +86,8 @@ def list_calls(
             continue
         parameters = (each for each in tool.shape.recorded.values() if each.name not in tool.shape.secrets)
         defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
-        given, contract = {**defaults, **arguments}, contracts[tool.name]
+        given = {**defaults, **arguments}
+        contract = contracts[tool.name]
         calls.append(PlannedCall(tool.name, given, money_of(recorded_amount(contract, given)), contract))
     return tuple(calls)
 

@@ -76,7 +76,9 @@ class Connections:
     def __init__(
         self, settings: ProducerSettings, of_calls: Mapping[str, Connection], of_undos: Mapping[str, Any] | None
     ) -> None:
-        self._settings, self._given, self._of_undos = settings, of_calls, of_undos
+        self._settings = settings
+        self._given = of_calls
+        self._of_undos = of_undos
 
     def use_caller(self, name: str, caller: Caller) -> None:
         """Send the requests of the connection `name` as an intercepted request is being sent."""

@@ -43,7 +43,8 @@ class IncidentReader:
     """
 
     def __init__(self, kafka: KafkaSettings, lane: str) -> None:
-        self._kafka, self._lane = kafka, lane
+        self._kafka = kafka
+        self._lane = lane
         self._checks: tuple[UndoCheck, ...] = ()
         self._thread: threading.Thread | None = None
         self._read_at = self._read_from = self._warn_from = float("-inf")
@@ -65,9 +66,11 @@ class IncidentReader:
     def _read(self) -> None:
         try:
             with exempt():
-                self._checks, self._read_at = read_failed_checks(self._kafka, self._lane), time.monotonic()
+                self._checks = read_failed_checks(self._kafka, self._lane)
+                self._read_at = time.monotonic()
         except AccessRefused:
-            self._checks, self._read_from = (), time.monotonic() + ASK_AGAIN_S
+            self._checks = ()
+            self._read_from = time.monotonic() + ASK_AGAIN_S
             topic = self._kafka.topics.incidents
             self._warn(f"grant this agent the ACL Read on the topic {topic}, or set AMENDS_CONSOLE__URL")
         except KafkaFault as fault:

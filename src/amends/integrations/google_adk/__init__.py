@@ -196,7 +196,8 @@ def _invoke_as_child(
     runner: Any, parent: Protection, run_async: Callable[..., Any], kwargs: dict[str, Any]
 ) -> AsyncIterator[Event]:
     """Run the runner of an `AgentTool`, or one that a user's tool has, as a child workflow."""
-    plugin, manager = _Plugin(parent.for_child()), runner.plugin_manager
+    plugin = _Plugin(parent.for_child())
+    manager = runner.plugin_manager
     manager.plugins = [plugin, *(each for each in manager.plugins if not isinstance(each, _Plugin))]
     return _invoke(runner, plugin, run_async, kwargs)
 
@@ -367,13 +368,15 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
     @contextmanager
     def running_nodes_as_children(self, context: Any) -> Iterator[list[Exception]]:
         """Make each agent that a tool runs with `context.run_node` a child workflow, and collect their errors."""
-        plain, errors = context.run_node, list[Exception]()
+        plain = context.run_node
+        errors = list[Exception]()
 
         async def run_node(node: Any, *args: Any, **kwargs: Any) -> Any:
             if not _own_tools.has_agent(node) or find_parent(_Adapter) is None or _began_without_children(context):
                 return await plain(node, *args, **kwargs)
             child = self.protection.for_child().run()
-            self.endings[child], self.readers[child] = Endings(), self.current_reader()
+            self.endings[child] = Endings()
+            self.readers[child] = self.current_reader()
             try:
                 async with child:
                     output = await plain(node, *args, **kwargs)
@@ -457,7 +460,8 @@ def _recording(tool_class: type) -> type:
             call = ToolCall(self.name, args, call_id, function, _turn(tool_context), tool_context.agent_name)
             call.context = tool_context
             call.has_paused = lambda: _judge(None, tool_context) is Verdict.CONTROL
-            call.can_pause, run = True, plugin.protection.current()
+            run = plugin.protection.current()
+            call.can_pause = True
             await _approvals.take_answer(run, tool_context)
             if _approvals.must_confirm_first(run, call, self, tool_context):
                 return await run_tool(args=args, tool_context=tool_context)

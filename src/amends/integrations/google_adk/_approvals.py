@@ -101,11 +101,13 @@ def must_confirm_first(run: Run, call: ToolCall, tool: Any, context: Any) -> boo
 
 
 def _find_own_confirmation(context: Any) -> ToolConfirmation | None:
-    requests, found = set[str](), None
+    requests = set[str]()
+    found = None
     for event in context.session.events:
         for call in event.get_function_calls():
             if call.id == context.function_call_id:  # A later response may reuse the id.
-                requests, found = set(), None
+                requests = set()
+                found = None
             elif _find_target(call) == context.function_call_id and not _is_for_operator(call):
                 requests.add(call.id)
         for reply in event.get_function_responses():

@@ -44,7 +44,10 @@ def interrupting(call_id: str | None) -> Iterator[None]:
 
 def add_interrupts(node: Any, protection: Callable[[], Protection]) -> None:
     """Change a copy of a `ToolNode` so that it pauses for operators."""
-    func, afunc, run_one, run_one_async = node.func, node.afunc, node._run_one, node._arun_one
+    func = node.func
+    afunc = node.afunc
+    run_one = node._run_one
+    run_one_async = node._arun_one
 
     async def run_node(mode: Mode, input: Any, config: Any, **options: Any) -> Any:
         try:
@@ -71,8 +74,10 @@ def add_interrupts(node: Any, protection: Callable[[], Protection]) -> None:
             node_run.interrupts[call["id"] or ""] = interrupt
             return ToolMessage("", tool_call_id=call["id"] or "")
 
-    node.func, node.afunc = functools.wraps(func)(SYNC.bind(run_node)), functools.wraps(afunc)(ASYNC.bind(run_node))
-    node._run_one, node._arun_one = SYNC.bind(run_call), ASYNC.bind(run_call)
+    node.func = functools.wraps(func)(SYNC.bind(run_node))
+    node.afunc = functools.wraps(afunc)(ASYNC.bind(run_node))
+    node._run_one = SYNC.bind(run_call)
+    node._arun_one = ASYNC.bind(run_call)
 
 
 class _NodeRun:
@@ -83,7 +88,8 @@ class _NodeRun:
     """
 
     def __init__(self, run: Run, calls: Sequence[Any], settings: Mapping[str, Any]) -> None:
-        self._run, self._settings = run, settings
+        self._run = run
+        self._settings = settings
         self._calls = {call["id"] or "": call for call in calls}
         waiting = run.waiting_calls
         self.answered = [id for id in self._calls if id in waiting]

@@ -73,7 +73,8 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
             f"The graph {agent.name!r} has no ToolNode, so amends cannot see its tool calls. Run its tools in a "
             "ToolNode, or decorate them and call the graph inside `with workflow(...)`."
         )
-    own, (inner, sub_agents) = copier.describe(), find_inner(copier)
+    own = copier.describe()
+    inner, sub_agents = find_inner(copier)
     protection: Protection = Protection(
         LangChainAdapter(),
         own.functions,
@@ -158,7 +159,9 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
         def items() -> Iterator[Any]:
             run.decline(*invocation.declined)
-            watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
+            watcher = RunWatcher(run, self._layout)
+            lookahead = Lookahead(self._layout.direct_tools)
+            handoff = None
             watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
             try:
                 with closing(unprotected(with_note(input, run.note), watched, **options)) as stream:
@@ -183,7 +186,9 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
         async def items() -> AsyncIterator[Any]:
             await run.decline_async(*invocation.declined)
-            watcher, lookahead, handoff = RunWatcher(run, self._layout), Lookahead(self._layout.direct_tools), None
+            watcher = RunWatcher(run, self._layout)
+            lookahead = Lookahead(self._layout.direct_tools)
+            handoff = None
             watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
             try:
                 async with aclosing(unprotected(with_note(input, run.note), watched, **options)) as stream:
@@ -205,7 +210,8 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     async def _holding_the_end(self, events: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
         """Hold back the final answer's events, which callbacks deliver while `astream` is still running."""
-        lookahead, calls_started = Lookahead(self._layout.direct_tools), 0
+        lookahead = Lookahead(self._layout.direct_tools)
+        calls_started = 0
         async with aclosing(events):
             async for event in events:
                 calls_started += event["event"] in ("on_chat_model_start", "on_tool_start")

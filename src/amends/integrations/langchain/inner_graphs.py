@@ -26,7 +26,9 @@ AnyGraph = Pregel[Any, Any, Any, Any]
 def find_inner(copier: GraphCopier) -> tuple[list[AgentTools], list[Protection]]:
     """Return the tools of the unprotected graphs that a copied graph is known to call, and the others' protections."""
     inner: list[AgentTools] = []
-    protections, seen, copiers = list(copier.protections), set[tuple[str | None, int]](), [copier]
+    protections = list(copier.protections)
+    seen = set[tuple[str | None, int]]()
+    copiers = [copier]
     for each in copiers:  # The list grows.
         for caller, graph in _find_called_graphs(each):
             if (caller, id(graph)) in seen:  # It can be the child of one tool, and be stopped in another.

@@ -102,7 +102,8 @@ class Progress:
 
     def node_ended(self, node: Node, output: Any) -> None:
         """Note a node's state update, which is None if the node raised."""
-        graph, error = self._graphs[node.graph], self._model_errors.pop(node, None)
+        graph = self._graphs[node.graph]
+        error = self._model_errors.pop(node, None)
         messages = find_messages(output)
         answer = next((each for each in reversed(messages) if isinstance(each, AIMessage)), None)
         jumps = isinstance(output, Mapping) and output.get("jump_to") == "end"
@@ -111,15 +112,18 @@ class Progress:
         elif messages and isinstance(messages[-1], ToolMessage):
             self.unanswered = "" if self._is_final(node, messages, output) else messages[-1].name or ""
         if jumps and node.path in self._layout.limits:
-            graph.reason, graph.failed_node = f"the agent reached the limit of {node.path[-1].rpartition('.')[0]}", None
+            graph.reason = f"the agent reached the limit of {node.path[-1].rpartition('.')[0]}"
+            graph.failed_node = None
         elif error:
             # After the answer, only the failure of a call that was to continue the conversation matters.
             if answer is not None or not graph.has_answered:
-                graph.reason, graph.failed_node = error, node.path
+                graph.reason = error
+                graph.failed_node = node.path
         elif error is not None and answer is not None:
             self._answered(graph, answer)
         elif error is not None and graph.failed_node == node.path:
-            graph.reason, graph.failed_node = "", None
+            graph.reason = ""
+            graph.failed_node = None
         elif messages and isinstance(messages[-1], ToolMessage):
             graph.has_answered = messages[-1].name in self._layout.direct_tools
         self._dropped = self._dropped or self._find_call_over_limit(messages)
@@ -131,7 +135,9 @@ class Progress:
         return is_direct or node.path not in self._layout.routing or any(each.goto for each in commands)
 
     def _answered(self, graph: _Graph, answer: AIMessage) -> None:
-        graph.reason, graph.failed_node, graph.has_answered = _explain_answer(answer), None, not answer.tool_calls
+        graph.reason = _explain_answer(answer)
+        graph.failed_node = None
+        graph.has_answered = not answer.tool_calls
         self._has_answer = True
         for earlier in list(self._graphs.values()):
             if earlier.path == graph.path and earlier.started_in < graph.started_in:

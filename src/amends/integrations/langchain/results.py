@@ -85,7 +85,8 @@ def _fields_for_undo(result: ToolResult, content: Any) -> dict[str, Any]:
 
     Nothing else of these is recorded, since they may be large. An expression that the content satisfies is unaffected.
     """
-    undo, (value, artifact) = result.contract.undo, result.split()
+    undo = result.contract.undo
+    value, artifact = result.split()
     if artifact is None and (message := _message_in(value)) is not None:
         artifact = message.artifact
     update = value.update if isinstance(value, Command) else None

@@ -68,7 +68,8 @@ class GraphInvocation:
 
     async def new_run(self, mode: Mode, protection: Protection, runtime: Runtime | None) -> Run | None:
         """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
-        saver, graph = self._saver, self._graph
+        saver = self._saver
+        graph = self._graph
         checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, self._latest) if saver else None
         while saver and (parent := _parent_to_ask(checkpoint)):
             checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, parent)

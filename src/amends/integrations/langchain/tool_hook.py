@@ -57,8 +57,10 @@ def is_hooked(node: ToolNode) -> bool:
 def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> ToolNode:
     """Return a copy of a node that passes each call through the current run."""
     node: Any = copy.copy(original)
-    node.func, node.afunc = node._func, node._afunc
-    execute, execute_async = node._execute_tool_sync, node._execute_tool_async
+    node.func = node._func
+    node.afunc = node._afunc
+    execute = node._execute_tool_sync
+    execute_async = node._execute_tool_async
     known = {id(tool): _hooked_tool(tool) for tool in original.tools_by_name.values()}
 
     def redirected(request: ToolCallRequest) -> ToolCallRequest:
@@ -81,13 +83,15 @@ def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> Too
         finally:
             HOOKED_CALL.reset(token)
 
-    node._execute_tool_sync, node._execute_tool_async = SYNC.bind(execute_hooked), ASYNC.bind(execute_hooked)
+    node._execute_tool_sync = SYNC.bind(execute_hooked)
+    node._execute_tool_async = ASYNC.bind(execute_hooked)
     add_interrupts(node, protection)
     return node  # type: ignore[no-any-return]
 
 
 def _hook(protection: Protection, request: ToolCallRequest) -> HookedCall:
-    asked, tool = request.tool_call, request.tool
+    asked = request.tool_call
+    tool = request.tool
     metadata = request.runtime.config.get("metadata") or {}
     graph = str(metadata.get("langgraph_checkpoint_ns", "")).rpartition("|")[0]
     call = ToolCall(
@@ -171,7 +175,8 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
 
     hooked_tool = copy.copy(tool)
     # LangChain reads the signatures of these two to decide whether to pass `config` and `run_manager`.
-    plain, awaited = functools.wraps(tool._run)(SYNC.bind(run_body)), functools.wraps(tool._arun)(ASYNC.bind(run_body))
+    plain = functools.wraps(tool._run)(SYNC.bind(run_body))
+    awaited = functools.wraps(tool._arun)(ASYNC.bind(run_body))
     vars(hooked_tool).update(_run=plain, _arun=awaited)
     return hooked_tool
 

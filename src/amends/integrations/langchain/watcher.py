@@ -38,7 +38,8 @@ class RunWatcher(GraphCallbackHandler):
     def on_chain_start(self, serialized: Any, inputs: Any, *, run_id: UUID, **details: Any) -> None:
         metadata = details.get("metadata") or {}
         if self._graph_run_id is None:
-            self._graph_run_id, self._task = run_id, metadata.get(TASK_KEY)
+            self._task = metadata.get(TASK_KEY)
+            self._graph_run_id = run_id
         elif (node := self._find_node(metadata)) is not None and node not in list(self._nodes.values()):
             self._run.note_progress()
             self._nodes[run_id] = node  # the runnables inside a node start after it
@@ -94,7 +95,9 @@ class RunWatcher(GraphCallbackHandler):
 
     def on_tool_start(self, serialized: dict[str, Any], input_str: str, **details: Any) -> None:
         self.calls_started += 1
-        name, call_id, hooked = serialized.get("name", ""), details.get("tool_call_id"), HOOKED_CALL.get()
+        name = serialized.get("name", "")
+        call_id = details.get("tool_call_id")
+        hooked = HOOKED_CALL.get()
         if not call_id:
             # Inside another tool, it is part of that tool's call.
             if hooked is None and self._run._context.toolbox.needs_hook(name):

@@ -96,7 +96,9 @@ class Gateway:
         self._services = services or ServiceSettings()
         self.workflows = Workflows(runtime, contracts.connection, undo_on_disconnect=undo_on_disconnect)
         self.own_id_prefix = f"amends-{secrets.token_hex(4)}-"
-        self._runtime, self._contracts, self._unclassified = runtime, contracts, Unclassified.parse(unclassified)
+        self._runtime = runtime
+        self._contracts = contracts
+        self._unclassified = Unclassified.parse(unclassified)
         self._ids = itertools.count(1)
         self._listing: Listing = {}
         self._is_stale = True
@@ -139,7 +141,8 @@ class Gateway:
         return messages.error_response(message.get("id"), messages.INTERNAL_ERROR, text) if why else None
 
     async def _record(self, client: Client, call: Message, upstream: Upstream) -> None:
-        contract, meta = await self._resolve(call, upstream), meta_of(call)
+        contract = await self._resolve(call, upstream)
+        meta = meta_of(call)
         if contract.effect is Effect.NONE or not self._admit(contract, call):
             return
         async with (
@@ -154,7 +157,9 @@ class Gateway:
             plan = await sql.plan(contract)
         else:
             plan = Plan(*await self._capture(contract, call, upstream))
-        contract, before, recorded = plan.contract or contract, plan.captured, plan.step_input or _arguments_of(call)
+        contract = plan.contract or contract
+        before = plan.captured
+        recorded = plan.step_input or _arguments_of(call)
         # MCP has no id that tells a retry from a new call, so every call reaches the server.
         async with recorder.step(
             contract.tool_name, recorded, contract=contract, repeatable=True, captured=before
@@ -172,7 +177,8 @@ class Gateway:
     # --- calls that an agent records in its own workflow, as `handshake` describes ----------------------------------
 
     async def _plan(self, call: Message, upstream: Upstream) -> Message:
-        contract, undoes = None, self.workflows.undo_on_disconnect
+        contract = None
+        undoes = self.workflows.undo_on_disconnect
         sql = self._find_sql(call, upstream)
         try:
             contract = await self._resolve(call, upstream)
@@ -193,7 +199,8 @@ class Gateway:
         return messages.error_response(call["id"], handshake.PLANNED, "amends has not made this call yet.", data)
 
     async def _serve_agent(self, call: Message, upstream: _Once) -> Message | None:
-        tool, ticket = params_of(call)["name"], meta_of(call)[handshake.TICKET]
+        tool = params_of(call)["name"]
+        ticket = meta_of(call)[handshake.TICKET]
         try:
             expected = handshake.read_call_ticket(ticket, tool, self._services.secrets, clock.wall_ms())
             contract = await self._resolve(call, upstream)
@@ -270,7 +277,8 @@ class Gateway:
         if rules.is_refusal(find_text(exchange.body) or ""):
             return Report(Status.REFUSED, "the tool's answer matches refusal_text")
         error = _find_error(contract, exchange, rules)
-        capture, after = mcp_options_of(contract).capture, MISSING
+        capture = mcp_options_of(contract).capture
+        after = MISSING
         if capture is not None and (error or not contract.writes):
             after = await self._read(capture, call, upstream)
         after = MISSING if isinstance(after, Unknown) else after
@@ -298,7 +306,8 @@ class Gateway:
             if not page.get("nextCursor"):
                 break
             params = {"cursor": page["nextCursor"]}
-        self._listing, self._is_stale = listing, False
+        self._listing = listing
+        self._is_stale = False
         self._contracts.review(listing)
 
     async def _ask(self, method: str, params: Mapping[str, Any], call: Message, upstream: Upstream) -> Message:
@@ -354,7 +363,8 @@ class _Once:
     """An upstream that notes whether the call was forwarded."""
 
     def __init__(self, upstream: Upstream) -> None:
-        self._upstream, self.is_used = upstream, False
+        self._upstream = upstream
+        self.is_used = False
 
     @property
     def answer(self) -> Message | None:

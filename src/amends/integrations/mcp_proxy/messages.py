@@ -13,11 +13,18 @@ from amends.tools.overrides.request_spec import ERROR, OK
 
 Message = dict[str, Any]
 
-CALL, LIST = "tools/call", "tools/list"
-WORKFLOW, PARENT, OUTCOME = "dev.amends/workflow", "dev.amends/parent", "dev.amends/outcome"
-FAILED, SUCCEEDED = "failed", "succeeded"
+CALL = "tools/call"
+LIST = "tools/list"
+WORKFLOW = "dev.amends/workflow"
+PARENT = "dev.amends/parent"
+OUTCOME = "dev.amends/outcome"
+FAILED = "failed"
+SUCCEEDED = "succeeded"
 
-PARSE_ERROR, INVALID_REQUEST, INVALID_PARAMS, INTERNAL_ERROR = -32700, -32600, -32602, -32603
+PARSE_ERROR = -32700
+INVALID_REQUEST = -32600
+INVALID_PARAMS = -32602
+INTERNAL_ERROR = -32603
 _BEFORE_THE_TOOL = (PARSE_ERROR, INVALID_REQUEST, -32601, INVALID_PARAMS, -32020)
 _BAD_ARGUMENTS = re.compile(
     r"MCP error -32602: (Input validation error|Tool \S+ not found)|Input validation error: |Unknown tool: "
@@ -47,7 +54,9 @@ def parse_client_message(data: bytes) -> Message:
             raise BadMessage(None, INVALID_REQUEST, f"send {CALL} and {OUTCOME} on their own, not in a batch")
         return {}
     message = as_object(parsed)
-    id, meta, params = message.get("id"), meta_of(message), params_of(message)
+    id = message.get("id")
+    meta = meta_of(message)
+    params = params_of(message)
     for key in (WORKFLOW, PARENT, ASK, TICKET):
         if not isinstance(meta.get(key, ""), str):
             raise BadMessage(id, INVALID_PARAMS, f"{key} must be a string")

@@ -37,7 +37,9 @@ class StdioRelay:
     def __init__(
         self, gateway: Gateway, to_client: Callable[[bytes], object], to_server: Callable[[bytes], object]
     ) -> None:
-        self._gateway, self._to_client, self._to_server = gateway, to_client, to_server
+        self._gateway = gateway
+        self._to_client = to_client
+        self._to_server = to_server
         self._client = Client()
         self._waiting: dict[object, asyncio.Future[tuple[bytes, Message] | None]] = {}
         self._calls: dict[object, asyncio.Task[None]] = {}
@@ -138,7 +140,10 @@ class StdioRelay:
 
 class _Call:
     def __init__(self, relay: StdioRelay, id: object, line: bytes, is_possible: Callable[[], bool]) -> None:
-        self._relay, self._id, self._line, self._is_possible = relay, id, line, is_possible
+        self._relay = relay
+        self._id = id
+        self._line = line
+        self._is_possible = is_possible
         self.response: bytes | None = None
         self.answer: Message | None = None
 
@@ -167,7 +172,9 @@ async def serve_stdio(gateway: Gateway, command: Sequence[str]) -> int:
     pipe = asyncio.subprocess.PIPE
     server = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, env=env, limit=sys.maxsize)
     assert server.stdin is not None
-    stdin, closed, signalled = server.stdin, asyncio.Event(), asyncio.Event()
+    stdin = server.stdin
+    closed = asyncio.Event()
+    signalled = asyncio.Event()
 
     def on_signal() -> None:
         closed.set()

@@ -61,9 +61,12 @@ class HttpRelay:
     """Relays the requests for `url`'s path. A connection closes when it is deleted, or idle for `idle_seconds`."""
 
     def __init__(self, gateway: Gateway, url: str, idle_seconds: float, *, is_local: bool) -> None:
-        self._gateway, self._url = gateway, httpx.URL(url)
-        self._idle_seconds, self._is_local = idle_seconds, is_local
-        limits, timeout = httpx.Limits(max_connections=None), httpx.Timeout(None, connect=10)
+        self._gateway = gateway
+        self._url = httpx.URL(url)
+        self._idle_seconds = idle_seconds
+        self._is_local = is_local
+        limits = httpx.Limits(max_connections=None)
+        timeout = httpx.Timeout(None, connect=10)
         self._http = httpx.AsyncHTTPTransport(limits=limits)  # a client would share one cookie jar among all users
         self._extensions = {"timeout": timeout.as_dict()}
         self._connections: dict[tuple[str, str], _Connection] = {}
@@ -172,9 +175,12 @@ class _Exchange:
     """One request of a client, and the server's response to it."""
 
     def __init__(self, http: httpx.AsyncHTTPTransport, request: httpx.Request, message: Message, send: Send) -> None:
-        self.request, self.status = request, 0
+        self.request = request
+        self.status = 0
         self.answer: Message | None = None
-        self._http, self._id, self._send = http, message.get("id"), send
+        self._http = http
+        self._id = message.get("id")
+        self._send = send
         self._response: httpx.Response | None = None
         self._parts: AsyncIterator[bytes] | None = None
         self._held = b""
@@ -190,7 +196,8 @@ class _Exchange:
             is_unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
             self._failure = (NotSent if is_unsent else NoReply)(f"the server did not answer ({type(error).__name__})")
             return
-        self.status, self._parts = response.status_code, _parts_of(response)
+        self._parts = _parts_of(response)
+        self.status = response.status_code
         if 300 <= self.status < 400 and "location" in response.headers:  # the client would follow it, past the proxy
             self._failure = NoReply(f"the server redirects ({self.status}); start the proxy with its final URL")
 
@@ -211,7 +218,8 @@ class _Exchange:
         async for part in self._parts:
             answer = messages.parse_response(_data_of(part) if is_stream else part)
             if answer is not None and answer["id"] == self._id:
-                self._held, self.answer = part, answer if self.status == 200 else None
+                self._held = part
+                self.answer = answer if self.status == 200 else None
                 return self._refusal() or messages.exchange_of(answer)
             if is_stream:
                 await self._write(part)
@@ -225,7 +233,8 @@ class _Exchange:
             del headers[name]
         if "mcp-method" in headers:
             headers.update({"mcp-method": request["method"], **_mirrored(request["params"], schema)})
-        content, extensions = messages.encode_message(request), self.request.extensions
+        content = messages.encode_message(request)
+        extensions = self.request.extensions
         outgoing = httpx.Request("POST", self.request.url, headers=headers, content=content, extensions=extensions)
         own = _Exchange(self._http, outgoing, request, _discard)
         try:
@@ -243,10 +252,13 @@ class _Exchange:
         """Send the client the rest of the server's response, or `own` in its place."""
         if own is not None and self._response is None and self._denial is not None:
             # The client needs the server's own answer to sign in or to begin a new session.
-            self._response, self._held, own = self._denial._response, self._denial._held, None
+            self._response = self._denial._response
+            self._held = self._denial._held
+            own = None
         status = 200
         if own is None and self._failure is not None:
-            own, status = messages.error_response(self._id, messages.INTERNAL_ERROR, self._failure.why), 502
+            own = messages.error_response(self._id, messages.INTERNAL_ERROR, self._failure.why)
+            status = 502
         if own is not None and self._is_started:
             await self._write(b"event: message\ndata: " + messages.encode_message(own) + b"\n\n")
         elif own is not None:
@@ -289,13 +301,15 @@ def _is_stream(response: httpx.Response) -> bool:
 
 async def _parts_of(response: httpx.Response) -> AsyncIterator[bytes]:
     """Yield each server-sent event, or else the whole body. A broken connection ends it early."""
-    pending, is_stream = bytearray(), _is_stream(response)
+    pending = bytearray()
+    is_stream = _is_stream(response)
     with contextlib.suppress(httpx.HTTPError):
         async for chunk in response.aiter_bytes():
             start = max(0, len(pending) - 3)
             pending += chunk
             while is_stream and (end := _END_OF_EVENT.search(pending, start)):
-                at, start = end.end(), 0
+                at = end.end()
+                start = 0
                 yield bytes(pending[:at])
                 del pending[:at]
     if pending:

@@ -82,7 +82,8 @@ class ToolContracts:
     def __init__(self, connection: str, sources: Iterable[str] = (), lane: str = "default") -> None:
         if CONNECTION_NAME.fullmatch(connection) is None:
             raise ContractError(f"{connection!r} is not a valid connection name: use lowercase letters, digits and _.")
-        self.connection, self._lane = connection, lane
+        self.connection = connection
+        self._lane = lane
         self._entries: dict[str, list[Entry]] = {}
         self._warned: set[str] = set()
         self.sql_arguments: dict[str, str] = {}
@@ -185,7 +186,8 @@ class ToolContracts:
 
     def _read_sql(self, path: Path, name: object, spec: object) -> bool:
         """Return whether an entry declares an SQL tool. A later entry with an `effect` replaces that declaration."""
-        tool, given = str(name).removeprefix(f"{self.connection}."), as_object(spec)
+        tool = str(name).removeprefix(f"{self.connection}.")
+        given = as_object(spec)
         if _SQL not in given and (tool not in self.sql_arguments or "effect" in given):
             self.sql_arguments.pop(tool, None)
             return False

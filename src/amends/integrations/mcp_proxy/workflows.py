@@ -68,7 +68,8 @@ class Workflows:
 
     def __init__(self, runtime: Runtime, name: str, *, undo_on_disconnect: bool) -> None:
         self.undo_on_disconnect = undo_on_disconnect
-        self._runtime, self._name = runtime, name
+        self._runtime = runtime
+        self._name = name
         self._held: dict[str, _Held] = {}
 
     @contextlib.asynccontextmanager

@@ -80,7 +80,8 @@ class Guard:
         return self._copy(agent, dict(self._copies))
 
     def _protect(self, options: Options) -> Protection:
-        own, others = _describe(self.root), [(None, agent) for _, agent in list(self._copies.values())[1:]]
+        own = _describe(self.root)
+        others = [(None, agent) for _, agent in list(self._copies.values())[1:]]
         inner, protected = find_inner([*others, *_find_called_agents(self.root)], self._inspect)
         return Protection(
             OpenAIAgentsAdapter(),

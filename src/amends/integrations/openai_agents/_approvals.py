@@ -21,7 +21,8 @@ from amends.integrations.agents import Run
 
 def interrupt(context: Any, tool: FunctionTool) -> FunctionToolResult:
     """Return the tool's result that makes the SDK pause at this call."""
-    item, id = _build_item(context, tool), context.tool_call_id
+    item = _build_item(context, tool)
+    id = context.tool_call_id
     context._tool_invocations[id].executed = False
     for record in context._approval_records_for_key(tool.qualified_name, call_id=id):
         if id in record.approved:

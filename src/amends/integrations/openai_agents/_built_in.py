@@ -46,7 +46,8 @@ def guard_built_in(original: Any) -> Tool:
 
 class _Editor:
     def __init__(self, name: str, editor: Any) -> None:
-        self._name, self._editor = name, editor
+        self._name = name
+        self._editor = editor
 
     async def _apply(self, operation: ApplyPatchOperation) -> ApplyPatchResult | str | None:
         arguments = {field: getattr(operation, field) for field in ("type", "path", "diff", "move_to")}

@@ -54,7 +54,8 @@ def _recording(name: str, source: Any) -> Any:
 @AsyncComputer.register
 class _RecordingComputer:
     def __init__(self, name: str, computer: Computer | AsyncComputer) -> None:
-        self._tool_name, self.__wrapped__ = name, computer
+        self._tool_name = name
+        self.__wrapped__ = computer
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(object.__getattribute__(self, "__wrapped__"), name)

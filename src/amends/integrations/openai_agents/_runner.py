@@ -85,11 +85,14 @@ class _Execution:
         outer = SCOPE.get() if self._caller else None
         guard: Any = guard_of(agent) or (outer and outer.guard) or guard_of_target(agent)
         protection = guard.protect_sub_agent(agent) if outer and outer.guard is guard else guard.protection
-        turn, self._session, self._may_continue = None, options.get("session"), False
+        turn = None
+        self._session = options.get("session")
+        self._may_continue = False
         self._is_new_message = not outer and not isinstance(input, RunState)
         if isinstance(input, RunState):
             snapshot = input.get_tool_use_tracker_snapshot()
-            stored, task = snapshot.get(_STATE_KEY), next(iter(snapshot.get(_TASK_KEY, ())), None)
+            stored = snapshot.get(_STATE_KEY)
+            task = next(iter(snapshot.get(_TASK_KEY, ())), None)
             if not stored:
                 raise refuse_request(
                     "This RunState does not come from a paused run of a protected agent, so its earlier calls could "
@@ -105,7 +108,8 @@ class _Execution:
         elif outer:
             run = protection.run()
         else:
-            thread, task = _thread(options), uuid.uuid4().hex
+            thread = _thread(options)
+            task = uuid.uuid4().hex
             run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task), may_be_unsaved=True)
             self._may_continue = protection.keeps_tasks_open
         self.agent = guard.agent(agent)
@@ -138,7 +142,8 @@ class _Execution:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        scope, execution = SCOPE.set(self.scope), EXECUTION.set(None)
+        scope = SCOPE.set(self.scope)
+        execution = EXECUTION.set(None)
         try:
             yield
         finally:

@@ -131,7 +131,8 @@ def guard_tool(original: FunctionTool) -> FunctionTool:
     for inner in ("_invoke", "_invoke_tool_impl"):
         invoker = getattr(holder, slot)
         if type(invoker).__module__.startswith("agents.") and hasattr(invoker, inner):
-            holder, slot = invoker, inner
+            holder = invoker
+            slot = inner
     invoke = getattr(holder, slot)
     if hasattr(invoke, "__agents_bind_function_tool__") or holder is original.on_invoke_tool:
         raise NotProtected(f"This release of openai-agents hides the errors of {tool.name!r}. Upgrade amends.")

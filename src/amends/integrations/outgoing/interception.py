@@ -57,7 +57,8 @@ class Interception:
     """An interception that is on, as `intercept` returns it. As a context manager, it lasts until the block ends."""
 
     def __init__(self, rules: Rules, arguments: object) -> None:
-        self._rules, self._arguments = rules, arguments
+        self._rules = rules
+        self._arguments = arguments
         self._holders = 0  # the calls of `intercept` that returned it and whose block has not ended
 
     def remove(self) -> None:

@@ -72,7 +72,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
     Raises:
         AmendsError: The request is blocked.
     """
-    target, method = parse_target(transfer.url), transfer.method.upper()
+    target = parse_target(transfer.url)
+    method = transfer.method.upper()
     if target is None:
         return None
     if not (naming := [each for each in active() if target.host in each.router.hosts]):
@@ -82,7 +83,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         if method not in READS and target.host not in _warned and len(_warned) < _WARNED_MAX:
             _warn_of_lookalike(method, target, transfer.url)
         return None
-    headers, names = transfer.headers(), naming[0].router.secret_names(target.host)
+    headers = transfer.headers()
+    names = naming[0].router.secret_names(target.host)
     credentials = list(find_credentials(target.parts, headers, names))
     keep_out_of_errors(credentials)  # also for a read, whose exception may fail the workflow
     matching = [routes for rules in naming if (routes := rules.router.candidates(method, target))]
@@ -102,7 +104,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         earlier = _find_earlier_call(plan_unclassified) if route.request.observe else None
         if earlier is not None:
             return earlier
-        request, is_recorded = route.request, route.tool.effect is not Effect.NONE
+        request = route.request
+        is_recorded = route.tool.effect is not Effect.NONE
         key = "" if is_recorded else _name_workflow_in_key(request.key_header, headers)
         if not is_recorded and not key:
             return None
@@ -140,7 +143,8 @@ def plan_call_in_workflow(transfer: Transfer, *, asynchronous: bool = False) -> 
 
 def _name_workflow_in_key(key_header: str, headers: Mapping[str, str]) -> str:
     """Return the idempotency key to send with an unrecorded write, or "" to leave the request as it is."""
-    handle, given = find_handle(find_owner()), headers.get(key_header.lower(), "")
+    handle = find_handle(find_owner())
+    given = headers.get(key_header.lower(), "")
     if not key_header or handle is None or not handle.is_enforced or is_chosen_by_caller(given):
         return ""
     return f"{build_key_prefix(handle.config.workflow_id)}{given or uuid.uuid4()}"

@@ -66,7 +66,8 @@ class Redactor:
     """
 
     def __init__(self, names: Collection[str] = (), keep: Collection[str] = (), credentials: Collection[str] = ()):
-        self._names, self._keep = set(map(_normalize, names)), set(map(_normalize, keep))
+        self._names = set(map(_normalize, names))
+        self._keep = set(map(_normalize, keep))
         self._credentials: set[str] = set()
         self.found: list[Any] = []
         self.add_credentials(credentials)

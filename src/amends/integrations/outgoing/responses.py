@@ -81,7 +81,8 @@ def classify(
     cases: Mapping[str, tuple[ResponseCase, ...]], response: Response, body: Any, input: Mapping[str, Any]
 ) -> tuple[Verdict, str]:
     """Return what a response with this parsed body means, and why. The reason quotes nothing but the status."""
-    status, root = response.status, {"input": input, BODY: body}
+    status = response.status
+    root = {"input": input, BODY: body}
     seen = f"the service answered {status}"
     applicable = [(Verdict(name), case) for name, each in cases.items() for case in each if _applies(case, response)]
     matched = {verdict for verdict, case in applicable if not case.condition or holds(case.condition, root)}

@@ -214,7 +214,8 @@ def check_database(database: Database, *, with_privileges: bool = True) -> Repor
         [is_current] = fetch_one(database, "select to_regclass('amends.shapes') is not null")
         problems = _find(database, _PROBLEMS.format(is_wanted="is_wanted" if is_current else "true"))
         missing = find_missing_privileges(database) if with_privileges else []
-        warnings, notes = _find(database, _WARNINGS), _find(database, _NOTES)
+        warnings = _find(database, _WARNINGS)
+        notes = _find(database, _NOTES)
         if is_unnoted_copy(database):
             warnings.append(_COPY)
         if not missing:

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
 
 EXIT_SETTINGS = 2
-_KEEP_MIN_MS, _KEEP_MAX_MS = 3_600_000, 3_650 * 86_400_000
+_KEEP_MIN_MS = 3_600_000
+_KEEP_MAX_MS = 3_650 * 86_400_000
 
 app = typer.Typer(
     add_completion=False,

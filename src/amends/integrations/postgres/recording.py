@@ -147,7 +147,8 @@ def _check_tag(link: Link) -> Flow[None]:
     if (transaction := link.state.transaction) is not None and transaction.setting:
         found = yield functools.partial(link.fetch, "select pg_catalog.current_setting('amends.tag', true)")
         if found != transaction.setting:
-            transaction.has_lost_tag, transaction.setting = True, None
+            transaction.has_lost_tag = True
+            transaction.setting = None
 
 
 def begin_statement(link: Link) -> Flow[None]:
@@ -166,7 +167,8 @@ def _send_tag(link: Link, commands: list[str], setting: str) -> Flow[None]:
 
 def _plan_tag(link: Link) -> Flow[tuple[list[str], str]]:
     """Return the commands that must precede the next statement, and the `amends.tag` that they set."""
-    state, writer = link.state, find_writer()
+    state = link.state
+    writer = find_writer()
     if writer is None and state.transaction is None:
         return [], ""
     yield link.settle
@@ -217,10 +219,12 @@ def end_statement(link: Link, text: str) -> Flow[None]:
     transaction = link.state.transaction
     if transaction is None:
         return
-    controls, was_tagged = find_controls(text), bool(transaction.setting)
+    controls = find_controls(text)
+    was_tagged = bool(transaction.setting)
     has_ended = Control.COMMIT in controls or Control.ROLLBACK in controls
     if not link.in_transaction():
-        link.state.transaction, has_ended = None, True
+        link.state.transaction = None
+        has_ended = True
     if has_ended:
         transaction.setting = None
     elif {Control.SAVEPOINT, Control.ROLLBACK_TO} & {*controls, find_control(text)}:

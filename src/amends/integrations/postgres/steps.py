@@ -176,7 +176,8 @@ class _Deadline:
     """Rolls a transaction back from another thread, while its own thread is still waiting for the ledger."""
 
     def __init__(self, link: Link) -> None:
-        self._link, self._has_passed = link, False
+        self._link = link
+        self._has_passed = False
         self._timer = threading.Timer(LEDGER_WITHIN_S, contextvars.copy_context().run, [self._expire])
         self._timer.daemon = True
         self._timer.start()

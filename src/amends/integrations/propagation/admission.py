@@ -72,7 +72,9 @@ def admission_flow(base_id: str, ticket: Ticket | None, now_ms: int) -> Admissio
         Rejected: The work must not run, and a retry will not help.
         LedgerUnavailable: The work cannot run yet.
     """
-    parent, generation, has_read = None, 1, False
+    parent = None
+    generation = 1
+    has_read = False
     if ticket is not None and ticket.parent:
         reference = ParentReference.read(ticket.parent)
         status = yield from _require_caller(reference, ticket.position)
@@ -92,7 +94,8 @@ def admission_flow(base_id: str, ticket: Ticket | None, now_ms: int) -> Admissio
         generation += 1
         if parent is not None and not has_read and generation > 2:  # cheaper than visiting every generation
             latest, parent = yield from _find_latest(base_id, parent, status.folded_to)
-            generation, has_read = max(generation, latest), True
+            generation = max(generation, latest)
+            has_read = True
     raise Rejected(f"workflow {base_id!r} has failed {GENERATIONS_MAX} times, so it is not run again.", which="retries")
 
 

@@ -150,7 +150,8 @@ class Delivery:
     ) -> None:
         self.is_closed = self._has_yielded = False
         self.is_enforced = runtime.settings.mode == "enforce"
-        self._service, self._runtime = service, runtime
+        self._service = service
+        self._runtime = runtime
         self._ticket = ticket
         self._trace = TraceContext.read(headers)
         self._header = str(headers.get(HEADER, ""))

@@ -54,7 +54,8 @@ class RequestIds:
         if request is None:
             request = SentRequest(digest_parts(content, str(len(equal))), now_ms, position)
             equal.append(request)
-        request.position, request.may_be_retried = position, False
+        request.position = position
+        request.may_be_retried = False
         if key:
             self._by_key[content, key] = request
         return request

@@ -81,7 +81,8 @@ class Caller:
         except OutsideWorkflow:
             self._step = None
         if handle is not None and self._step is not None and self._step.workflow_id != handle.config.workflow_id:
-            self._step, self._enclosing = None, ()  # the workflow was started inside a step of another one
+            self._step = None
+            self._enclosing = ()  # the workflow was started inside a step of another one
 
     @property
     def is_in_workflow(self) -> bool:
@@ -118,7 +119,9 @@ class Caller:
     def _issue_flow(self, handle: WorkflowHandle, content: str, key: str) -> Generator[Effect, Any, Issued]:
         handle.require_open()
         reference = yield from _reference_flow(handle)
-        steps, position, status = self._find_steps(handle), handle.acknowledged_offset, handle.status
+        steps = self._find_steps(handle)
+        position = handle.acknowledged_offset
+        status = handle.status
         step = steps[0] if len(steps) == 1 else None
         assert status is not None
         if step is not None:  # every attempt of a step sends the same requests
@@ -169,7 +172,8 @@ def _reference_flow(handle: WorkflowHandle) -> Generator[Effect, Any, ParentRefe
     try:
         return (yield from handle.reference_flow())
     except Rejected:
-        terms, status = handle.config, handle.status
+        terms = handle.config
+        status = handle.status
         if status is None or status.phase not in (Phase.FINISHING, Phase.SUCCEEDED):
             raise
         # The workflow had succeeded when it was resumed. The service accepts only work that has finished before.
@@ -230,7 +234,8 @@ class Propagator:
         """
         if not self.delegates(url):
             return None
-        caller, present = Caller(), {name.lower(): value for name, value in headers.items()}
+        caller = Caller()
+        present = {name.lower(): value for name, value in headers.items()}
         issued = None
         if method.upper() not in READ_METHODS:
             issued = await mode.either(caller.issue, caller.issue_async, *describe_request(method, url, present, body))

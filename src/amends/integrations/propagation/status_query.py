@@ -28,7 +28,9 @@ class StatusQuery:
     """
 
     def __init__(self, runtime: Runtime, asked: AskStatus, attributes: Mapping[str, str] | None = None) -> None:
-        self._runtime, self._asked, self._attributes = runtime, asked, attributes or {}
+        self._runtime = runtime
+        self._asked = asked
+        self._attributes = attributes or {}
         self._changes = SharedCondition()
         self._latest: WorkflowEcho | None = None
         self._offset = 0
@@ -36,7 +38,8 @@ class StatusQuery:
 
     async def run(self, mode: Mode) -> WorkflowEcho:
         """Return the status. Raises `LedgerUnavailable` or `LedgerUncertain`."""
-        ledger, changes = self._runtime.ledger, self._changes
+        ledger = self._runtime.ledger
+        changes = self._changes
         unfollow = await mode.either(ledger.follow, ledger.follow_async, self._asked.workflow_id, self._observe)
         try:
             if not self._runtime.beside_older_agents:

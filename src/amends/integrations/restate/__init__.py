@@ -93,7 +93,9 @@ def protect(
     chosen = list(services) if isinstance(services, Iterable) else [services]
     for service in chosen:
         _check(service)
-    prefix, admin, runtime = build_prefix("restate", name), Admin(admin_url, admin_headers), options.get("runtime")
+    prefix = build_prefix("restate", name)
+    admin = Admin(admin_url, admin_headers)
+    runtime = options.get("runtime")
     interceptor = Interceptor(prefix, Activities(options), admin, runtime)
     watcher = Watcher(
         prefix,

@@ -47,7 +47,8 @@ class Admin:
         prefix, _, invocation_id = workflow_id.rpartition("/")
         if not (rows := self._select("*", "sys_invocation_status", invocation_id)):
             return Callers(unlisted="Restate no longer knows the invocation, so its callers cannot be listed")
-        row, first = rows[0], rows[0].get("invoked_by_id", "")
+        row = rows[0]
+        first = rows[0].get("invoked_by_id", "")
         found = self._query(  # `_select` returned rows, so the id matches `_INVOCATION_ID`
             f"SELECT id, entry_type FROM sys_journal WHERE entry_lite_json LIKE '%\"{invocation_id}\"%'"  # noqa: S608
         )
@@ -60,7 +61,8 @@ class Admin:
         return Callers(f"{prefix}/{first}" if is_child else "", others, unlisted)
 
     def _is_public(self, row: Row) -> bool:
-        service, handler = quote(row["target_service_name"], safe=""), quote(row["target_handler_name"], safe="")
+        service = quote(row["target_service_name"], safe="")
+        handler = quote(row["target_handler_name"], safe="")
         return bool(self._request(f"services/{service}/handlers/{handler}", None).get("public", True))
 
     def find_joined(self, workflow_id: str) -> list[str]:

@@ -93,7 +93,8 @@ class Interceptor:
             await asyncio.to_thread(self.activities.confirm, checked)
 
     def _find_origin(self, request: Any, kind: str | None) -> Origin:
-        own_id, runtime = self.prefix + request.id, self.activities.enforcing_runtime
+        own_id = self.prefix + request.id
+        runtime = self.activities.enforcing_runtime
         origin = Origin(workflow_id=own_id, parents=[], began_ms=time.time_ns() // 1_000_000)
         if runtime is None:
             return origin
@@ -106,7 +107,8 @@ class Interceptor:
         # A client can send any header, so Restate must confirm the caller.
         if parents and parents[-1].rpartition("/")[2] == row.get("invoked_by_id"):
             own = [own_id] if row.get("idempotency_key") or kind == "workflow" else []
-            origin["parents"], origin["shared"] = parents, [*_split(request.headers.get(SHARED_HEADER)), *own]
+            origin["shared"] = [*_split(request.headers.get(SHARED_HEADER)), *own]
+            origin["parents"] = parents
         return origin
 
     def _describe_if_possible(self, invocation_id: str) -> Row:
@@ -141,9 +143,14 @@ class _Attempt:
     """
 
     def __init__(self, context: Any, origin: Origin, activities: Activities, refusal: str | None) -> None:
-        self._context, self._origin, self._activities, self._refusal = context, origin, activities, refusal
+        self._context = context
+        self._origin = origin
+        self._activities = activities
+        self._refusal = refusal
         self._numbers = itertools.count(1)  # the origin is number 0
-        self._run, self._run_typed, self._call = context.run, context.run_typed, context.do_raw_call
+        self._run = context.run
+        self._run_typed = context.run_typed
+        self._call = context.do_raw_call
         self._attach = context.attach_invocation
         self.is_replay = self.may_have_effects = self.may_have_joined = False
         self.workflow_arguments: dict[str, Any] = {
@@ -193,7 +200,8 @@ class _Attempt:
         return self._call(**{**given, "headers": headers})
 
     def _record(self, name: str, action: Function) -> Function:
-        number, origin = next(self._numbers), self._origin
+        number = next(self._numbers)
+        origin = self._origin
         if getattr(action, "__module__", None) == type(self._context).__module__:  # `ctx.time()`
             return action
         if not self._is_read_only(name, action):

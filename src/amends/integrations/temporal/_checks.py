@@ -33,7 +33,8 @@ class Checks:
     """The checks for one namespace. They do nothing unless the mode is enforce."""
 
     def __init__(self, activities: Activities, runs: Runs) -> None:
-        self._activities, self._runs = activities, runs
+        self._activities = activities
+        self._runs = runs
 
     @activity.defn(name=CHECK)
     async def check(self, joined_id: str) -> None:
@@ -142,7 +143,8 @@ class _Joins(client.OutboundInterceptor):
     async def _join(self, workflow_id: str) -> None:
         if not self._activities.is_enforced:
             return
-        caller_id, info = OUTSIDE, activity.info() if activity.in_activity() else None
+        caller_id = OUTSIDE
+        info = activity.info() if activity.in_activity() else None
         if info and info.workflow_id and info.workflow_run_id and info.namespace == self._runs.client.namespace:
             caller_id = await self._runs.amends_id(await self._runs.find(info.workflow_id, info.workflow_run_id))
         await Checks(self._activities, self._runs).join(workflow_id, caller_id)

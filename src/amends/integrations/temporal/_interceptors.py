@@ -37,7 +37,8 @@ class Interceptor(ReplayInterceptor):
     """Records the activities of one worker."""
 
     def __init__(self, activities: Activities, runs: Runs) -> None:
-        self._activities, self._runs = activities, runs
+        self._activities = activities
+        self._runs = runs
 
     def intercept_activity(self, next: worker.ActivityInboundInterceptor) -> worker.ActivityInboundInterceptor:
         return _Recording(next, self._activities, self._runs)
@@ -46,7 +47,9 @@ class Interceptor(ReplayInterceptor):
 class _Recording(worker.ActivityInboundInterceptor):
     def __init__(self, next: worker.ActivityInboundInterceptor, activities: Activities, runs: Runs) -> None:
         super().__init__(next)
-        self._activities, self._runs, self._checks = activities, runs, Checks(activities, runs)
+        self._activities = activities
+        self._runs = runs
+        self._checks = Checks(activities, runs)
 
     async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:
         if activity.info().activity_type == CHECK:
@@ -63,7 +66,8 @@ class _Recording(worker.ActivityInboundInterceptor):
 
     async def _describe(self, input: worker.ExecuteActivityInput) -> Activity:
         """Return the attempt. It has no workflow id if it is not to be recorded."""
-        info, activities = activity.info(), self._activities
+        info = activity.info()
+        activities = self._activities
         entry = activities.find(info.activity_type, input.fn)
         args = input.args if entry.tool.shape.key_name is None else _with_types(input)
         run_id = info.workflow_run_id or info.activity_run_id or ""

@@ -44,7 +44,8 @@ class AmendsPlugin(Plugin, ClientPlugin):
 
     def __init__(self, *, watch: bool = True, **options: Unpack[Options]) -> None:
         self._activities = Activities(options)
-        self._options, self._watches = options, watch
+        self._options = options
+        self._watches = watch
 
     def name(self) -> str:
         """Return the name that the worker reports to Temporal."""
@@ -83,7 +84,8 @@ class AmendsPlugin(Plugin, ClientPlugin):
         """Run the watcher for as long as the worker runs."""
         if not self._watches:
             return await next(worker)
-        lease, runtime = self._options.get("lease"), self._options.get("runtime")
+        lease = self._options.get("lease")
+        runtime = self._options.get("runtime")
         watching = asyncio.create_task(watch(worker.client, lease=lease, runtime=runtime))
         try:
             return await next(worker)
@@ -124,6 +126,7 @@ async def watch(
         lease: The lease that a renewal grants. Default: the producer setting `lease_ms`.
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
     """
-    prefix, runs = namespace_prefix(client.namespace), Runs(client)
+    prefix = namespace_prefix(client.namespace)
+    runs = Runs(client)
     watcher = Watcher(prefix, runs.ask, interval=interval, lease=lease, runtime=runtime, find_callers=runs.find_callers)
     await watcher.run()

@@ -67,7 +67,8 @@ class Runs:
         if (run := self._runs.get(run_id)) is None:
             event = await anext(self._events(workflow_id, run_id, page_size=1))
             started = event.workflow_execution_started_event_attributes
-            previous, parent = started.continued_execution_run_id, started.parent_workflow_execution
+            previous = started.continued_execution_run_id
+            parent = started.parent_workflow_execution
             has_parent = parent.workflow_id and started.parent_workflow_namespace in ("", self.client.namespace)
             run = self._runs[run_id] = Run(
                 workflow_id,
@@ -193,7 +194,8 @@ class Runs:
         completed: set[int] = set()
         async for event in self._events(run.workflow_id, run.run_id):
             if event.HasField("activity_task_scheduled_event_attributes"):
-                scheduled, at = event.activity_task_scheduled_event_attributes, event.event_time.ToDatetime(UTC)
+                scheduled = event.activity_task_scheduled_event_attributes
+                at = event.event_time.ToDatetime(UTC)
                 ids[event.event_id] = build_activity_id(
                     run.original_id, scheduled.activity_id, scheduled.header.fields, at
                 )

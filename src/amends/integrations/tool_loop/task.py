@@ -29,7 +29,9 @@ class Task:
     """
 
     def __init__(self, run: Run, state: State, dispatcher: Dispatcher) -> None:
-        self.run, self._state, self._dispatcher = run, state, dispatcher
+        self.run = run
+        self._state = state
+        self._dispatcher = dispatcher
         self._was_entered = self._is_open = self._is_finished = self._has_called = False
         run.note_response(str(state.responses))
 

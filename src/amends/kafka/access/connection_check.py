@@ -161,7 +161,8 @@ def _describe_mismatch(listener: ListenerReport, options: Mapping[str, str]) -> 
     """Describe how the client's options conflict with the listener, or return "" if they do not."""
     protocol = options.get("security.protocol", "PLAINTEXT").upper()
     mechanism = _mechanism(options) or "GSSAPI"
-    with_tls, with_sasl = protocol.endswith("SSL"), protocol.startswith("SASL")
+    with_tls = protocol.endswith("SSL")
+    with_sasl = protocol.startswith("SASL")
     sasl = "SASL_" if listener.mechanisms or (with_sasl and listener.mechanisms is None) else ""
     if listener.speaks_tls and not with_tls:
         return f"uses TLS, but {PROTOCOL} is {protocol}: set it to {sasl}SSL"

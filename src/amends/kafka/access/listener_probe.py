@@ -21,7 +21,8 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 PROBE_TIMEOUT_S = 3.0
-SASL_HANDSHAKE, SASL_HANDSHAKE_VERSION = 17, 1
+SASL_HANDSHAKE = 17
+SASL_HANDSHAKE_VERSION = 1
 ANSWER_BYTES_MAX = 65_536
 RETRIABLE_STATUSES = frozenset({HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS})
 """Statuses that are worth retrying, in addition to 5xx."""
@@ -101,7 +102,8 @@ def _context(options: Mapping[str, str], *, verifying: bool) -> ssl.SSLContext:
 
 
 def _load_ca(context: ssl.SSLContext, options: Mapping[str, str]) -> None:
-    location, pem = options.get("ssl.ca.location"), options.get("ssl.ca.pem")
+    location = options.get("ssl.ca.location")
+    pem = options.get("ssl.ca.pem")
     if pem:
         context.load_verify_locations(cadata=pem)
     elif location and location != "probe":
@@ -120,7 +122,8 @@ def _open_socket(host: str, port: int) -> Iterator[socket.socket]:
 
 
 def _mechanisms(connection: socket.socket) -> tuple[str, ...]:
-    client, mechanism = b"amends", b"-"
+    client = b"amends"
+    mechanism = b"-"
     body = struct.pack(">hhih", SASL_HANDSHAKE, SASL_HANDSHAKE_VERSION, 1, len(client)) + client
     body += struct.pack(">h", len(mechanism)) + mechanism
     connection.sendall(struct.pack(">i", len(body)) + body)
@@ -129,7 +132,8 @@ def _mechanisms(connection: socket.socket) -> tuple[str, ...]:
         raise ConnectionError("the response is not from a Kafka broker")
     answer = _receive_exactly(connection, size)
     _correlation, _error, count = struct.unpack_from(">ihi", answer)
-    found, at = [], 10
+    found = []
+    at = 10
     for _ in range(count):
         (length,) = struct.unpack_from(">h", answer, at)
         found.append(answer[at + 2 : at + 2 + length].decode("ascii", errors="replace"))

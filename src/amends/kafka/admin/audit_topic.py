@@ -22,14 +22,16 @@ def missing_audit_topic(settings: KafkaSettings) -> str:
 
 def find_audit_backlog(settings: KafkaSettings, now_ms: int) -> str:
     """Return a warning if the ledger has had events for hours that no console has seen. Raises KafkaFault."""
-    audit, ledger = TopicPartition(settings.topics.audit, 0), settings.topics.ledger
+    audit = TopicPartition(settings.topics.audit, 0)
+    ledger = settings.topics.ledger
     with PartitionReader(settings) as reader:
         try:
             oldest, end = reader.watermarks(audit)
             batches = list(reader.read({audit: end - 1}, {audit: end})) if oldest < end else []
         except (AccessRefused, TopicsWrong) as error:
             return f"not checked on {audit.topic}: {error}"
-        written_ms, due_ms = batches[-1][-1].appended_at_ms if batches else 0, now_ms - 2 * COVERAGE_EVERY_MS
+        written_ms = batches[-1][-1].appended_at_ms if batches else 0
+        due_ms = now_ms - 2 * COVERAGE_EVERY_MS
         partitions = (TopicPartition(ledger, number) for number in range(reader.partitions_of(ledger)))
         if written_ms >= due_ms or all(
             reader.offset_at(p, written_ms) == reader.offset_at(p, due_ms) for p in partitions

@@ -33,7 +33,8 @@ def delete_topics(settings: KafkaSettings, *, deadline_ms: int = 10_000) -> list
     """
     names = [topic.name for topic in expected_topics(settings, FAUST)]  # includes the changelogs of both engines
     names += (settings.topics.status, settings.topics.audit)
-    admin, end = _admin(settings), time.monotonic() + deadline_ms / 1000
+    admin = _admin(settings)
+    end = time.monotonic() + deadline_ms / 1000
     return _not_deleted(admin.delete_topics(names, operation_timeout=REQUEST_S), end)
 
 
@@ -45,7 +46,8 @@ def delete_groups(settings: KafkaSettings, beginning: str, *, deadline_ms: int =
     """
     if not beginning:
         raise ValueError("`beginning` must not be empty: it would match every group in the cluster")
-    admin, end = _admin(settings), time.monotonic() + deadline_ms / 1000
+    admin = _admin(settings)
+    end = time.monotonic() + deadline_ms / 1000
     try:
         listed = admin.list_consumer_groups(request_timeout=REQUEST_S).result(deadline_ms / 1000)
     except (KafkaException, TimeoutError):

@@ -46,7 +46,9 @@ class TopicLister:
     def list(self, is_wanted: Callable[[str], bool]) -> tuple[str, dict[str, TopicFacts]]:
         """Return the cluster's id, or "", and the wanted topics. Raises AccessRefused or ReadTimedOut."""
         topics = {name: t for name, t in self._connection.topics(REQUEST_S * 1000).items() if is_wanted(name)}
-        admin, ids, cluster_id = self._connection.admin, {}, ""
+        admin = self._connection.admin
+        ids = {}
+        cluster_id = ""
         with contextlib.suppress(KafkaException, TimeoutError, RuntimeError):
             cluster_id = admin.list_topics(next(iter(topics), None), timeout=REQUEST_S).cluster_id or ""
             asked = admin.describe_topics(TopicCollection(list(topics)), request_timeout=REQUEST_S) if topics else {}

@@ -43,7 +43,8 @@ def expire_keys(
     latest: dict[bytes, int] = {}  # the offset of the record that should be each key's last
     expired: dict[bytes, Headers] = {}
     overtaken: set[bytes] = set()
-    position, has_written = HEAD, False
+    position = HEAD
+    has_written = False
 
     def write(key: bytes, value: bytes | None, headers: Headers) -> None:
         headers = [*(each for each in headers if each[0] != REPLACES), (REPLACES, b"%d" % latest[key])]
@@ -53,7 +54,8 @@ def expire_keys(
         end = reader.ends(tp.topic, [tp.partition])[tp]
         for batch in reader.read({tp: position}, {tp: end}):
             for record in batch:
-                key, replaced = record.key or b"", record.header(REPLACES) or b""
+                key = record.key or b""
+                replaced = record.header(REPLACES) or b""
                 if replaced.isdigit() and latest.get(key, -1) > int(replaced):
                     overtaken.add(key)
                     continue
@@ -67,7 +69,8 @@ def expire_keys(
                     expired[key] = tombstone_headers(record)
             if not has_written:  # the caller may stop at a yield, which must not come between a write and its check
                 yield
-        position, has_written = end, True
+        position = end
+        has_written = True
         if overtaken:
             while overtaken:
                 offset = latest[key := overtaken.pop()]

@@ -92,10 +92,12 @@ class WritableShards:
         except KafkaFault:
             if known is None:
                 raise
-            count, obstacle = known, ""
+            count = known
+            obstacle = ""
         if obstacle and known != 0:
             logger.warning(obstacle)
-        self._count, self._asked_at = count, time.monotonic()
+        self._count = count
+        self._asked_at = time.monotonic()
         return count
 
 

@@ -44,7 +44,8 @@ def compare_config(
     topic: str, wanted: Mapping[str, str], found: Mapping[str, str | None]
 ) -> tuple[list[str], list[str]]:
     """Return a message for each wrong setting, and the names of the settings that have no readable value."""
-    problems, unread = [], []
+    problems = []
+    unread = []
     for name, value in wanted.items():
         actual = found.get(name)
         fits = _fits(name, value, actual) if actual else None

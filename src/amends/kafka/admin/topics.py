@@ -69,12 +69,14 @@ def create_topics(settings: KafkaSettings, engine: str = TRANSACTIONS) -> list[s
         ReadTimedOut: The broker did not respond.
     """
     connection = ConnectionCheck(settings)
-    admin, present = connection.admin, connection.topics()
+    admin = connection.admin
+    present = connection.topics()
     optional = [settings.topics.status_specification()] if settings.wanted_shards else []
     optional.append(_audit_topic(settings))
     actual_ms = describe_ledger_retention_ms(admin, settings) if settings.topics.ledger in present else None
     new = [topic for topic in (*expected_topics(settings, engine, actual_ms), *optional) if topic.name not in present]
-    created, refused = [], {}
+    created = []
+    refused = {}
     for topic, cause in zip(new, _create(admin, [_new_topic(settings, topic) for topic in new]), strict=True):
         if cause is not None and cause.code() in FORBIDDEN_SETTING:
             cause = _create_with_fewer_settings(admin, settings, topic, cause)
@@ -111,7 +113,8 @@ def _create_with_fewer_settings(
     admin: AdminClient, settings: KafkaSettings, topic: TopicSpecification, refusal: KafkaError
 ) -> KafkaError | None:
     """Create a topic without the fewest settings that the broker forbids. Return `refusal` if no omission helps."""
-    config, refusals = _initial_config(settings, topic), refusal.str()
+    config = _initial_config(settings, topic)
+    refusals = refusal.str()
     tried: set[tuple[str, ...]] = set()
     while omitted := next((names for names in omissions(config, refusals, topic.tuning) if names not in tried), None):
         tried.add(omitted)

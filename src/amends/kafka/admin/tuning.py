@@ -66,7 +66,8 @@ def tune_topics(settings: KafkaSettings, engine: str = TRANSACTIONS, *, revert: 
 
 def read_tombstone_retention_ms(settings: KafkaSettings, topic: str) -> int | None:
     """Return a topic's `delete.retention.ms`, or None if the broker does not answer, refuses or does not report it."""
-    connection, resource = ConnectionCheck(settings), ConfigResource(ResourceType.TOPIC, topic)
+    connection = ConnectionCheck(settings)
+    resource = ConfigResource(ResourceType.TOPIC, topic)
     (answer,) = connection.admin.describe_configs([resource], request_timeout=REQUEST_S).values()
     try:
         entry = collect_topic_configs({topic: answer})[topic].get(TOMBSTONES)

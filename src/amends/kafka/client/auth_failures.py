@@ -45,7 +45,8 @@ class AuthFailureTracker:
         now_s = self._now_s()
         with self._lock:
             should_log = now_s - self._logged_at_s >= LOG_INTERVAL_S
-            self._message, self._failed_at_s = error.str(), now_s
+            self._message = error.str()
+            self._failed_at_s = now_s
             if should_log:
                 self._logged_at_s = now_s
         if should_log:

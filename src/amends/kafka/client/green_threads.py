@@ -75,7 +75,8 @@ class _GreenClient:
 
 
 def _try_until(attempt: Callable[[], Any], timeout_s: float) -> Any:
-    deadline, sleep_s = time.monotonic() + timeout_s, SLEEP_MIN_S
+    deadline = time.monotonic() + timeout_s
+    sleep_s = SLEEP_MIN_S
     while _is_nothing(found := attempt()) and (left_s := deadline - time.monotonic()) > 0:
         time.sleep(min(sleep_s, left_s))
         sleep_s = min(2 * sleep_s, SLEEP_MAX_S)

@@ -119,7 +119,8 @@ def _client_error(options: Mapping[str, str]) -> str | None:
     return None
 
 
-TOKEN_ENDPOINT, _DUMMY_ENDPOINT = "sasl.oauthbearer.token.endpoint.url", "http://127.0.0.1:9/"
+TOKEN_ENDPOINT = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105 - the name of an option
+_DUMMY_ENDPOINT = "http://127.0.0.1:9/"
 
 
 def _check_that_security_is_used(options: Mapping[str, str]) -> None:

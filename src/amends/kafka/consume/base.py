@@ -231,7 +231,8 @@ class BaseConsumer:
 
     def watermarks(self, partition: TopicPartition, deadline_ms: int = REQUEST_MS) -> tuple[int, int]:
         """Return the partition's oldest offset and the next offset to be written. Raises ReadTimedOut."""
-        consumer, asked = self._owned_consumer(), ClientPartition(*partition)
+        consumer = self._owned_consumer()
+        asked = ClientPartition(*partition)
         return self._request_offsets(
             lambda left_s: consumer.get_watermark_offsets(asked, timeout=left_s), [partition], deadline_ms
         )
@@ -249,7 +250,8 @@ class BaseConsumer:
 
     def _find_offsets(self, times_ms: Mapping[TopicPartition, int], deadline_ms: int) -> dict[TopicPartition, int]:
         """Return each partition's offset at a timestamp, HEAD or TAIL. It is negative if all records are older."""
-        consumer, asked = self._owned_consumer(), [ClientPartition(*tp, at_ms) for tp, at_ms in times_ms.items()]
+        consumer = self._owned_consumer()
+        asked = [ClientPartition(*tp, at_ms) for tp, at_ms in times_ms.items()]
 
         def request(left_s: float) -> dict[TopicPartition, int]:
             answers = consumer.offsets_for_times(asked, timeout=left_s) if asked else []
@@ -308,7 +310,8 @@ class BaseConsumer:
 
 
 def _message_partition(message: Message) -> TopicPartition:
-    topic, partition = message.topic(), message.partition()
+    topic = message.topic()
+    partition = message.partition()
     assert topic is not None
     assert partition is not None
     return TopicPartition(topic, partition)

@@ -30,12 +30,15 @@ from amends.schemas.keys import partition_for
 
 logger = logging.getLogger(__name__)
 
-FIRST_RECORDS, MORE_RECORDS = 64, 2_048
-"""How many records of a partition are read at first, and in each further attempt to find evidence."""
+# How many records of a partition are read at first, and in each further attempt to find evidence.
+FIRST_RECORDS = 64
+MORE_RECORDS = 2_048
+
 STRIDE = 8
 """Each further attempt on the ledger begins this many times as far from its end."""
 FETCH_WAIT_MS = 10
-REQUEST_MS, GUARD_REQUEST_MS = 10_000, 3_000
+REQUEST_MS = 10_000
+GUARD_REQUEST_MS = 3_000
 VALID_S = 10.0
 
 FindReferences = Callable[[Iterable[Record]], list[Reference]]
@@ -53,11 +56,14 @@ class OffsetCheck:
     """
 
     def __init__(self, settings: KafkaSettings, reader: PartitionReader, deadline_ms: int = REQUEST_MS) -> None:
-        self._ledger, self.reader, self._deadline_ms = settings.topics.ledger, reader, deadline_ms
+        self._ledger = settings.topics.ledger
+        self.reader = reader
+        self._deadline_ms = deadline_ms
 
     def require_own_offsets(self, partitions: Iterable[int]) -> None:
         """Check that the newest workflows begin where their own events say, which they do not in a mirror."""
-        bounds, back = self._find_bounds(self._ledger, partitions), FIRST_RECORDS
+        bounds = self._find_bounds(self._ledger, partitions)
+        back = FIRST_RECORDS
         while bounds:
             for tp, records in self._read(bounds, back).items():
                 verdict = self._judge(tp.partition, find_ledger_references(records))
@@ -138,7 +144,8 @@ class OffsetCheck:
     ) -> bool | None:
         if tp not in known:  # only now, because the ledger grows while its references are being read
             known[tp] = self.reader.watermarks(tp, self._deadline_ms)
-        (begin, end), offset = known[tp], reference.offset
+        begin, end = known[tp]
+        offset = reference.offset
         if offset < begin:
             return None
         if offset >= end:
@@ -153,9 +160,11 @@ class OffsetCheck:
         if verdict is None or (broken := verdict.broken) is None:
             return
         if broken.found_at is None:
-            where, cause = "is not there", "was deleted and created again, has lost records, or is a mirror"
+            where = "is not there"
+            cause = "was deleted and created again, has lost records, or is a mirror"
         else:
-            where, cause = f"is at offset {broken.found_at}", "is a copy with other offsets, such as MirrorMaker makes"
+            where = f"is at offset {broken.found_at}"
+            cause = "is a copy with other offsets, such as MirrorMaker makes"
         raise LedgerReplaced(
             f"the offsets of {self._ledger} are not the ones that amends recorded: workflow "
             f"{broken.key.decode(errors='replace')!r} started at offset {broken.offset} of partition {partition} "
@@ -204,7 +213,8 @@ class OffsetGuard:
     """
 
     def __init__(self, settings: KafkaSettings, passed_s: float = VALID_S) -> None:
-        self._settings, self._passed_s = settings, passed_s
+        self._settings = settings
+        self._passed_s = passed_s
         self._lock = threading.Lock()
         self._answers: dict[int | None, tuple[float, int, str]] = {}
 
@@ -219,7 +229,8 @@ class OffsetGuard:
                 valid_s = VALID_S
                 try:
                     require_known_offsets(self._settings, None if partition is None else [partition], GUARD_REQUEST_MS)
-                    problem, valid_s = "", self._passed_s
+                    problem = ""
+                    valid_s = self._passed_s
                 except LedgerReplaced as replaced:
                     problem = str(replaced)
                 except KafkaFault as fault:  # the last answer remains

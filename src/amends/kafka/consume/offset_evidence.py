@@ -59,7 +59,8 @@ from amends.schemas.serialization.registry_framing import SCHEMA_HEADER, framed_
 QUORUM = 3
 
 _OWN_PRODUCER = re.compile(rb"/amends/producers/\d+ [0-9a-f]{16}-\d+")  # its `ce_source` and `ce_id`
-_PROCESSOR, _COMPENSATOR = b"/amends/processors/", b"/amends/compensators/"
+_PROCESSOR = b"/amends/processors/"
+_COMPENSATOR = b"/amends/compensators/"
 _BEGINNINGS = (WorkflowStatus.STARTED, WorkflowStatus.ROLLBACK_REQUESTED)  # the second for a child that never started
 
 
@@ -121,7 +122,8 @@ def find_ledger_references(records: Iterable[Record]) -> list[Reference]:
     seen: set[tuple[bytes, bytes | None]] = set()
     repeated_at: int | None = None
     for record in records:
-        key, event = record.key, _decoded(record)
+        key = record.key
+        event = _decoded(record)
         if key is None or not isinstance(event, Fact):
             continue
         if (key, record.value) in seen:

@@ -66,7 +66,8 @@ class OffsetReader(PartitionReader):
                         self.replace({tp: first})
                     else:
                         self.seek(tp, first)
-                    records, ahead = self._receive(tp, idle_max_ms), None
+                    records = self._receive(tp, idle_max_ms)
+                    ahead = None
                     position = first
                 while position <= last:
                     record = ahead or next(records)
@@ -88,6 +89,7 @@ class OffsetReader(PartitionReader):
             if end is not None and not (batch.records and batch.records[-1].offset >= end):
                 raise RecordGone(f"{tp.topic}[{tp.partition}] has no record at or after offset {end}")
             if batch.records:
-                give_up_at, count = time.monotonic() + idle_max_ms / 1000, min(4 * count, 1_024)
+                give_up_at = time.monotonic() + idle_max_ms / 1000
+                count = min(4 * count, 1_024)
             elif time.monotonic() > give_up_at:
                 raise ReadTimedOut(f"no records received from {tp.topic}[{tp.partition}] for {idle_max_ms} ms")

@@ -28,7 +28,9 @@ from amends.schemas.undo_checks import (
 
 def read_failed_checks(kafka: KafkaSettings, lane: str) -> tuple[UndoCheck, ...]:
     """Return the results in a lane's open incident. That reads far less than the reports do. Raises KafkaFault."""
-    key, topic, now_ms = check_incident_id(lane).encode(), kafka.topics.incidents, time.time_ns() // 1_000_000
+    key = check_incident_id(lane).encode()
+    topic = kafka.topics.incidents
+    now_ms = time.time_ns() // 1_000_000
     found: list[Incident] = []
     with PartitionReader(kafka) as reader:
         tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))

@@ -216,7 +216,8 @@ class LedgerFollower:
     def _answer(self, partition: int, index: PartitionIndex, waiter: PendingRead) -> None:
         """Complete a read whose last offset has been reached, fetching any older part from the topic."""
         with self._lock:
-            cached, begins_at = index.select(waiter.key, waiter.from_offset, waiter.to_offset), index.begins_at
+            cached = index.select(waiter.key, waiter.from_offset, waiter.to_offset)
+            begins_at = index.begins_at
         if waiter.from_offset >= begins_at:
             waiter.complete(cached)
             return

@@ -44,14 +44,16 @@ class Range:
 def group_nearby_ranges(ranges: Iterable[Range]) -> list[list[Range]]:
     """Group the ranges of each partition that are at most `GAP_MAX_RECORDS` apart."""
     requests: list[list[Range]] = []
-    partition, end = -1, 0
+    partition = -1
+    end = 0
     for wanted in sorted(ranges, key=lambda wanted: (wanted.partition, wanted.from_offset)):
         if wanted.partition == partition and wanted.from_offset <= end + GAP_MAX_RECORDS:
             requests[-1].append(wanted)
             end = max(end, wanted.to_offset)
         else:
             requests.append([wanted])
-            partition, end = wanted.partition, wanted.to_offset
+            partition = wanted.partition
+            end = wanted.to_offset
     return requests
 
 

@@ -96,7 +96,8 @@ class WorkflowReader:
             RecordGone: The start of the range has been deleted.
             KafkaFault: The ledger cannot be read.
         """
-        tp, key = TopicPartition(self._settings.topics.ledger, partition), record_key(workflow_id)
+        tp = TopicPartition(self._settings.topics.ledger, partition)
+        key = record_key(workflow_id)
         if first == HEAD or (last is not None and last - first < SCAN_MAX):
             return self._scan(tp, key, first, last)
         with OffsetReader(self._settings) as reader:
@@ -144,13 +145,15 @@ class WorkflowReader:
             answer = self._latest = _parse_answer(self._exchange(reader, workflow_id, partition))
         except (KafkaFault, TimeoutError) as error:
             logger.info("scanning for workflow %r, because a lookup failed: %s", workflow_id, error)
-            self._shards, self._ask_from = 0, time.monotonic() + ASK_AGAIN_S
+            self._shards = 0
+            self._ask_from = time.monotonic() + ASK_AGAIN_S
             return Answer()
         return answer
 
     def _exchange(self, reader: PartitionReader, workflow_id: str, partition: int) -> Record:
         """Write a lookup and return its answer. Raises KafkaFault or TimeoutError."""
-        topics, within_ms = self._settings.topics, int(ANSWER_WITHIN_S * 1000)
+        topics = self._settings.topics
+        within_ms = int(ANSWER_WITHIN_S * 1000)
         shards = self._shards = self._shards or self._count_shards()
         if not shards:
             cause = f"topic {topics.status} is missing, or this client lacks the Read ACL on it"
@@ -159,7 +162,8 @@ class WorkflowReader:
                 logger.warning("%s, so reading one workflow scans its partition. See `amends acls`", cause)
             raise KafkaFault(cause)
         lookup = Lookup(workflow_id, secrets.randbelow(shards), secrets.token_hex(12))
-        shard, written = TopicPartition(topics.status, lookup.shard), list[Ack | WriteError]()
+        shard = TopicPartition(topics.status, lookup.shard)
+        written = list[Ack | WriteError]()
         event = lookup.as_event(int(time.time() * 1000))
         headers = headers_of(event, source="/amends/lookups", event_id=lookup.name, time_ms=event.timestamp_ms)
         reader.replace({shard: TAIL}, within_ms)

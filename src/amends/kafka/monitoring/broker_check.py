@@ -63,7 +63,8 @@ class BrokerMonitor:
         """Wrap a health check so that it also fails when the brokers are unreachable. An existing failure is kept."""
 
         def check() -> Health:
-            status, silent_ms = health(), self.silent_ms()
+            status = health()
+            silent_ms = self.silent_ms()
             status = replace(status, detail={**status.detail, "brokers_silent_ms": silent_ms})
             if not status.healthy:  # the outage may be the cause, and a new process could not start
                 return replace(status, waits=status.waits or silent_ms >= LOST_AFTER_S * 1000)

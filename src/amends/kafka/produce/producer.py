@@ -112,7 +112,8 @@ class OffsetValidator:
         self._counted: dict[tuple[str | None, int | None], int] = {}
 
     def answer(self, message: Message) -> Ack | WriteError:
-        partition, offset = message.partition(), message.offset()
+        partition = message.partition()
+        offset = message.offset()
         if partition is not None and offset is not None and offset >= 0 and not self._counted:  # the common case
             return Ack(partition, offset, message.timestamp()[1])
         tp = (message.topic(), partition)

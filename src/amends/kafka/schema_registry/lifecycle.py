@@ -71,7 +71,8 @@ def with_schema_registry(health: Callable[[], Health]) -> Callable[[], Health]:
     """
 
     def check() -> Health:
-        status, registry = health(), _opened
+        status = health()
+        registry = _opened
         if registry is None:
             return status
         state = registry.state

@@ -115,7 +115,9 @@ def parse_schema_entry(url: str, body: Any) -> dict[str, Any]:
 def parse_registration(url: str, body: Any) -> Registered:
     """Parse a response that describes one version of a subject. Raises NoSchemaRegistry."""
     if isinstance(body, dict):
-        subject, version, schema = body.get("subject"), body.get("version"), body.get("schema")
+        subject = body.get("subject")
+        version = body.get("version")
+        schema = body.get("schema")
         if isinstance(subject, str) and isinstance(schema, str) and _is_number(version):
             return Registered(
                 subject, version, parse_schema_id(url, body), schema, body.get("schemaType", AVRO) == AVRO

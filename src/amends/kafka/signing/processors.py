@@ -85,7 +85,8 @@ def _ask(kafka: KafkaSettings, within_s: float) -> dict[int, str | None]:
         reader.replace({TopicPartition(topics.status, 0): TAIL})
         for partition in answers:
             lookup = Lookup(name := secrets.token_hex(12), 0, name)
-            event, waiting[lookup.answer_key] = lookup.as_event(time.time_ns() // 1_000_000), partition
+            event = lookup.as_event(time.time_ns() // 1_000_000)
+            waiting[lookup.answer_key] = partition
             headers = headers_of(event, source="/amends/lookups", event_id=name, time_ms=event.timestamp_ms)
             value = encode_value(event)
             publisher.send(

@@ -28,7 +28,8 @@ class Activity:
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self._workflows, self._incidents = LatestByKey(WorkflowEcho), LatestByKey(Incident)
+        self._workflows = LatestByKey(WorkflowEcho)
+        self._incidents = LatestByKey(Incident)
 
     def apply(self, record: Record) -> str:
         """Apply a ledger, workflow or incident record, and return its line, or "" if it reports nothing new."""
@@ -75,7 +76,8 @@ def _describe_undo(event: UndoEvent) -> str:
         return ""
     line = f"undo      {event.workflow_id}: {event.tool_name or event.step_id} {_OUTCOMES[event.status]}"
     result = event.evidence if event.error is None else event.error.message
-    update, recount = find_later_update(result), find_recount(result)
+    update = find_later_update(result)
+    recount = find_recount(result)
     if event.error is not None:
         line += f" ({event.error.type})"
     if update:

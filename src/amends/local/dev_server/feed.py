@@ -25,7 +25,9 @@ class Feed:
     """
 
     def __init__(self, reader: PartitionReader, kafka: KafkaSettings, project: Project, ledger: KnownLedger) -> None:
-        self._reader, self._project, self._ledger = reader, project, ledger
+        self._reader = reader
+        self._project = project
+        self._ledger = ledger
         self._activity = Activity(kafka.topics)
         self.other_processor = ""
         open_schema_registry(learns=False)

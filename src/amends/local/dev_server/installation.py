@@ -94,8 +94,10 @@ class Installation:
     """The ledger of one run, and its settings. Raises ServerUnavailable, SettingsWrong or KafkaFault."""
 
     def __init__(self, project: Project, servers: Servers, options: ServerOptions, lanes: Sequence[str]) -> None:
-        self.project, self.servers = project, servers
-        prefix, address = read_setting("kafka", "topic_prefix", os.environ), servers.kafka.bootstrap_servers
+        self.project = project
+        self.servers = servers
+        prefix = read_setting("kafka", "topic_prefix", os.environ)
+        address = servers.kafka.bootstrap_servers
         self.kafka = load_settings(
             KafkaSettings,
             "kafka",
@@ -117,7 +119,8 @@ class Installation:
 
     def add_lanes(self, lanes: Sequence[str]) -> None:
         """Create the missing topics, and publish the settings."""
-        kafka, engine = self._with_lanes(lanes), os.environ.get("AMENDS_PROCESSOR__ENGINE", "").strip().lower()
+        kafka = self._with_lanes(lanes)
+        engine = os.environ.get("AMENDS_PROCESSOR__ENGINE", "").strip().lower()
         make_topics(kafka, FAUST if engine == FAUST else TRANSACTIONS)
         self.kafka = kafka
         self.project.publish(
@@ -152,9 +155,11 @@ class Installation:
 
     def _remember_ledger(self, options: str) -> KnownLedger:
         """Record the ledger as this project's, and point out unfinished work that this run does not see."""
-        known, ledger = self.project.state.ledgers, KnownLedger(prefix=self.kafka.topic_prefix, options=options)
+        known = self.project.state.ledgers
+        ledger = KnownLedger(prefix=self.kafka.topic_prefix, options=options)
         last = known.pop(self.identity, ledger)
-        ledger.pending, ledger.processors = last.pending, last.processors
+        ledger.pending = last.pending
+        ledger.processors = last.processors
         for identity, other in list(known.items()):
             if (other.prefix, other.options) == (ledger.prefix, ledger.options):
                 say(f"The ledger of the last run is gone from Kafka, with {other.pending or 'no unfinished work'}.")

@@ -33,7 +33,8 @@ PROCESSOR_SOURCE = "/amends/processors/"
 
 def identify_ledger(kafka: KafkaSettings) -> str | None:
     """Return a name that changes when the ledger is created again, or None if there is no ledger. Raises KafkaFault."""
-    lister, ledger = TopicLister(kafka), kafka.topics.ledger
+    lister = TopicLister(kafka)
+    ledger = kafka.topics.ledger
     for _ in range(LOOKUPS_MAX):  # a slow broker's answer has no id, like that of a broker without topic ids
         cluster, topics = lister.list(lambda name: name == ledger)
         if ledger not in topics:

@@ -48,7 +48,9 @@ class Project:
     """The files of one `amends up`. Use `open_project`."""
 
     def __init__(self, folder: Path, *, fresh: bool) -> None:
-        self.folder, self.data, self.logs = folder, folder / "data", folder / "logs"
+        self.folder = folder
+        self.data = folder / "data"
+        self.logs = folder / "logs"
         self._file = folder / "state.json"
         self.state = State()
         try:

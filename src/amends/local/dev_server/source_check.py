@@ -31,7 +31,8 @@ class SourceReport:
 
 
 def check_sources(modules: Sequence[str]) -> SourceReport:
-    report, files = SourceReport(), set[Path]()
+    report = SourceReport()
+    files = set[Path]()
     try:
         files.update(Path(name).absolute() for name in modules if is_file(name))
         registry = HandlerRegistry()
@@ -39,7 +40,8 @@ def check_sources(modules: Sequence[str]) -> SourceReport:
             registry.load(modules)
         finally:
             files.update(_imported_files())
-        report.lanes, report.request_lanes = list(registry.lanes), list(registry.request_lanes)
+        report.lanes = list(registry.lanes)
+        report.request_lanes = list(registry.request_lanes)
         _add_lazy_imports(files)
     except BaseException as error:  # a module may call `sys.exit`
         frames = [
@@ -89,7 +91,8 @@ def _files_imported_by(file: Path) -> Iterator[Path]:
         level, package = (node.level, node.module or "") if isinstance(node, ast.ImportFrom) else (0, "")
         for root in file.parents[level - 1 : level] if level else map(Path, sys.path):
             for alias in node.names:
-                path, name = root.absolute(), f"{package}.{alias.name}".lstrip(".")
+                path = root.absolute()
+                name = f"{package}.{alias.name}".lstrip(".")
                 for part in name.split("."):
                     path /= part
                     candidates = (f"{path}.py", f"{path}/__init__.py")

@@ -35,7 +35,8 @@ class Sources:
         for file in self.changed():
             with suppress(OSError):  # Python's cache misses an edit that keeps the size, within the same second
                 os.unlink(importlib.util.cache_from_source(str(file)))
-        before, began_ns = self._read_stamps(), time.time_ns()
+        before = self._read_stamps()
+        began_ns = time.time_ns()
         self._stamps = before
         self.report = self._run_check(pause)
         self._files = set(map(Path, self.report.files)) | (self._files if self.report.problem else set())

@@ -30,7 +30,10 @@ from amends.local.supervision.components import ManagedProcess, ManagedProcesses
 from amends.local.supervision.console import start_console
 from amends.schemas.topics import DAY_MS
 
-PROCESSOR, COMPENSATOR, CONSOLE, GATEWAY = "processor", "compensator", "console", "gateway"
+PROCESSOR = "processor"
+COMPENSATOR = "compensator"
+CONSOLE = "console"
+GATEWAY = "gateway"
 START_S = 180
 DRAIN_NOTE_S = 5
 STALLED_AFTER_MS = 500
@@ -41,7 +44,8 @@ class ComponentFailedError(Exception):
 
     def __init__(self, name: str, how: str, log_tail: str = "") -> None:
         super().__init__(f"{name} {how}")
-        self.name, self.log_tail = name, log_tail
+        self.name = name
+        self.log_tail = log_tail
 
 
 class Supervisor:
@@ -63,8 +67,12 @@ class Supervisor:
         feed: Feed,
         signals: StopSignals,
     ) -> None:
-        self._installation, self._processes, self._sources = installation, processes, sources
-        self._lanes, self._feed, self._signals = lanes, feed, signals
+        self._installation = installation
+        self._processes = processes
+        self._sources = sources
+        self._lanes = lanes
+        self._feed = feed
+        self._signals = signals
         self._health_ports: dict[str, str] = {}
         self._unserved: set[str] = set()
         self.running: dict[str, ManagedProcess] = {}
@@ -165,7 +173,8 @@ class Supervisor:
     def _drain_compensator(self, pause: Callable[[], None], advice: str = "") -> None:
         if COMPENSATOR not in self.running:
             return
-        child, note_at = self.running[COMPENSATOR].child, time.monotonic() + DRAIN_NOTE_S
+        child = self.running[COMPENSATOR].child
+        note_at = time.monotonic() + DRAIN_NOTE_S
         child.process.terminate()
         while child.alive and not self._signals.is_repeated:
             pause()

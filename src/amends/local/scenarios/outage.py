@@ -99,7 +99,8 @@ def _watch_refunds(outside: DemoServices, running: list[ManagedProcess], timelin
     while True:
         require_alive(running)
         charges = outside.world()
-        once, more = sum(charge.undone == 1 for charge in charges), sum(charge.undone > 1 for charge in charges)
+        once = sum(charge.undone == 1 for charge in charges)
+        more = sum(charge.undone > 1 for charge in charges)
         if (once, more) != reported:
             reported = once, more
             timeline.say("service", f"{once} of {outage.STUCK} charges are refunded once, and {more} more than once")

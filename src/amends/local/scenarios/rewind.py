@@ -100,7 +100,8 @@ def run_rewind(servers: Servers, timeline: Timeline, port: int, *, attended: boo
         _create_tables(billing)
         parts = ManagedProcesses({**run.environment, **services.environment, **LONGER_TIMEOUTS, URL: url}, run.folder)
         try:
-            processes, console = ScenarioProcesses(parts), SupervisedConsole(parts, port, timeline)
+            processes = ScenarioProcesses(parts)
+            console = SupervisedConsole(parts, port, timeline)
             running = [
                 processes.start_processor(),
                 processes.start_compensator(tools.__name__, (tools.LANE,)),
@@ -180,7 +181,8 @@ The lines below come from the payment service and the database, not from amends.
 
 def _rewind_through_api(billing: Billing, console: SupervisedConsole, running: list[ManagedProcess]) -> None:
     """Do what the instructions ask the user to do, and wait until the rewind has nothing more to do."""
-    say, api = console.timeline.say, f"{console.url}/api/v1/rewinds"
+    say = console.timeline.say
+    api = f"{console.url}/api/v1/rewinds"
     selection = {"release": BAD_RELEASE, "since_ms": time.time_ns() // 1_000_000 - 3_600_000}
     try:
         rewind = call("POST", api, {"selection": selection}, timeout_s=120)["data"]
@@ -199,14 +201,17 @@ def _watch(
     billing: Billing, console: SupervisedConsole, running: list[ManagedProcess], until: Callable[[], bool] | None = None
 ) -> None:
     """Report the external systems' counts as they change. Without `until`, go on until interrupted."""
-    reported, changed_s, is_over = (0, 0), time.monotonic(), False
+    reported = (0, 0)
+    changed_s = time.monotonic()
+    is_over = False
     while not is_over:
         time.sleep(LOOK_EVERY_S)
         require_alive(running)
         console.restart_if_killed()
         is_over = until is not None and (until() or time.monotonic() > changed_s + STALLED_AFTER_S)
         if (counts := billing.count_taken_back()) != reported:
-            reported, changed_s = counts, time.monotonic()
+            reported = counts
+            changed_s = time.monotonic()
             message = f"charges refunded: {counts[0]:3}   cancellations restored: {counts[1]:3} of {EACH}"
             console.timeline.say("service", message)
             if until is None and counts == (EACH, EACH):

@@ -22,7 +22,9 @@ from amends.local.story.remote import Unavailable, call
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 
 START_DEADLINE_MS = 30_000
-PAYMENTS, WAREHOUSE, SHIPPING = "STORY_PAYMENTS_URL", "STORY_WAREHOUSE_URL", "STORY_SHIPPING_URL"
+PAYMENTS = "STORY_PAYMENTS_URL"
+WAREHOUSE = "STORY_WAREHOUSE_URL"
+SHIPPING = "STORY_SHIPPING_URL"
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,8 @@ class Supervisor:
                 self._next_start_s[service.name] = time.monotonic() + RESTART_S
                 service.start()
         elif not service.child.alive:
-            code, service.child = service.child.wait(0), None
+            code = service.child.wait(0)
+            service.child = None
             if service.is_essential:
                 log.error("the %s %s, so all services stop and no undo runs here", service.name, _describe_exit(code))
                 return 128 - code if code < 0 else code or FAILED
@@ -77,7 +78,8 @@ class Supervisor:
 def _stop(services: Sequence[Service]) -> bool:
     """Stop the services in parallel, and return whether all of them stopped cleanly."""
     running = [(service, service.child) for service in services if service.child is not None]
-    began_s, is_clean = time.monotonic(), True
+    began_s = time.monotonic()
+    is_clean = True
     for _, child in running:
         child.process.terminate()
     for service, child in running:

@@ -67,7 +67,9 @@ def _read_end_offset(partition: Path) -> int:
     segment = max((path for path in partition.glob("*.log") if path.stem.isdecimal()), default=None)
     if segment is None:
         return 0
-    end, position, size = int(segment.stem), 0, segment.stat().st_size
+    end = int(segment.stem)
+    position = 0
+    size = segment.stat().st_size
     with segment.open("rb") as file:
         while position + _BATCH_HEADER.size <= size:
             file.seek(position)

@@ -52,7 +52,8 @@ def java_environment() -> dict[str, str]:
 
 def run_maven(arguments: Sequence[str], folder: Path, failure: str, *, downloaded: bool = False) -> None:
     """Run the installed Maven, or else the downloaded one, in a scratch folder. Raises ServerUnavailable."""
-    maven, options = None if downloaded else shutil.which("mvn"), os.environ.get("MAVEN_OPTS", "")
+    maven = None if downloaded else shutil.which("mvn")
+    options = os.environ.get("MAVEN_OPTS", "")
     if maven is None:
         maven = str(download_program(JDK, "bin/mvn"))
         arguments = [f"-Dmaven.repo.local={cache_folder() / 'maven-repository'}", *arguments]

@@ -159,7 +159,8 @@ def start_kafka(
 
 def _apache(apache: kafka_jars.ApacheKafka, *, quick_start: bool, setup: BrokerSetup) -> _Plan:
     def command(port: int, folder: Path) -> list[str]:
-        data, settings = folder / "data", folder / "server.properties"
+        data = folder / "data"
+        settings = folder / "server.properties"
         if not data.exists():
             shutil.copytree(apache.formatted, folder / "data.partial", dirs_exist_ok=True)
             (folder / "data.partial").rename(data)

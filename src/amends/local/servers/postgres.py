@@ -29,7 +29,9 @@ class PostgresServer:
     """A PostgreSQL on loopback that this process started. It trusts every user, and its superuser is `postgres`."""
 
     def __init__(self, programs: Path, folder: Path, port: int) -> None:
-        self.programs, self.folder, self.port = programs, folder, port
+        self.programs = programs
+        self.folder = folder
+        self.port = port
         self._child: Child | None = None
 
     def url(self, database: str = "postgres", user: str = "postgres") -> str:
@@ -37,7 +39,8 @@ class PostgresServer:
 
     def start(self) -> None:
         """Start the server on its data. Blocks until it accepts connections."""
-        log, options = self.folder / "server.log", [f"--{name}={value}" for name, value in _SETTINGS.items()]
+        log = self.folder / "server.log"
+        options = [f"--{name}={value}" for name, value in _SETTINGS.items()]
         command = [str(self.programs / "postgres"), "-D", "data", "-p", str(self.port), *options]
         with log.open("ab") as output:
             child = self._child = Child(without_root(command), stdout=output, folder=self.folder)

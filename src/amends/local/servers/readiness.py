@@ -7,7 +7,8 @@ import struct
 import time
 from collections.abc import Callable
 
-METADATA, METADATA_VERSION = 3, 1
+METADATA = 3
+METADATA_VERSION = 1
 
 
 def kafka_answers(host: str, port: int, timeout_ms: int = 1_000) -> bool:

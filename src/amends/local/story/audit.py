@@ -122,7 +122,9 @@ def _charges(base: str) -> list[ServiceEffect]:
     for intent in reversed(_stripe_list(f"{base}/v1/payment_intents")):
         if intent["status"] != "succeeded":
             continue
-        identity, amount, back = str(intent["id"]), int(intent["amount"]), refunded.get(str(intent["id"]), 0)
+        identity = str(intent["id"])
+        amount = int(intent["amount"])
+        back = refunded.get(str(intent["id"]), 0)
         times = -(-back // amount)
         detail = f"{amount / 100:.2f} charged, {back / 100:.2f} refunded"
         charges.append(ServiceEffect("charge", identity, str(intent["metadata"].get("order", "?")), times, detail))

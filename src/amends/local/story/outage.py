@@ -14,7 +14,8 @@ from amends.producers import workflow
 from amends.tools import KEY, Absent, NotUndone, Present, Step, StillThere, Undone, Unknown, compensable
 
 LANE = "payments"
-PAID, STUCK = 12, 40
+PAID = 12
+STUCK = 40
 TENANTS = ("north-shop", "south-shop", "outlet")
 
 

@@ -19,7 +19,8 @@ CREATE TABLE IF NOT EXISTS mails (id TEXT PRIMARY KEY, order_id TEXT NOT NULL, r
 
 
 def make_label(request: Request) -> Reply:
-    order, address = str(request.body["order"]), str(request.body["address"])
+    order = str(request.body["order"])
+    address = str(request.body["address"])
     reference = str(request.body.get("reference", ""))
     identity = f"lbl_{uuid.uuid4().hex[:12]}"
     request.database.execute("INSERT INTO labels VALUES (?, ?, ?, ?, 'bought')", (identity, order, address, reference))
@@ -48,7 +49,8 @@ def list_labels(request: Request) -> Reply:
 
 
 def send_mail(request: Request) -> Reply:
-    order, recipient = str(request.body["order"]), str(request.body["recipient"])
+    order = str(request.body["order"])
+    recipient = str(request.body["recipient"])
     identity = f"mail_{uuid.uuid4().hex[:12]}"
     request.database.execute("INSERT INTO mails VALUES (?, ?, ?)", (identity, order, recipient))
     request.record("mail sent", identity, order)

@@ -22,7 +22,8 @@ CREATE TABLE IF NOT EXISTS stock (sku TEXT PRIMARY KEY, quantity INTEGER NOT NUL
 
 
 def reserve(request: Request) -> Reply:
-    order, sku = str(request.body["order"]), str(request.body["sku"])
+    order = str(request.body["order"])
+    sku = str(request.body["sku"])
     quantity = int(request.body["quantity"])
     if quantity <= 0:
         return Reply(422, {"error": "the quantity must be positive"})

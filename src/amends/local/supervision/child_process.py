@@ -20,7 +20,8 @@ from typing import IO
 from amends.local.supervision import reaper
 
 # These ports are below Linux's ephemeral range (32768 and up), so a restarted server finds its port still free.
-PORT_FIRST, PORT_LAST = 20_000, 32_000
+PORT_FIRST = 20_000
+PORT_LAST = 32_000
 CLAIMS_MAX = 32
 
 

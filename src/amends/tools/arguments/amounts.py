@@ -22,7 +22,8 @@ from amends.tools.arguments.live_objects import searchable
 
 AMOUNT_UNIT = "amount_unit"
 """Contract attribute, beside `AMOUNT` and `CURRENCY`: `MAJOR`, `MINOR` or a number of decimal places."""
-MAJOR, MINOR = "major", "minor"
+MAJOR = "major"
+MINOR = "minor"
 AMOUNT_OPTIONS = (AMOUNT, CURRENCY, AMOUNT_UNIT)
 
 _DIGITS_MAX = 40
@@ -55,7 +56,8 @@ def _read(contract: Contract, input: object, output: object) -> Money | None:
     if output is MISSING and needs_outcome_for(declared[AMOUNT]):
         return None
     root = {"input": searchable(input), "output": None if output is MISSING else searchable(output)}
-    amount, currency = _number(search(declared[AMOUNT], root)), declared.get(CURRENCY, "")
+    amount = _number(search(declared[AMOUNT], root))
+    currency = declared.get(CURRENCY, "")
     if currency and not is_fixed_currency(currency):
         found = search(currency, root)
         currency = found if isinstance(found, str) else ""

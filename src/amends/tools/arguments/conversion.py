@@ -80,7 +80,8 @@ def is_vague(hint: Any) -> bool:
 def _walk(hint: Any, value: Any, convert: Callable[[type, Any], Any]) -> Any:
     if type(value) is hint or hint is Any or value is None:
         return value
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is typing.Annotated:
         # A validator may tell apart values that the bare type would not.
         has_validator = any(hasattr(mark, "func") for mark in arguments[1:])

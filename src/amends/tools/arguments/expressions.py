@@ -141,7 +141,8 @@ _FROM_LEFT = frozenset(
 
 
 def _reads(node: dict[str, Any]) -> Iterator[tuple[str, ...]]:
-    kind, children = node["type"], node.get("children", [])
+    kind = node["type"]
+    children = node.get("children", [])
     if kind == "field":
         yield (node["value"],)
     elif kind == "subexpression" and children[0]["type"] == "field":
@@ -171,7 +172,8 @@ def with_parsed_reads(contract: Contract) -> Contract:
     """Return the contract with the attributes that tell processors, which parse no expression, what each one reads."""
     stated = {}
     for text in filter(None, (contract.existed_when, *(contract.undo.arguments.values() if contract.undo else ()))):
-        roots, guess = {path[0] for path in paths_read(text) if path}, guess_reads(text)
+        roots = {path[0] for path in paths_read(text) if path}
+        guess = guess_reads(text)
         if (reads := Reads(guess.input or roots == {"input"}, "output" in roots, "captured" in roots)) != guess:
             stated[READS + text] = " ".join(root for root, is_read in reads._asdict().items() if is_read)
     return replace(contract, attributes={**contract.attributes, **stated}) if stated else contract
@@ -242,7 +244,8 @@ def resolve(
             kinds = (_type_name(leaf) for leaf in leaves(value) if contains_not_kept(leaf))
             return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {next(kinds)}")
         if (id_class := id_class_in(value)) is not None:
-            value, id_classes = decoded_form(value), (*id_classes, (name, id_class))
+            value = decoded_form(value)
+            id_classes = (*id_classes, (name, id_class))
         arguments[name] = value
     data = encode_payload(arguments)
     if holds_lost_value(data):  # encoding can itself drop a part, such as one that is nested too deeply
@@ -294,11 +297,14 @@ def _hidden_part(text: str, root: Mapping[str, Any], *, is_text: bool) -> str:
 
 def _where_it_ends(text: str, root: Mapping[str, Any]) -> str:
     """Name the type of the last value that an expression reaches on its first path."""
-    path, found, reached = min(paths_read(text), default=()), cast("Any", root), 0
+    path = min(paths_read(text), default=())
+    found = cast("Any", root)
+    reached = 0
     while reached < len(path) and isinstance(found, dict | LiveObject):
         if reached and found.get(path[reached]) is None:
             break
-        found, reached = found.get(path[reached]), reached + 1
+        found = found.get(path[reached])
+        reached = reached + 1
     return f": {'.'.join(path[:reached])} is {_type_name(found)}{describe_fields(found)}" if reached else ""
 
 
@@ -324,7 +330,9 @@ def _from_started(text: str, input: object, captured: object) -> object:
 
 def _with_references(texts: Mapping[str, str], arguments: Mapping[str, Any], input: object, captured: object) -> bytes:
     """Encode the arguments, replacing the largest ones that STARTED holds with references until the rest fits."""
-    kept, input, captured = dict(arguments), decoded_form(input), decoded_form(captured)
+    kept = dict(arguments)
+    input = decoded_form(input)
+    captured = decoded_form(captured)
     references = {name: _reference_to(value) for name, value in arguments.items() if not contains_not_kept(value)}
     for name in sorted(references, key=lambda name: -references[name].payload_bytes):
         if _reference_to(_from_started(texts[name], input, captured)) == references[name]:

@@ -18,7 +18,8 @@ from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
 from amends.tools.arguments.live_objects import leaves
 
 _AMOUNT_NAME = re.compile(r"(?i)(?:^|_)(?:amount|cents|count|price|qty|quantity|total)$")
-_LISTS, _SCALARS = (list, tuple), (str, int, bool, float)
+_LISTS = (list, tuple)
+_SCALARS = (str, int, bool, float)
 
 
 def find_generated_id(

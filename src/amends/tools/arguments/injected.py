@@ -88,7 +88,8 @@ def injection_of(hint: Any, names: Mapping[str, Any]) -> Injection | None:
             return _of_source(ast.parse(hint.strip(), mode="eval").body, names)
         except (SyntaxError, ValueError):
             return None
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is Annotated:
         return _strongest([injection_of(arguments[0], names), *map(_of_marker, arguments[1:])])
     if origin in (typing.Union, types.UnionType):

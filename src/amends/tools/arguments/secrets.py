@@ -104,7 +104,8 @@ def unmasked(value: object, within: tuple[int, ...] = ()) -> object:
     value = revealed(value.root if is_root_model(value) else value)
     if id(value) in within or len(within) >= DEPTH_MAX:
         return object()
-    fields, within = fields_of(value) or value, (*within, id(value))
+    fields = fields_of(value) or value
+    within = (*within, id(value))
     if isinstance(fields, Mapping):
         return {name: unmasked(item, within) for name, item in cast("Mapping[object, object]", fields).items()}
     if isinstance(value, list | tuple | set | frozenset):
@@ -186,7 +187,8 @@ def _types_in(hint: Any, seen: set[int], *, is_field: bool = False) -> Iterator[
     yield hint.__forward_arg__ if isinstance(hint, typing.ForwardRef) else hint, is_field
     origin = typing.get_origin(hint)
     if origin is None and id(hint) not in seen:
-        parts, is_field = _made_of(hint), is_field or isinstance(hint, type)
+        parts = _made_of(hint)
+        is_field = is_field or isinstance(hint, type)
         seen.update([id(hint)] if parts else [])
     else:  # strings in a Literal or an Annotated are values, not forward references
         has_words = origin in (typing.Literal, Annotated)

@@ -32,7 +32,8 @@ def encode_unset_fields(arguments: Mapping[str, object]) -> str:
 
 def restore_unset_fields(arguments: Mapping[str, object], unset: str) -> bool:
     """Mark the recorded fields of rebuilt models as unset. Return False if the models do not match the record."""
-    models, names = [it for it in _objects(arguments, ()) if is_model(it)], json.loads(unset)
+    models = [it for it in _objects(arguments, ()) if is_model(it)]
+    names = json.loads(unset)
     for model, of_it in zip(models, names, strict=False):
         model.model_fields_set.difference_update(of_it)
     rebuilt = json.loads(encode_unset_fields(arguments) or "[]")

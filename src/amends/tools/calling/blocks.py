@@ -170,7 +170,8 @@ def find_owner(*, of_workflow: bool = False) -> AnyRunner | tuple[Block, ...] | 
     Args:
         of_workflow: Look for the parent of a new workflow. A generator that is known to be suspended is never that.
     """
-    runner, chain = active_runner.get(), _chain.get()
+    runner = active_runner.get()
+    chain = _chain.get()
     if not _by_frame and not (chain and (chain[-1].exited or chain[-1].generator)):
         return runner
     if _is_foreign(runner, chain):
@@ -272,9 +273,11 @@ def _find_generator(frame: FrameType | None) -> tuple[FrameType | None, str]:
 
     A context manager or a fixture opens its block for its caller, so the search continues there.
     """
-    opener, on_exit_stack = "", False
+    opener = ""
+    on_exit_stack = False
     while frame is not None:
-        code, caller = frame.f_code, frame.f_back
+        code = frame.f_code
+        caller = frame.f_back
         if code.co_flags & _GENERATOR and code.co_name != "__await__":
             opener = opener or code.co_qualname
             if caller is not None and caller.f_globals.get("__name__", "").startswith(_FIXTURE_RUNNERS):

@@ -19,7 +19,9 @@ class exempt:  # noqa: N801 - used like a function
     __slots__ = ("_around", "_is_open", "_runner")
 
     def __enter__(self) -> None:
-        self._around, self._runner, self._is_open = _innermost.get(), active_runner.get(), True
+        self._around = _innermost.get()
+        self._runner = active_runner.get()
+        self._is_open = True
         _innermost.set(self)
 
     def __exit__(self, *_: object) -> None:

@@ -51,10 +51,13 @@ class ToolEntry:
     """
 
     def __init__(self, name: str, tool: Tool, *, has_contract: bool) -> None:
-        self.name, self.tool, self.has_contract = name, tool, has_contract
+        self.name = name
+        self.tool = tool
+        self.has_contract = has_contract
         self.contract: Contract = tool.contract
         self.effect: Effect = self.contract.effect
-        self.optional, self.alternatives = tool.optional, tool.alternatives
+        self.optional = tool.optional
+        self.alternatives = tool.alternatives
         self.decorated = not isinstance(tool, ForeignTool)
         self.key_argument = None if self.decorated else tool.shape.key_name
 
@@ -115,13 +118,15 @@ class Catalog:
                 f"A module of contracts cannot be imported: {error}. Give a dotted name that Python can find, such as "
                 "travel.contracts, or the path of a YAML or JSON file."
             ) from error
-        self._declarations, self._entries = loaded.declarations, loaded.entries
+        self._declarations = loaded.declarations
+        self._entries = loaded.entries
         self._used: set[str] = set()
         self.locations = {name: entries[0].location() for name, entries in self._entries.items()}
         """Where each name or pattern is declared."""
         for name, declaration in self._declarations.items():
             tool = declaration.compensator_tool()
-            self.locations[name], _ = tool.location, tool.contract  # reading the contract validates it
+            self.locations[name] = tool.location
+            _ = tool.contract  # reading the contract validates it
         tools = [self._request_tool(name) for name in self.locations if self._describes_request(name)]
         self.routes = build_routes(tools)
         """The URL patterns of the contracts that describe requests."""

@@ -58,7 +58,10 @@ class ToolContract:
     """
 
     def __init__(self, name: str, effect: Effect, options: Mapping[str, Any], location: str) -> None:
-        self._name, self._effect, self._options, self._location = name, effect, dict(options), location
+        self._name = name
+        self._effect = effect
+        self._options = dict(options)
+        self._location = location
         self._handlers: list[_DeclaredHandler] = []
         self._tool = build_tool(self, name, Parameters())
 
@@ -157,11 +160,13 @@ def build_tool(
     declared: ToolContract, name: str, parameters: Parameters, overrides: Mapping[str, Any] | None = None
 ) -> ForeignTool:
     """Apply a declaration to the tool `name`, with some options replaced. Raises ContractError."""
-    location, options = declared._location, {**declared._options, **(overrides or {})}
+    location = declared._location
+    options = {**declared._options, **(overrides or {})}
     key_argument, secrets = parse_argument_options(f"{location}: {name!r}", options)
     request = _parse_request(location, name, options)
     if request is not None:
-        parameters, key_argument = REQUEST_PARAMETERS, KEY_ARGUMENT if request.key_header else None
+        parameters = REQUEST_PARAMETERS
+        key_argument = KEY_ARGUMENT if request.key_header else None
         options.setdefault("duplicates", "allow")  # equal requests are separate effects
     if key_argument is None and parameters.function is not None and parameters.function.key_name in parameters.names:
         key_argument = parameters.function.key_name
@@ -206,7 +211,8 @@ def no_key_argument(location: str, name: str, request: RequestContract | None = 
 
 def parse_argument_options(where: str, options: Mapping[str, Any]) -> tuple[str | None, tuple[str, ...]]:
     """Validate and return `key_argument` and `secrets`."""
-    key_argument, secrets = options.get("key_argument"), options.get("secrets", ())
+    key_argument = options.get("key_argument")
+    secrets = options.get("secrets", ())
     if key_argument is not None and not (isinstance(key_argument, str) and key_argument):
         raise ContractError(f"{where}: key_argument={key_argument!r} must be the name of one of the tool's arguments.")
     if not isinstance(secrets, list | tuple) or not all(isinstance(each, str) for each in secrets):
@@ -222,7 +228,8 @@ def add_named_handler(
 
 
 def _attach(tool: ForeignTool, handler: _DeclaredHandler) -> None:
-    function, decorate = handler.function, HANDLER_DECORATORS[handler.decorator]
+    function = handler.function
+    decorate = HANDLER_DECORATORS[handler.decorator]
     if handler.decorator == "capture" and tool.has_only_request_capture:
         tool.capture = None
     try:

@@ -178,7 +178,8 @@ def _checked(entry: Entry) -> Entry:
 
 def declaration_of(entry: Entry) -> Declaration:
     """Import the Python handlers of an entry and declare them. Raises ContractError."""
-    spec, python = entry.spec, entry.python_handlers
+    spec = entry.spec
+    python = entry.python_handlers
     effect = parse_effect(f"{entry.location('effect')}: tools.{entry.name}", spec["effect"])
     options = {key: value for key, value in spec.items() if key not in ("effect", *HANDLER_DECORATORS, *_OF_UNDO)}
     try:

@@ -47,7 +47,8 @@ class ForeignTool(Tool):
         return self.capture is not None and self.capture.shape.function is read_by_interceptor
 
     def _build_contract(self) -> Contract:
-        contract, handler = Tool._build_contract(self), self.declared_as
+        contract = Tool._build_contract(self)
+        handler = self.declared_as
         if contract.restores == COMPARE and self.has_only_request_capture:
             raise ContractError(
                 f"{self.location}: a compensator compares the value before it restores {self.name}, but only the agent "

@@ -130,7 +130,8 @@ def parse_url_pattern(where: str, text: object) -> UrlPattern:
             "a path, without user, password or query."
         )
     parts = [part for part in (found[4] or "").split("/") if part]
-    segments, rest = list[_Segment](), ""
+    segments = list[_Segment]()
+    rest = ""
     for at, part in enumerate(parts, 1):
         parsed = _SEGMENT.fullmatch(part)
         if (

@@ -43,7 +43,8 @@ def with_submodules(name: str) -> list[ModuleType]:
 
 def _with_submodules(names: list[str]) -> list[ModuleType]:
     """Sort the imported modules once, because an SDK refers to hundreds and a process can have thousands."""
-    imported, found = sorted(sys.modules), []
+    imported = sorted(sys.modules)
+    found = []
     for name in names:  # "/" follows "." in the order of characters
         found += [name, *imported[bisect_left(imported, f"{name}.") : bisect_left(imported, f"{name}/")]]
     return [module for each in found if (module := sys.modules.get(each)) is not None]

@@ -37,7 +37,8 @@ def find_function_error(text: str) -> str | None:
     for node in _nodes(cast("dict[str, Any]", compile_expression(text).parsed)):
         if node["type"] != "function_expression":
             continue
-        name, given = node["value"], len(node["children"])
+        name = node["value"]
+        given = len(node["children"])
         if name not in _FUNCTIONS:
             near = difflib.get_close_matches(name, _FUNCTIONS, 1)
             return f"JMESPath has no function {name}()" + (f"; did you mean {near[0]}()" if near else "")
@@ -52,7 +53,8 @@ def find_resource_error(text: str) -> str | None:
     """Explain why an entry of `resources` is neither an expression over `input` nor a constant, or return None."""
     hint = f"For a constant, write \"'{text}'\", with both pairs of quotes."
     try:
-        paths, wrong = paths_read(text), find_function_error(text)
+        paths = paths_read(text)
+        wrong = find_function_error(text)
     except (JMESPathError, RecursionError):
         return f"{text!r} is not valid JMESPath. {hint}"
     if wrong is not None:
@@ -97,7 +99,8 @@ def find_type_mismatch(tool: Shape, handler: Shape, name: str, text: str) -> str
         if fields and path[1] not in fields:
             return f"the tool returns {tool.returns.__name__}, which has {', '.join(fields)} but no {path[1]!r}"
     found = _hint_at(tool, path)
-    kind, wanted = _kind_of(found), _kind_of(handler.hints.get(name, Any))
+    kind = _kind_of(found)
+    wanted = _kind_of(handler.hints.get(name, Any))
     if kind is None or wanted is None or kind in _TAKES[wanted] or (found is int and wanted == "string"):
         return None
     return f"the recorded value is a {kind}, but {name!r} takes a {wanted}: change the type of {name!r}"

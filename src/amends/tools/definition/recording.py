@@ -58,7 +58,8 @@ def has_injected(shape: Shape, given: Mapping[str, Any]) -> bool:
 
 def split_injected(shape: Shape, given: Mapping[str, Any], reads: Reads) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the arguments to record, and the injected ones that are not recorded whole."""
-    kept, injected = dict(given), dict[str, Any]()
+    kept = dict(given)
+    injected = dict[str, Any]()
     for name, value in given.items():
         if name in shape.injected or (name in shape.may_be_context and is_context(value)):
             if () not in reads.get(name, ()):

@@ -137,7 +137,8 @@ class Shape:
         """
         if payload is None:
             return None if self.returns in (None, type(None)) else MISSING
-        value, is_union = decode_payload(payload), typing.get_origin(self.returns) in (typing.Union, types.UnionType)
+        value = decode_payload(payload)
+        is_union = typing.get_origin(self.returns) in (typing.Union, types.UnionType)
         hints = typing.get_args(self.returns) if is_union else (self.returns,)
         fitting = [rebuilt for hint in hints if (rebuilt := _as_it_was(hint, value)) is not MISSING]
         return fitting[0] if len(fitting) == 1 else value
@@ -146,7 +147,8 @@ class Shape:
         if self.fits_as_it_is(name, value):
             return value
         hint = self.hints.get(name, Any)
-        adapter, value = _adapter(hint), for_handler(hint, value)
+        adapter = _adapter(hint)
+        value = for_handler(hint, value)
         if adapter is None:
             return value
         try:
@@ -166,7 +168,8 @@ class Shape:
 def _as_it_was(hint: Any, value: object) -> object:
     """Convert a recorded value to `hint`, or return MISSING if the converted value would be recorded differently."""
     try:
-        adapter, converted = _adapter(hint), for_handler(hint, value)
+        adapter = _adapter(hint)
+        converted = for_handler(hint, value)
         rebuilt = converted if adapter is None else _rebuilt(adapter, converted)
     except Exception:  # a validator may raise anything, but the call has succeeded regardless
         return MISSING
@@ -210,7 +213,8 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
         calling = calling_of(function, returns_awaitable=_is_awaitable(returns))
     except (TypeError, ValueError) as error:
         raise ContractError(f"{location}: its signature cannot be read ({error}); wrap it in a function.") from error
-    signature, parameters = calling.signature, calling.signature.parameters
+    signature = calling.signature
+    parameters = calling.signature.parameters
     hints = {name: _hint(parameter.annotation, target) for name, parameter in parameters.items()}
     self_name = next((n for n in list(parameters)[:1] if n in ("self", "cls")), None)
     key_name = _only(location, "KEY", [n for n, p in parameters.items() if p.default is KEY])

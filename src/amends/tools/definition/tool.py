@@ -198,7 +198,8 @@ class Tool:
         """Return a frozen copy whose calls are recorded under `contract`, which overrides the declared one."""
         tool = copy.copy(self)
         tool.terms = replace(self.terms, effect=Effect(contract.attributes.get(DECLARED, contract.effect)))
-        tool._contract, tool._contract_bytes = contract, encode(contract)
+        tool._contract_bytes = encode(contract)
+        tool._contract = contract
         tool._reads = recording.find_reads(self.shape, contract, self.capture)
         return tool
 
@@ -248,7 +249,9 @@ class Tool:
         optional = tuple(sorted(set(terms.arguments) - handler.shape.required))
         terms = replace(terms, optional_arguments=optional, function=_import_path(handler.shape.function))
         validation.check_undo(self, handler, terms)
-        self.undo, self._undo_terms, self._restores = handler, terms, restores
+        self.undo = handler
+        self._undo_terms = terms
+        self._restores = restores
         if handler.is_interactive:
             logging.getLogger(__name__).warning(
                 "the undo of %s is defined in a notebook or at a prompt, so no compensator can import and run it. Move "
@@ -259,7 +262,9 @@ class Tool:
     def add_probe(self, handler: Handler, terms: ProbeTerms, settle_ms: int | None) -> None:
         self._add(handler, self.probe)
         validation.check_probe(self, handler)
-        self.probe, self._probe_terms, self._settle_ms = handler, terms, settle_ms
+        self.probe = handler
+        self._probe_terms = terms
+        self._settle_ms = settle_ms
 
     def add_verify(self, handler: Handler) -> None:
         self._add(handler, self.verify)
@@ -268,7 +273,8 @@ class Tool:
     def add_capture(self, handler: Handler, writes: str) -> None:
         self._add(handler, self.capture)
         validation.check_capture(self, handler, writes)
-        self.capture, self._writes = handler, writes
+        self.capture = handler
+        self._writes = writes
 
     def add_preflight(self, handler: Handler) -> None:
         self._add(handler, self.preflight)
@@ -316,7 +322,8 @@ class Tool:
             TypeError: The arguments do not match the function's signature, or include the idempotency key.
         """
         shape = self.shape
-        key_name, function = shape.key_name, shape.function
+        key_name = shape.key_name
+        function = shape.function
         if key_name is not None and key_name in keywords:
             raise TypeError(
                 f"{self.name}: do not pass {key_name!r}; amends fills it in so that every attempt has the same key. To "
@@ -326,11 +333,13 @@ class Tool:
         named: dict[str, Any]
         given = self._plainly_bound(arguments, keywords)
         if given is not None:
-            positional, named = tuple(given.values()), {}
+            positional = tuple(given.values())
+            named = {}
         else:
             given, positional, named = self._bound_by_inspect(arguments, keywords)
         if shape.calling.wrapped:
-            positional, named = arguments, keywords
+            positional = arguments
+            named = keywords
 
         def invoke(key: str) -> Any:
             filled = named if key_name is None else {**named, key_name: key}

@@ -87,7 +87,8 @@ def check_takes_handlers(tool: ToolDeclaration, handler: Handler) -> None:
 
 def check_undo(tool: ToolDeclaration, handler: Handler, terms: UndoTerms) -> None:
     """Check an undo's parameters against its argument expressions and options."""
-    shape, known = handler.shape, handler.shape.recorded
+    shape = handler.shape
+    known = handler.shape.recorded
     for name, text in terms.arguments.items():
         if name not in known and not shape.takes_any_keyword:
             raise ContractError(f"{handler.location}: the undo has no parameter {name!r}{_nearest(name, known)}.")
@@ -177,7 +178,9 @@ def check_capture(tool: ToolDeclaration, handler: Handler, writes: str) -> None:
 
 def check_before_call(tool: ToolDeclaration, handler: Handler, supplied: tuple[str, ...] = ()) -> None:
     """Check a capture or preflight. Both run before the step exists, so they get only the input and `supplied`."""
-    shape, known, role = handler.shape, tool.shape.recorded, handler.role
+    shape = handler.shape
+    known = tool.shape.recorded
+    role = handler.role
     if handler.needs_step or handler.takes_key:
         raise ContractError(
             f"{handler.location}: a {role} runs before the call, so it cannot take the step or the key. It can take "
@@ -222,7 +225,8 @@ def _check_call_expression(
 
 
 def _check_input(tool: ToolDeclaration, where: str, path: tuple[str, ...]) -> None:
-    secrets, known = tool.shape.secrets, tool.shape.recorded
+    secrets = tool.shape.secrets
+    known = tool.shape.recorded
     if path and path[0] not in known:
         raise ContractError(f"{where}: {tool.name} has no argument {path[0]!r}{_nearest(path[0], known)}.")
     if path and tool.shape.injected.get(path[0]) is Injection.DECLARED and path[0] not in secrets:
@@ -262,7 +266,8 @@ def check_conditions(tool: ToolDeclaration, terms: Contract) -> None:
 
 def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
     """Check the rules that involve several handlers, once all of them are declared."""
-    undo, verify = contract.undo, tool.verify
+    undo = contract.undo
+    verify = tool.verify
     if contract.accepted_when:
         _check_call_expression(tool, "accepted_when", contract.accepted_when, "output.status == 'pending'")
     for option in CONDITIONS:
@@ -340,7 +345,8 @@ def _check_runs_in_compensator(tool: ToolDeclaration, capture: Handler, contract
 
 def problems(tool: ToolDeclaration) -> list[str]:
     """Return warnings about a valid declaration: the cases in which it will need an operator."""
-    contract, found = tool.contract, []
+    contract = tool.contract
+    found = []
     if tool.effect in UNDOABLE and contract.undo is None:
         found.append(f"{tool.name} is declared {tool.effect} and has no undo: it counts as unclassified")
     if tool.effect is Effect.UNCLASSIFIED:
@@ -391,7 +397,8 @@ def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bo
 def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | Unresolved:
     """Return `found` if its values match the undo's parameter types, otherwise the reason why they do not."""
     assert tool.undo is not None, "arguments were resolved for an undo"
-    shape, terms = tool.undo.shape, tool.contract.undo
+    shape = tool.undo.shape
+    terms = tool.contract.undo
     texts = {} if terms is None else terms.arguments
     for name, id_class in found.id_classes:
         # Given text instead of its id type, a driver may silently match nothing.
@@ -412,7 +419,9 @@ def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | U
 
 def call_with_recorded_input(tool: ToolDeclaration, recorded: Mapping[str, Any], key: str, unset: str) -> Any:
     """Call the tool's function with its recorded input."""
-    shape, positional, keywords = tool.shape, list[Any](), dict[str, Any]()
+    shape = tool.shape
+    positional = list[Any]()
+    keywords = dict[str, Any]()
     unknown = sorted(set(recorded) - set(shape.recorded))
     if unknown or shape.required - set(recorded):
         raise CannotResend(

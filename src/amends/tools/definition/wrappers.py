@@ -89,7 +89,8 @@ def _stub(signature: Signature) -> Any:
 
 def _with_parameters(inner: Calling, own: Signature, source: _Source) -> Calling:
     """Combine a wrapper's own parameters with those of the inner function that it passes on."""
-    theirs, ours = inner.signature.parameters, own.parameters
+    theirs = inner.signature.parameters
+    ours = own.parameters
     positional = [each for each in theirs.values() if each.kind in _POSITIONAL]
     named = [each for each in ours.values() if each.kind not in _VARIABLE]
     leading = [each for each in named if each.kind in _POSITIONAL]
@@ -106,7 +107,8 @@ def _with_parameters(inner: Calling, own: Signature, source: _Source) -> Calling
     else:
         names = [each.name for each in leading]
         renamed = len(leading) == len(positional) and (before == names if exact else not ours.keys() & theirs.keys())
-        first, skipped = positional if renamed else leading, positional[: len(before if exact else leading)]
+        first = positional if renamed else leading
+        skipped = positional[: len(before if exact else leading)]
     found = {each.name: _inherit(each, theirs) for each in (*first, *named[len(leading) :])}
     for each in theirs.values():
         if each.name in found or each.name in keywords or any(each is other for other in skipped):
@@ -137,7 +139,8 @@ class _Source:
         self._body: list[ast.stmt] = []
         self._names: set[str] = set()  # the expressions by which the wrapper refers to the inner function
         with suppress(AttributeError, OSError, SyntaxError, TypeError, ValueError, IndexError):
-            code, inner = called.__code__, wrapper.__wrapped__
+            code = called.__code__
+            inner = wrapper.__wrapped__
             text = inspect.getsource(code)
             tree = ast.parse(f"if 1:\n{text}" if text[0].isspace() else text)
             kinds = ast.FunctionDef | ast.AsyncFunctionDef

@@ -47,11 +47,18 @@ from amends.tools.overrides.request_spec import (
     require_mapping,
 )
 
-REACHABLE, CREDENTIALS, UNDO_CREDENTIALS = "reachable", "credentials", "undo_credentials"
-QUOTA, LIMITS, RESOURCES, LANE = "quota", "limits", "resources", "lane"
+REACHABLE = "reachable"
+CREDENTIALS = "credentials"
+UNDO_CREDENTIALS = "undo_credentials"
+QUOTA = "quota"
+LIMITS = "limits"
+RESOURCES = "resources"
+LANE = "lane"
 BUILT_IN = (REACHABLE, CREDENTIALS, UNDO_CREDENTIALS, QUOTA, LIMITS, RESOURCES, LANE)
 
-PASSES_WHEN, CALLS_LEFT, AMOUNT_LEFT = "passes_when", "calls_left", "amount_left"
+PASSES_WHEN = "passes_when"
+CALLS_LEFT = "calls_left"
+AMOUNT_LEFT = "amount_left"
 ANY_CURRENCY = "*"
 
 _OF_QUOTA = (CALLS_LEFT, AMOUNT_LEFT, CURRENCY, AMOUNT_UNIT)
@@ -84,7 +91,8 @@ def parse_checks(where: str, given: object, shape: Shape | None = None) -> dict[
     """Validate a tool's `checks` and return them by name. Raises ContractError."""
     if given is None:
         return {}
-    where, checks = f"{where}: checks", {}
+    where = f"{where}: checks"
+    checks = {}
     for name, value in require_mapping(where, given).items():
         if not isinstance(name, str) or _NAME.fullmatch(name) is None:
             raise ContractError(f"{where}: {name!r} is not a valid name: use letters, digits, '.', '_' or '-'.")
@@ -163,7 +171,8 @@ def _takes_any_argument(shape: Shape) -> bool:
 def parse_limits(where: str, given: object) -> Limits:
     """Validate `{calls: 3, amount: {EUR: 500}}`. An amount without a currency holds for each. Raises ContractError."""
     spec = require_mapping(where, given, ("calls", AMOUNT))
-    calls, amount = spec.get("calls"), spec.get(AMOUNT, {})
+    calls = spec.get("calls")
+    amount = spec.get(AMOUNT, {})
     if calls is not None and (type(calls) is not int or calls < 0):
         raise ContractError(f"{where}.calls={calls!r} must be an integer of at least 0.")
     amounts: dict[str, Decimal] = {}

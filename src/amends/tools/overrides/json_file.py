@@ -31,9 +31,11 @@ def parse_json(text: str) -> object:
 def _check(text: str) -> None:
     """Check what `json` would accept silently. Its hooks do not know the line."""
     keys: list[set[str]] = []
-    line, position = 1, 0
+    line = 1
+    position = 0
     for count, token in enumerate(_TOKEN.finditer(text)):
-        line, position = line + text.count("\n", position, token.start()), token.start()
+        line = line + text.count("\n", position, token.start())
+        position = token.start()
         if count > VALUES_MAX:
             raise LineError(line, f"the file has more than {VALUES_MAX} values")
         if token[0] in ("{", "["):
@@ -54,9 +56,11 @@ def json_key_lines(text: str) -> dict[tuple[str, ...], int]:
     """Return the line of each path of keys in valid JSON."""
     lines: dict[tuple[str, ...], int] = {}
     path: list[str] = []
-    line, position = 1, 0
+    line = 1
+    position = 0
     for token in _TOKEN.finditer(text):
-        line, position = line + text.count("\n", position, token.start()), token.start()
+        line = line + text.count("\n", position, token.start())
+        position = token.start()
         if token[0] in ("{", "["):
             path.append("")
         elif token[0] in ("}", "]"):

@@ -28,10 +28,14 @@ from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import refuse_unknown
 from amends.tools.errors import ContractError
 
-BASE, KEY_PLACEHOLDER, BODY = "{base}", "key", "body"
+BASE = "{base}"
+KEY_PLACEHOLDER = "key"
+BODY = "body"
 
-OK, ERROR = "ok", "error"
-"""The two statuses of an MCP tool's response."""
+# The two statuses of an MCP tool's response.
+OK = "ok"
+ERROR = "error"
+
 
 MEANINGS = {
     Role.UNDO: (
@@ -160,7 +164,8 @@ def checked_expression(where: str, text: object, roots: Collection[str]) -> str:
     if not isinstance(text, str):
         raise ContractError(f'{where} is not a string: use a JMESPath expression, such as "{next(iter(roots))}.id".')
     try:
-        paths, wrong = paths_read(text), find_function_error(text)
+        paths = paths_read(text)
+        wrong = find_function_error(text)
     except (JMESPathError, RecursionError) as error:
         raise ContractError(f"{where}: {text!r} is not valid JMESPath: {str(error).splitlines()[0]}") from error
     if wrong is not None:

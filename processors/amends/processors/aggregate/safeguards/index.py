@@ -32,9 +32,11 @@ class SafeguardIndex(Struct):
 
     def note(self, step: Step, contract: Contract | None, *, marked: bool, outstanding: bool, deletes: bool) -> None:
         """Bring one step up to date. `deletes` says whether its undo deletes data."""
-        number, self.waiting = step.number, None
+        number = step.number
+        self.waiting = None
         if number in self.compared and self.compared[number] != record_of(step):
-            self.unrelated, self.compared = {}, {}
+            self.unrelated = {}
+            self.compared = {}
         source = number, step.generated_id, step.undo_arguments
         if step.generated_id and source not in self.targeted and (target := generated_target(step, contract)):
             self.targeted.add(source)

@@ -33,7 +33,8 @@ from amends.processors.model.step_queries import call_status
 
 def covers_deletion(workflow: WorkflowView, step: Step) -> bool:
     """Whether the step's undo may also revert a call whose own undo deletes data, directly or transitively."""
-    seen, coverers = {step.number}, [step]
+    seen = {step.number}
+    coverers = [step]
     while coverers:
         coverer = coverers.pop()
         contract = workflow.contract_of(coverer)
@@ -69,7 +70,8 @@ def find_outdated(workflow: WorkflowView) -> set[int]:
 
 def find_destroyer(workflow: WorkflowView, step: Step) -> str:
     """Name a call that may have destroyed the source of what `step` stored and is not being undone, or return ""."""
-    lost, beyond_repair = _not_undone(workflow), workflow.safeguards.beyond_repair
+    lost = _not_undone(workflow)
+    beyond_repair = workflow.safeguards.beyond_repair
     if step.child is not None and step.undo is not None and step.undo.state is UNDO_DEAD:
         lost = {**lost, **_being_undone(workflow, ())}  # the undo order no longer holds this child back
     last = max(lost, key=lost.__getitem__, default=None)
@@ -83,7 +85,8 @@ def find_destroyer(workflow: WorkflowView, step: Step) -> str:
 
 def _not_undone(workflow: WorkflowView) -> Mapping[int, int]:
     """Return the positions of the steps that destroyed data and are kept, lost or waiting for an operator."""
-    index, waiting = workflow.safeguards, workflow.waiting()
+    index = workflow.safeguards
+    waiting = workflow.waiting()
     return index.lost | {n: at for n, at in index.recovering.items() if n in waiting} if waiting else index.lost
 
 
@@ -92,7 +95,8 @@ def _being_undone(workflow: WorkflowView, waiting: Collection[int]) -> Mapping[i
 
     A covered step is left out, because its covering undo may itself wait for the undo that deletes data.
     """
-    covers, steps = workflow.coverage.is_used, workflow.steps
+    covers = workflow.coverage.is_used
+    steps = workflow.steps
     return {
         number: position
         for number, position in workflow.safeguards.recovering.items()

@@ -78,13 +78,15 @@ def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
 
 def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     """Map each step whose due undo waits to the abandoned step that it waits for."""
-    overwrites, steps = workflow.safeguards.overwrites, workflow.steps
+    overwrites = workflow.safeguards.overwrites
+    steps = workflow.steps
     if overwrites.keys().isdisjoint(workflow.abandoned):
         return {}
     waiting: dict[int, int] = {}
     blocking = changed = 0  # bit masks of the later overwrites that block, and of those that another writer has changed
     for _, number in reversed(workflow.order):
-        step, overwrote = steps[number], number in overwrites
+        step = steps[number]
+        overwrote = number in overwrites
         if number in workflow.abandoned:
             blocking |= overwrote << number
             changed |= (overwrote and find_open_incident(step.incidents, "changed_since") is not None) << number
@@ -116,7 +118,8 @@ def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | 
 
     Unrelated pairs are remembered. Otherwise a long rollback whose undos all fail would take cubic time.
     """
-    index, contract = workflow.safeguards, workflow.contract_of(step)
+    index = workflow.safeguards
+    contract = workflow.contract_of(step)
     while left := candidates & ~index.unrelated.get(step.number, 0):
         bit = left & -left
         later = workflow.steps[bit.bit_length() - 1]
@@ -127,5 +130,6 @@ def _find_related(workflow: WorkflowView, step: Step, candidates: int) -> int | 
         if is_related:
             return later.number
         index.unrelated[step.number] = index.unrelated.get(step.number, 0) | bit
-        index.compared[step.number], index.compared[later.number] = record_of(step), record_of(later)
+        index.compared[step.number] = record_of(step)
+        index.compared[later.number] = record_of(later)
     return None

@@ -61,8 +61,10 @@ def hear(workflow: WorkflowView, calls: Iterable[RelativeCall], offset: int) -> 
     """Store the calls that the event at `offset` lists. The latest report of a call replaces the earlier ones."""
     known = {call.step_id: call for call in workflow.header.relative_calls}
     for call in calls:
-        step_id, tool_name = truncate_text(call.step_id), truncate_text(call.tool_name)
-        uses, spent_on = bounded(call.uses), bounded(call.spent_on)
+        step_id = truncate_text(call.step_id)
+        tool_name = truncate_text(call.tool_name)
+        uses = bounded(call.uses)
+        spent_on = bounded(call.spent_on)
         _add(known, HeardCall(step_id, tool_name, call.at_ms, uses, call.is_certain, call.is_gone, spent_on, offset))
     _store(workflow, _limited(list(known.values())))
 
@@ -92,7 +94,9 @@ def _last_offset(step: Step) -> int:
 
 def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     """Return what relatives need to know of one of this workflow's calls."""
-    contract, status, is_marked = workflow.contract_of(step), call_status(step), step.number in workflow.marked
+    contract = workflow.contract_of(step)
+    status = call_status(step)
+    is_marked = step.number in workflow.marked
     undos = (workflow.steps[number] for number in workflow.coverage.undone_by(step))
     undone = [s for s in undos if s.undo and s.undo.by_agent_at_ms and s.undo.covered_before == step.first_offset]
     is_left = bool(undone) or (step.undo is not None and step.undo.state is UndoState.LOSS)
@@ -205,7 +209,8 @@ def _is_pending_child(other: Step, step: Step) -> bool:
 
 def _calls_about(workflow: WorkflowView, step: Step, target: UndoTargetIds) -> list[HeardCall]:
     """Return the calls of the step's `agent_tool` in other workflows that may have come after it and still count."""
-    tools, digest = (_agent_tool(workflow, step), _ANY_TOOL), digest_target(target)
+    tools = (_agent_tool(workflow, step), _ANY_TOOL)
+    digest = digest_target(target)
     calls = [
         call
         for call in workflow.header.relative_calls
@@ -245,7 +250,8 @@ def _agent_tool(workflow: WorkflowView, step: Step) -> str:
 
 def _target(workflow: WorkflowView, step: Step) -> UndoTargetIds | None:
     """Return the target of a step's undo, or None if it has no `agent_tool` or its arguments are not known."""
-    contract, flow = workflow.contract_of(step), step.flow
+    contract = workflow.contract_of(step)
+    flow = step.flow
     terms = None if contract is None else contract.undo
     if terms is None or not terms.agent_tool or flow is None or step.undo_arguments is None:
         return None

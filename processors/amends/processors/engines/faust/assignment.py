@@ -94,7 +94,8 @@ class PartitionAssignment:
             EngineError: The recovery failed and needs an operator.
         """
         self._wakefulness.is_member()
-        number, began_at = self._assignment, time.monotonic()
+        number = self._assignment
+        began_at = time.monotonic()
         self.taking = tuple(sorted(partitions))
         logger.info("taking over ledger partitions %s", format_ranges(self.taking))
 

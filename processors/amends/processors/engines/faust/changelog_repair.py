@@ -82,4 +82,5 @@ class ChangelogRepair:
             writer.write_again(again)
         # Check again soon after a rewrite, because a checkpoint may have landed between the read and the write.
         held.at_ms = now_ms + (self._first_ms if again else self._every_ms)
-        held.since, held.version = end, version
+        held.since = end
+        held.version = version

@@ -143,7 +143,8 @@ class FaustCheckpointWriter:
         if self.is_dropped:
             return
         began_at = time.monotonic()
-        folded_to, committed_version = cut.next_offset - 1, self._committed_version
+        folded_to = cut.next_offset - 1
+        committed_version = self._committed_version
         version = (
             StateVersion(self._era, folded_to) if committed_version is None else committed_version.following(folded_to)
         )

@@ -158,7 +158,8 @@ def _build_context(options: Mapping[str, str]) -> ssl.SSLContext:
 
 def _load_own_certificate(context: ssl.SSLContext, options: Mapping[str, str]) -> None:
     password = options.get("ssl.key.password") or None
-    certificate, key = options.get("ssl.certificate.location"), options.get("ssl.key.location")
+    certificate = options.get("ssl.certificate.location")
+    key = options.get("ssl.key.location")
     pem = [options.get("ssl.certificate.pem"), options.get("ssl.key.pem")]
     if certificate:
         context.load_cert_chain(certificate, key or None, password)

@@ -49,7 +49,8 @@ from amends.schemas.topics import COMPACTION_LAG_MS
 
 logger = logging.getLogger(__name__)
 
-IDLE_S, BUSY_S = 0.02, 0.003
+IDLE_S = 0.02
+BUSY_S = 0.003
 
 
 class LedgerMessage:

@@ -70,7 +70,8 @@ class PauseDetector:
     def look(self) -> bool:
         """Check for a pause, and return whether writes are suspended."""
         now_s = self._now_s()
-        gap_s, self._looked_at_s = now_s - self._looked_at_s, now_s
+        gap_s = now_s - self._looked_at_s
+        self._looked_at_s = now_s
         if gap_s > self._slept_s:
             logger.warning("the process was paused for %.1f s; suspending writes in case it was replaced", gap_s)
             self._silent_until_s = now_s + self._silent_s

@@ -102,7 +102,9 @@ class GapSeeker:
 
     async def go_back(self, writer: FaustCheckpointWriter, found: int) -> None:
         """Seek to the partition's next expected offset, unless a seek was just made. Raises LedgerHoleError."""
-        rewind, partition, wanted = self._rewinds.get(writer), writer.partition, writer.owned.next_offset
+        rewind = self._rewinds.get(writer)
+        partition = writer.partition
+        wanted = writer.owned.next_offset
         if rewind is None or self._now_s() < rewind.again_at_s:
             return
         rewind.again_at_s = self._now_s() + self._again_s

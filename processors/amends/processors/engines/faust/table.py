@@ -131,5 +131,6 @@ def state_table(app: faust.App, name: str, changelog: str, partitions: int, ends
         changelog_topic=topic,
     )
     assert isinstance(table, StateTable), "the app must be created with Table=StateTable"
-    table.ends, table.take = ends, take
+    table.ends = ends
+    table.take = take
     return table

@@ -129,7 +129,8 @@ class ProcessorWorker(faust.Worker):
         )
 
     def execute_from_commandline(self) -> NoReturn:
-        app, engine = self.app, self.app.engine
+        app = self.app
+        engine = self.app.engine
         try:
             app.before_start()
         except EngineError as error:

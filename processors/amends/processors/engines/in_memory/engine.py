@@ -128,7 +128,8 @@ class MemoryEngine:
             LedgerHoleError: The next event has expired from the ledger.
         """
         held = self._held[partition]
-        next_offset, ledger = held.owned.next_offset, held.ledger
+        next_offset = held.owned.next_offset
+        ledger = held.ledger
         if next_offset < ledger.start:
             raise LedgerHoleError(offset_gap_message(partition, next_offset, ledger.start))
         found = ledger.next_from(next_offset)

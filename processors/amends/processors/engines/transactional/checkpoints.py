@@ -80,7 +80,8 @@ class CheckpointWriter:
         """
         if self._commit is None or not self._commit.done():
             return None
-        commit, cut = self._commit, self._cut
+        commit = self._commit
+        cut = self._cut
         self._commit = self._cut = None
         assert cut is not None
         try:

@@ -279,7 +279,8 @@ class TransactionalEngine:
         self._report(taking=tuple(partitions))
         taken = self._recovery.take(self._consumer, moved, refold=frozenset(self._to_rebuild)) if moved else []
         # The unmoved partitions return only now, or the watchdog would take their wait for a stall.
-        self._writers, self._set_aside = self._writers | self._set_aside, {}
+        self._writers = self._writers | self._set_aside
+        self._set_aside = {}
         checkpoint_ms = self._settings.checkpoint_ms
         for each in taken:
             self._writers[each.owned.partition] = writer = CheckpointWriter(
@@ -288,7 +289,8 @@ class TransactionalEngine:
             self._driver.hold(writer.owned)
         self._report()
         took_s = time.monotonic() - began_at
-        owned, restored = format_ranges(partitions), format_ranges(moved)
+        owned = format_ranges(partitions)
+        restored = format_ranges(moved)
         logger.info("took over ledger partitions %s in %.1f s; restored %s", owned, took_s, restored)
         return {writer.topic_partition: writer.owned.next_offset for writer in self._writers.values()}
 
@@ -391,7 +393,8 @@ class TransactionalEngine:
         try:
             ends = ends_reader.observe_ends([writer.topic_partition for writer in self._writers.values()], REQUEST_MS)
         except ReadTimedOut:
-            self._seen.lag, self._seen.ends = None, {}
+            self._seen.lag = None
+            self._seen.ends = {}
             return
         self._seen.ends = {topic_partition.partition: end.offset for topic_partition, end in ends.items()}
         self._seen.lag = sum(waits for _, _, waits in self._waiting())

@@ -34,7 +34,8 @@ class CheckpointSchedule:
     def due_at_ms(self, now_ms: int, events: int, delay_ms: int) -> int:
         """Return when the checkpoint is due, given the number of events that it would cover now."""
         if events != self._events:
-            self._events, self._changed_at_ms = events, now_ms
+            self._events = events
+            self._changed_at_ms = now_ms
         if events >= DEFERRED_EVENTS_MAX:
             return self._since_ms + delay_ms
         longest_ms = max(delay_ms, min(DEFERRAL_FACTOR * delay_ms, DEFERRAL_MAX_MS))

@@ -170,7 +170,8 @@ class TransactionalRecovery:
         topic = self.kafka.topics.changelog()
         leftovers: dict[int, set[bytes]] = {partition: set() for partition in state_machines}
         options = {"queued.min.messages": str(PREFETCH_RECORDS), **self.kafka.options}
-        kafka, began_at = self.kafka.model_copy(update={"options": options}), time.monotonic()
+        kafka = self.kafka.model_copy(update={"options": options})
+        began_at = time.monotonic()
         deadline = RestoreDeadline(
             state_machines.keys() - refold, lambda: read_tombstone_retention_ms(self.kafka, topic)
         )

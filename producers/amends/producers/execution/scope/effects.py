@@ -304,7 +304,8 @@ class Scope:
         if self._parent is not None and self.events.call_log.undo_can_hit_repeat:
             self._parent.events.call_log.undo_can_hit_repeat = True
             self._parent.events.call_log.has_shared_key |= self.events.call_log.has_shared_key
-        self.heartbeats.alive, self.is_closed = False, True
+        self.heartbeats.alive = False
+        self.is_closed = True
 
     def forget(self) -> None:
         """Unsubscribe from status records and detach from the parent. Called once the scope is idle."""

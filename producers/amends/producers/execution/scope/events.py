@@ -104,8 +104,13 @@ class EventTracker:
         self.acknowledged_to = -1
         self.savepoints_written = 0
         self.deletion = self.deletion_before = ""
-        self._opening, self._terms, self._process, self._ledger = opening, opening.terms, process, process.ledger
-        self._status, self._heartbeats, self._lock = status, heartbeats, lock
+        self._opening = opening
+        self._terms = opening.terms
+        self._process = process
+        self._ledger = process.ledger
+        self._status = status
+        self._heartbeats = heartbeats
+        self._lock = lock
         self._results = CallResults(opening.tracking) if opening.undo_abandoned and not opening.observe else None
         self._parent: EventTracker | None = None
         self._withdrawn: dict[str, StepEvent] = {}  # by attempt, until its flow has ended
@@ -225,7 +230,8 @@ class EventTracker:
     def decide_on(self, step_id: str, *, keep: bool) -> bool:
         """Keep or abandon a call, and queue an event that tells later scopes. Return False if the step is unknown."""
         with self._lock:
-            results, status = self._results, self._status.latest
+            results = self._results
+            status = self._status.latest
             if results is None or status is None or not results.knows(step_id):
                 return False
             has_changed = results.keep(step_id) if keep else results.abandon(step_id)
@@ -287,7 +293,8 @@ class EventTracker:
 
     def read_others(self, effect: ReadOthers) -> History:
         """Read what other agents of this workflow have written, if there may be any. Blocks."""
-        others, to_offset = self.others, effect.to_offset
+        others = self.others
+        to_offset = effect.to_offset
         if not (effect.surely or others.may_write()):
             return ()
         read = self._ledger.history(self._terms.workflow_id, others.read_to + 1, to_offset)
@@ -414,7 +421,8 @@ class EventTracker:
     def adopt(self, child: EventTracker) -> None:
         """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
-        child._made_ids, child._tree_undos = self._made_ids, self._tree_undos
+        child._made_ids = self._made_ids
+        child._tree_undos = self._tree_undos
         if self._terms.is_upgrading:
             for undo in self._tree_undos.list_undos(self._terms.workflow_id):
                 warn_of_repeat(undo, _UPGRADING)
@@ -423,7 +431,8 @@ class EventTracker:
         """Note a deletion in this scope and the enclosing ones, and tell the parent of each."""
         tracker = self if deletion and not self._terms.is_upgrading else None
         while tracker is not None and not tracker.deletion:
-            tracker.deletion, status = deletion, tracker._status.latest
+            tracker.deletion = deletion
+            status = tracker._status.latest
             if status is not None and status.parent_id:
                 self.queue(build_deletion_notice(tracker._terms, status, clock.wall_ms(), deletion))
             tracker = tracker._parent

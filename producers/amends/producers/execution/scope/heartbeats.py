@@ -56,7 +56,10 @@ class Heartbeats:
         self.is_pausing = False
         self.sent_at_ms = 0
         self.attempts: dict[str, OpenAttempt] = {}
-        self._opening, self._terms, self._status, self._lock = opening, opening.terms, status, lock
+        self._opening = opening
+        self._terms = opening.terms
+        self._status = status
+        self._lock = lock
         self._calls_until_ms = 0  # when the most recent call would count as hung
         self._children: set[Heartbeats] = set()  # of the children started inside the scope that are not idle yet
 
@@ -146,7 +149,8 @@ class Heartbeats:
 
     def of_agent(self, wall_ms: int) -> list[WorkflowEvent]:
         """Return the agent's heartbeat, or nothing if the scope has ended or is not running the workflow."""
-        status, started_offset = self._status.latest, self._status.started_offset
+        status = self._status.latest
+        started_offset = self._status.started_offset
         if not self.alive or started_offset is None:
             return []
         if status is None and self._opening.acquires:

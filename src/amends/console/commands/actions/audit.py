@@ -44,12 +44,15 @@ def audit(
     """
     if as_csv and as_json:
         raise typer.BadParameter("choose either --csv or --json")
-    action, outcome = known_value("action", action, AUDIT_ACTIONS), known_value("outcome", outcome, OUTCOMES)
-    period, source = parse_period_options(since, until), context.get_parameter_source("limit")
+    action = known_value("action", action, AUDIT_ACTIONS)
+    outcome = known_value("outcome", outcome, OUTCOMES)
+    period = parse_period_options(since, until)
+    source = context.get_parameter_source("limit")
     query = AuditQuery(by, workflow, action, outcome, period.since_ms, period.until_ms, bulk)
     with open_backend(kafka) as backend:
         rows = backend.audit(query, 2**31 if as_csv and source and source.name == "DEFAULT" else limit).shown()
-        now_ms, coverage = time.time_ns() // 1_000_000, backend.audit_coverage()
+        now_ms = time.time_ns() // 1_000_000
+        coverage = backend.audit_coverage()
     for warning in coverage.warnings:
         show_note(f"amends: {warning}")
     if gaps := coverage.find_gaps(period.since_ms or 0, min(period.until_ms or now_ms, now_ms - CLOCK_SKEW_MS)):

@@ -65,7 +65,8 @@ def run_bulk(
 
 
 def _follow(backend: Backend, bulk: Bulk, wait_ms: float) -> Bulk:
-    give_up_at, shown = time.monotonic() + wait_ms / 1000, ""
+    give_up_at = time.monotonic() + wait_ms / 1000
+    shown = ""
     while not bulk.finished and time.monotonic() < give_up_at:
         if shown != (shown := _count_states(bulk)):
             show_note(shown)

@@ -26,7 +26,8 @@ OptionalReason = Annotated[
 Tool = Annotated[str | None, typer.Option("--tool", help="The tool.")]
 Lane = Annotated[str | None, typer.Option("--lane", help="The lane.")]
 
-pause_app, resume_app = typer.Typer(), typer.Typer()
+pause_app = typer.Typer()
+resume_app = typer.Typer()
 block_app = typer.Typer()
 unblock_app = typer.Typer()
 

@@ -96,7 +96,8 @@ def rewind(
     if ids == "-" and not (yes or dry_run):
         raise Stop("with --ids -, no confirmation can be read: add --dry-run or --yes", USAGE)
     require_reason_unless(reason, dry_run)
-    period, wait_ms = (since_ms(since), since_ms(until, "--until")), _parse_wait(wait)
+    period = (since_ms(since), since_ms(until, "--until"))
+    wait_ms = _parse_wait(wait)
     selection = Selection(agent, tenant, tool, release, *period, _read_ids(ids))
     with open_session(kafka, as_json=as_json) as session:
         person = session.backend.acting_name(by)
@@ -299,7 +300,8 @@ def resume(
     """
     wait_ms = _parse_wait(wait)
     with open_session(kafka, as_json=as_json) as session:
-        found, person = session.find(rewind_id), session.backend.acting_name(by)
+        found = session.find(rewind_id)
+        person = session.backend.acting_name(by)
         if found.status is RewindStatus.RUNNING:
             if trial is not None:
                 raise Stop("the rewind is running, so --try would not limit it: pause it first", NEEDS_ATTENTION)

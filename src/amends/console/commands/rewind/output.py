@@ -11,7 +11,8 @@ from amends.console.rewind.labels import MEMBERS, label_status
 from amends.console.rewind.model import Member, MemberQuery, MemberStatus, Rewind, RewindStatus, SkipCause
 from amends.schemas.text import escape_line, format_count
 
-ROWS_MAX, UNKNOWN_IDS_MAX = 10, 100
+ROWS_MAX = 10
+UNKNOWN_IDS_MAX = 100
 
 
 def describe_selection(rewind: Rewind) -> str:

@@ -148,7 +148,8 @@ class RewindSession:
         shown = ""
         while not rewind.is_idle and (wait_ms is None or time.monotonic() < began_at + wait_ms / 1000):
             try:
-                rewind, answered_at = self.rewinds.poll(rewind.id), time.monotonic()
+                rewind = self.rewinds.poll(rewind.id)
+                answered_at = time.monotonic()
                 line = f"{describe_progress(rewind)}. {rewind.message}"
             except Stop as stop:
                 if stop.code != FAILED or time.monotonic() > answered_at + OUTAGE_MAX_S:
@@ -159,7 +160,8 @@ class RewindSession:
             if not rewind.is_idle and quiet_s >= (PROGRESS_EVERY_S if line != shown else STALLED_AFTER_S):
                 hint = " No change for a minute: see `amends incidents list` and `amends doctor`." * (line == shown)
                 show_note(line + hint)
-                shown, shown_at = line, time.monotonic()
+                shown = line
+                shown_at = time.monotonic()
         return rewind
 
 

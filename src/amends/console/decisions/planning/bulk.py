@@ -148,7 +148,8 @@ def _select_incidents(action: Action, wanted: BulkFilter, context: Context) -> l
         and (wanted.before_ms is None or incident.opened_at_ms < wanted.before_ms)
     ]
     context.state.prefetch(ledger_keys(action, found) | {incident.workflow_id for incident in found} - {""})
-    members, counted = list[BulkMember](), set[tuple[str, int, str | None]]()
+    members = list[BulkMember]()
+    counted = set[tuple[str, int, str | None]]()
     for incident in sorted(found, key=lambda incident: (incident.opened_at_ms, incident.incident_id)):
         if wanted.tenant is not None and wanted.tenant != _tenant(
             incident.workflow_id, incident.workflow_offset, context
@@ -209,7 +210,8 @@ def select_runs(wanted: BulkFilter, context: Context) -> list[tuple[RollbackTarg
     if wanted.agent is None and wanted.since_ms is None and wanted.tenant is None:
         raise Refused("select the workflows to roll back by agent, tenant or start time")
     runs = WorkflowFilter(agent=wanted.agent, open_only=wanted.open_only, started_since_ms=wanted.since_ms)
-    statuses, request = list(context.state.statuses(runs)), OperatorRequest(context.by, "")
+    statuses = list(context.state.statuses(runs))
+    request = OperatorRequest(context.by, "")
     context.state.prefetch({status.workflow_id for status in statuses if runs.wants(status)})
     if wanted.tenant is not None:
         statuses = [

@@ -36,11 +36,14 @@ def _list_starts(workflow_id: str, context: Context) -> list[int]:
 
 def _replay_footprint(run: RunId, context: Context) -> Footprint | None:
     history = context.history(*run)
-    resources, tables, claims = defaultdict[str, dict[str, str]](dict), {}, {}
+    resources = defaultdict[str, dict[str, str]](dict)
+    tables = {}
+    claims = {}
     for entry in history.entries:
         if isinstance(event := entry.fact, StepEvent):
             resources[event.step_id] |= event.external_resource_ids
             if rows := read_row_counts(event):
-                tables[event.step_id], claims[event.step_id] = rows, read_row_claims(event)
+                claims[event.step_id] = read_row_claims(event)
+                tables[event.step_id] = rows
     workflow = history.workflow
     return None if workflow is None else build_footprint(workflow, lambda step: step.amount, resources, tables, claims)

@@ -48,7 +48,8 @@ def find_deciding_ancestor(header: Header, context: Context) -> str:
         link = header.parent_link
         if link is None or not link.asks:
             break
-        run, status = (link.parent_id, link.parent_offset), context.state.status(link.parent_id)
+        run = (link.parent_id, link.parent_offset)
+        status = context.state.status(link.parent_id)
         step_ids = [step_id_of(header.workflow_id, request.announced) for request in link.asks]
         waits = (context.state.incident(incident_id(*run, CHILD_WAITS, step_id)) for step_id in step_ids)
         is_top = status is not None and not status.parent_workflow_id
@@ -66,7 +67,9 @@ def find_deciding_ancestor(header: Header, context: Context) -> str:
 
 def _find_undecided(incident: Incident, context: Context) -> list[Incident]:
     """Return the open incidents below a `child_waits` incident, following those that wait for a child in turn."""
-    found, waiting, seen = list[Incident](), [incident], {incident.incident_id}
+    found = list[Incident]()
+    waiting = [incident]
+    seen = {incident.incident_id}
     for parent in waiting:  # also visits the incidents that it appends
         for each in context.state.open_incidents(find_awaited_child(parent)):
             if each.kind in CHILD_DECISIONS and each.incident_id not in seen and len(seen) < DESCENDANTS_MAX:

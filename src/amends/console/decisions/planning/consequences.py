@@ -17,7 +17,8 @@ def find_label(action: Action, kind: str = "") -> str:
 
 def describe_consequence(action: Action, incident: Incident) -> str:
     """Return what an action on an incident does."""
-    row, money = ACTIONS[action], money_of(incident.attributes)
+    row = ACTIONS[action]
+    money = money_of(incident.attributes)
     if row.on_notice and find_kind(incident.kind).is_notice:
         return row.on_notice
     text = row.for_kind[incident.kind].consequence if incident.kind in row.for_kind else row.consequence

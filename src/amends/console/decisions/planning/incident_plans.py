@@ -71,7 +71,8 @@ def _read_decision(request: ActionRequest, decision: Decision, context: Context)
 
 
 def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: Incident, context: Context) -> Plan:
-    history, decision = context.history_of(incident), decided.decision
+    history = context.history_of(incident)
+    decision = decided.decision
     incident = require_undecided(incident, version, history, context.now_ms)
     needs_phase = incident.kind == "unknown" and decision not in EVIDENCE
     status = context.state.status(incident.workflow_id) if needs_phase else None

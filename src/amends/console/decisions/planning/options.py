@@ -71,7 +71,8 @@ def _retry_now(workflow_id: str, offset: int, step_id: str | None, context: Cont
 def _on_incident(incident: Incident, context: Context) -> Iterator[ActionOption]:
     if incident.state is IncidentState.CLOSED:
         return
-    run, pending = (incident.workflow_id, incident.workflow_offset), parse_approval_request(incident)
+    run = (incident.workflow_id, incident.workflow_offset)
+    pending = parse_approval_request(incident)
     decisions = decision_names(incident.kind) if incident.workflow_id or incident.kind == BREAKER_OPEN else ()
     for action, row in ACTIONS.items():
         if not (action in decisions or incident.kind in row.kinds or action is Action.ACKNOWLEDGE):
@@ -87,7 +88,8 @@ def _on_incident(incident: Incident, context: Context) -> Iterator[ActionOption]
 
 
 def _offer(request: ActionRequest, context: Context, incident: Incident | None = None) -> ActionOption:
-    action, row = request.action, ACTIONS[request.action]
+    action = request.action
+    row = ACTIONS[request.action]
     option = ActionOption(
         action,
         request.target,

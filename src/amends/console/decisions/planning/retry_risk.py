@@ -33,8 +33,11 @@ def find_retry_risk(incident: Incident, context: Context) -> str:
     """Return why a retry could do harm, or "" if it is safe."""
     if incident.kind in (BREAKER_OPEN, "child_waits"):
         return ""
-    history, now_ms = context.history_of(incident), context.now_ms
-    workflow, step, stored = history.workflow, history.step(incident.step_id), history.find_open(incident)
+    history = context.history_of(incident)
+    now_ms = context.now_ms
+    workflow = history.workflow
+    step = history.step(incident.step_id)
+    stored = history.find_open(incident)
     contract = workflow.contract_of(step) if workflow is not None and step is not None else None
     if workflow is None or step is None or step.undo is None or stored is None or contract is None:
         return f"The ledger no longer shows whether an earlier attempt took effect, {_TWICE}"

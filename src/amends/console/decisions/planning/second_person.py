@@ -41,7 +41,8 @@ def require_person(plan: Plan, context: Context) -> Plan:
 
 def require_other_than_requester(incident: Incident, by: str) -> None:
     """Raise Refused if an API token has the name of the user who requested the approval."""
-    pending, name = parse_approval_request(incident), by.removeprefix(TOKEN_PREFIX)
+    pending = parse_approval_request(incident)
+    name = by.removeprefix(TOKEN_PREFIX)
     askers = () if pending is None else (pending.approval.requested_by, pending.approval.agent_id)
     if name != by and any(is_same_person(name, asker) for asker in askers):
         raise Refused(f"{name} requested this call and cannot approve it")

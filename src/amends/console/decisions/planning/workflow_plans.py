@@ -52,7 +52,8 @@ def find_run(workflow_id: str, context: Context) -> RollbackTarget:
 
 def plan_rollback(request: ActionRequest, context: Context) -> Plan:
     """Plan a rollback. The version is the offset at which the run began. Raises Refused."""
-    run, status = find_run(request.id, context), context.state.status(request.id)
+    run = find_run(request.id, context)
+    status = context.state.status(request.id)
     if request.version not in (None, run.workflow_offset):
         raise Conflict(f"workflow {request.id!r} has been started again since you saw it. Review the new run")
     processed_to = -1 if status is None else status.folded_to
@@ -122,13 +123,15 @@ def list_acceptances(
 def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
     """Plan the retry of a workflow's abandoned undos. Raises Refused."""
     incidents = context.state.open_incidents(request.id)
-    found, withheld = find_retryable_incidents(incidents, request.id), describe_withheld(incidents)
+    found = find_retryable_incidents(incidents, request.id)
+    withheld = describe_withheld(incidents)
     version = _checksum((incident.incident_id, incident.version) for incident in found)
     if not found or request.version not in (None, version):
         run = find_run(request.id, context)
         nothing = f"workflow {request.id!r} has no open incident whose undo can be retried. {withheld}".rstrip(". ")
         raise _changed(context.history(*run.instance), request, "" if found else nothing)
-    shown, conflicts = list[Incident](), list[Conflict]()
+    shown = list[Incident]()
+    conflicts = list[Conflict]()
     for incident in found:
         try:
             current = require_undecided(incident, None, context.history_of(incident), context.now_ms)

@@ -19,7 +19,8 @@ def store_activity(
 ) -> None:
     """Store an entry. Of those with the same `once`, which is by default their time, only the first is kept."""
     identity = digest(ascii((action.value, by, note, bulk_id, at_ms if once is None else once)).encode())
-    by, note = escape_line(by)[:NAME_MAX], escape_line(note)[:NAME_MAX]
+    by = escape_line(by)[:NAME_MAX]
+    note = escape_line(note)[:NAME_MAX]
     outcome = IGNORED if action is Activity.REFUSED_LOGIN else APPLIED
     place = identity, ACTIVITY_PARTITION, int(identity[:12], 16), at_ms
     entry = DecisionEntry(*place, by, action.value, "", -1, "", "", "", outcome, note, "", "", "", "", bulk_id, SETTLED)

@@ -71,7 +71,8 @@ def derive_kept_calls(batch: ReplayBatch, workflow_id: str, run: int, offset: in
 def _itemize(batch: ReplayBatch, parent: RunId, child_id: str, loss: ResultEntry) -> list[ResultEntry]:
     """Return the losses for which a lost child stands. If a run is missing, the child stays a loss of unknown size."""
     entries: list[ResultEntry] = []
-    waiting, is_whole = [(parent, child_id)], True
+    waiting = [(parent, child_id)]
+    is_whole = True
     for above, name in waiting:  # also visits the children that it appends
         is_found = False
         for run, tenant in _list_runs(batch, name, loss.at_ms):
@@ -115,7 +116,8 @@ def derive_amounts(
 
     _replay(batch, workflow_id, run, visit)
     amounts, children = stakes[0] if stakes else ([], [])
-    waiting, seen = [(workflow_id, run, child) for child in children], {(workflow_id, run)}
+    waiting = [(workflow_id, run, child) for child in children]
+    seen = {(workflow_id, run)}
     for parent_id, parent_run, child_id in waiting:  # also visits the children that it appends
         for child_run, _ in _list_runs(batch, child_id, at_ms):
             if (child_id, child_run) not in seen and (

@@ -37,7 +37,8 @@ class Coverage:
         """Say in a sentence or two how far back the data reaches."""
         if not self.spans:
             return "The console has not finished reading the ledger, so entries of any time may be missing."
-        start_ms, gaps = self.spans[0][0], self.find_gaps(self.spans[0][0], self.spans[-1][1])
+        start_ms = self.spans[0][0]
+        gaps = self.find_gaps(self.spans[0][0], self.spans[-1][1])
         reach = f"The data reaches back to {_format_time(start_ms) if start_ms else 'the start of this installation'}."
         return f"{reach} Entries may be missing {describe_gaps(gaps)}." if gaps else reach
 

@@ -14,7 +14,8 @@ from msgspec import Meta, Struct
 
 from amends.console.views.money import Money
 
-_AMOUNT, _CURRENCY = r"[0-9]{1,40}(\.[0-9]{1,18})?", r"[A-Z0-9]{0,12}"
+_AMOUNT = r"[0-9]{1,40}(\.[0-9]{1,18})?"
+_CURRENCY = r"[A-Z0-9]{0,12}"
 NAME_MAX = 600  # more than any workflow id
 Name = Annotated[str, Meta(max_length=NAME_MAX)]
 Number = Annotated[int, Meta(ge=-1, le=2**62)]

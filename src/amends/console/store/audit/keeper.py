@@ -27,7 +27,10 @@ from amends.kafka.settings import KafkaSettings
 
 logger = logging.getLogger(__name__)
 
-ROUND_S, RETRY_S, EXPIRE_S, STOP_S = 1, 5, 3_600, 15
+ROUND_S = 1
+RETRY_S = 5
+EXPIRE_S = 3_600
+STOP_S = 15
 CORRECT_S = 15
 WRITTEN_AT_ONCE = 2_000
 
@@ -36,12 +39,15 @@ class AuditKeeper:
     """Completes, publishes, reads back and expires entries. Of the consoles that share a database, one does that."""
 
     def __init__(self, store: Store, settings: KafkaSettings) -> None:
-        self._store, self._settings, self._name = store, settings, uuid.uuid4().hex
+        self._store = store
+        self._settings = settings
+        self._name = uuid.uuid4().hex
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="amends-console-audit", daemon=True)
         self._topic: AuditTopic | None = None
         self._correct_at = 0.0
-        self._expire_at, self._has_published = 0.0, False
+        self._expire_at = 0.0
+        self._has_published = False
 
     def start(self) -> None:
         self._thread.start()
@@ -51,7 +57,8 @@ class AuditKeeper:
         self._thread.join(STOP_S)
 
     def _run(self) -> None:
-        wait_s, reported = 0, ""
+        wait_s = 0
+        reported = ""
         while not self._stopping.wait(wait_s):
             wait_s = ROUND_S
             try:
@@ -79,7 +86,8 @@ class AuditKeeper:
 
     def work(self) -> bool:
         """Do one batch of work, and return whether none is left."""
-        trail, now_ms = Trail(self._store), time.time_ns() // 1_000_000
+        trail = Trail(self._store)
+        now_ms = time.time_ns() // 1_000_000
         if self._store.database.is_shared and not trail.take_lease(self._name, now_ms):
             return True
         if time.monotonic() >= self._expire_at:

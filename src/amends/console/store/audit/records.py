@@ -25,7 +25,8 @@ class IgnoredRecordError(Exception):
 
 def build_record(entry: Entry, keyring: Keyring | None) -> tuple[bytes, bytes, Headers]:
     """Return the key, value and headers of an entry. Raises SettingsWrong if this process cannot sign it."""
-    key, value = b"coverage" if isinstance(entry, CoverageEntry) else entry.identity.encode(), json.encode(entry)
+    key = b"coverage" if isinstance(entry, CoverageEntry) else entry.identity.encode()
+    value = json.encode(entry)
     if keyring is None:
         return key, value, ()
     signed = keyring.sign_as_console(_signed_bytes(value, keyring.trust()))
@@ -47,7 +48,8 @@ def read_entry(record: Record, keyring: Keyring | None) -> Entry:
 
 def _why_not_signed(record: Record, trust: Trust) -> str:
     """Judge a record by its append time. A cut has the time of a ledger record, whose entry is published later."""
-    at_ms, header = record.appended_at_ms - FRESH_MS, dict(record.headers).get(SIGNATURE_HEADER)
+    at_ms = record.appended_at_ms - FRESH_MS
+    header = dict(record.headers).get(SIGNATURE_HEADER)
     if not header:
         return "" if at_ms <= trust.required_from.at_ms else "is not signed"
     key_id, _, signature = header.decode(errors="replace").partition(".")

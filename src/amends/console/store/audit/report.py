@@ -207,7 +207,9 @@ def build_report(
     unknown_children: int = 0,
 ) -> Report:
     """Add up the calls of a period. `unknown_children` counts the lost child workflows whose calls are not known."""
-    total, groups, bounds = _Sums(), defaultdict[str, _Sums](_Sums), dict[str, tuple[int, int]]()
+    total = _Sums()
+    groups = defaultdict[str, _Sums](_Sums)
+    bounds = dict[str, tuple[int, int]]()
     has_all_groups = True
     for calls in found:
         amount = EXACT.multiply(Decimal(calls.amount or 0).copy_abs(), calls.number)
@@ -252,8 +254,10 @@ def _find_bucket(by: Grouping, day: int) -> tuple[str, tuple[int, int]]:
     start = datetime.fromtimestamp(day * 86_400, UTC)
     if by is Grouping.MONTH:
         start = start.replace(day=1)
-        name, end = f"{start:%Y-%m}", (start + timedelta(days=31)).replace(day=1)
+        name = f"{start:%Y-%m}"
+        end = (start + timedelta(days=31)).replace(day=1)
     else:
         start -= timedelta(days=start.weekday() if by is Grouping.WEEK else 0)
-        name, end = f"{start:%Y-%m-%d}", start + timedelta(days=7 if by is Grouping.WEEK else 1)
+        name = f"{start:%Y-%m-%d}"
+        end = start + timedelta(days=7 if by is Grouping.WEEK else 1)
     return name, (int(start.timestamp()) * 1000, int(end.timestamp()) * 1000)

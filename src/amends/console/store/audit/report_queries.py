@@ -60,7 +60,8 @@ def read_report(db: Reader, runs: RunReader, query: ReportQuery, coverage: Cover
         until_ms = now_ms + DAY_MS  # a broker's clock may be ahead
     where = Where(tenant=query.tenant, agent=query.agent, tool=query.tool)
     day = f"CASE WHEN at_ms < {period[1]} THEN at_ms ELSE {period[1] - 1} END / {DAY_MS}"
-    group, within = day if query.by.is_period else query.by.value, f"at_ms >= {since_ms} AND at_ms < {until_ms}"
+    group = day if query.by.is_period else query.by.value
+    within = f"at_ms >= {since_ms} AND at_ms < {until_ms}"
 
     def read(columns: str, source: str, condition: str) -> Iterator[Calls]:
         sql = f"SELECT {group}, {columns}, count(*) FROM {source} WHERE {where} AND {condition} GROUP BY 1, 2, 3, 4, 5"

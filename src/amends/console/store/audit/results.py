@@ -37,7 +37,8 @@ from amends.schemas.facts import Decision, Fact, Origin, Party, Resolution, Work
 from amends.schemas.keys import digest
 from amends.schemas.rules.incident_decisions import KIND
 
-_CONTRADICTION, _DUPLICATE = "contradiction", "duplicate_effect"
+_CONTRADICTION = "contradiction"
+_DUPLICATE = "duplicate_effect"
 _KEEPS_FAILED_WORK = ("agent_failed", "failed_after_success", SHARED_WORK)
 
 
@@ -119,20 +120,24 @@ class ResultTracker:
     def _note_undo(self, now: Moment, step: Step, undo: Undo, is_restored: bool) -> None:
         if undo.state not in CLOSED_UNDO:
             return
-        result, before = judge_undo(now.workflow, step, undo), self._last.get(step.number)
+        result = judge_undo(now.workflow, step, undo)
+        before = self._last.get(step.number)
         if (undo.floor, result) == before:
             return
         self._last[step.number] = undo.floor, result
         if result is not Result.WITHDRAWN or before is not None:
             self.results.append(_build(now, step, result, is_restored=is_restored, is_timed=before is None))
         if undo.pending_by:
-            header, decision = now.workflow.header, "mark_undone" if undo.state is UNDONE else "accept_loss"
+            header = now.workflow.header
+            decision = "mark_undone" if undo.state is UNDONE else "accept_loss"
             applied = decision if undo.closed_by is ClosedBy.OPERATOR else ""
             self.settlements.append(Settlement(header.workflow_id, header.started_offset, step.step_id, applied))
 
     def _note_acknowledgement(self, now: Moment, event: Resolution) -> None:
         """Take a decision that closes an incident without closing an undo, as for a refund that bounced."""
-        workflow, kind, step = now.workflow, event.attributes[KIND], now.workflow.find(event.step_id or "")
+        workflow = now.workflow
+        kind = event.attributes[KIND]
+        step = now.workflow.find(event.step_id or "")
         closed = ((each.kind, each.closed_at_ms, each.closed_by) for each in (step or workflow.header).incidents)
         if (kind, now.at_ms, truncate_text(event.by)) not in closed:
             return
@@ -217,7 +222,9 @@ def _may_be_part_of_another(workflow: Workflow, step: Step, undo: Undo) -> bool:
 def _build(
     now: Moment, step: Step, result: Result, *, effect: str = "", is_restored: bool = False, is_timed: bool = False
 ) -> ResultEntry:
-    header, undo, money = now.workflow.header, step.undo, step.amount
+    header = now.workflow.header
+    undo = step.undo
+    money = step.amount
     began_ms = find_marked_at_ms(header, step)
     is_timed = is_timed and result is Result.RECOVERED and step.number in now.workflow.marked and not is_restored
     is_shared = step.shared_key and bool(step.generated_id) and not effect

@@ -40,7 +40,8 @@ def store_decision(db: Transaction, entry: DecisionEntry, reason: str | None = N
     Of the copies of an action on a tool or lane, that in the lowest partition is kept.
     """
     db.lock(SHARED_ROWS)
-    sort, is_published = sort_key(entry.at_ms, entry.partition, entry.offset), reason is None
+    sort = sort_key(entry.at_ms, entry.partition, entry.offset)
+    is_published = reason is None
     same = "WHERE identity = ?1 OR sort = ?2", entry.identity, sort
     known = db.all(f"SELECT version, -part, has_text, reason, accepted_risk FROM audit {same[0]}", *same[1:])
     if known:
@@ -51,7 +52,8 @@ def store_decision(db: Transaction, entry: DecisionEntry, reason: str | None = N
                 db.execute(sql, *same[1:], reason, entry.accepted_risk)
             return
         if reason is None and has_text:
-            entry, reason = replace(entry, accepted_risk=warning), known_reason
+            entry = replace(entry, accepted_risk=warning)
+            reason = known_reason
         db.execute(f"DELETE FROM audit {same[0]}", *same[1:])
     db.execute(_INSERT_DECISION, *astuple(entry), sort, reason or "", reason is not None, is_published)
 

@@ -29,11 +29,14 @@ class AuditTopic:
     """The Kafka clients of one thread. Every method raises KafkaFault."""
 
     def __init__(self, settings: KafkaSettings, keyring: Keyring | None) -> None:
-        self._settings, self._keyring = settings, keyring
+        self._settings = settings
+        self._keyring = keyring
         self._topic_partition = TopicPartition(settings.topics.audit, 0)
-        self._lister, self._reader = TopicLister(settings), PartitionReader(settings)
+        self._lister = TopicLister(settings)
+        self._reader = PartitionReader(settings)
         self._publisher = Publisher(settings.model_copy(update={"records_of": None}))  # it connects on the first write
-        self._id, self._look_at = "", 0.0
+        self._id = ""
+        self._look_at = 0.0
 
     def close(self) -> None:
         self._publisher.close(0)
@@ -41,7 +44,8 @@ class AuditTopic:
 
     def read_into(self, trail: Trail) -> bool:
         """Store a batch of the records that the trail lacks, and return whether it now has all."""
-        tp, identity = self._topic_partition, self._identify()
+        tp = self._topic_partition
+        identity = self._identify()
         oldest, end = self._reader.watermarks(tp, REQUEST_MS)
         if identity != trail.notes.topic or trail.notes.next_offset > end:
             trail.start_topic(identity)
@@ -57,7 +61,8 @@ class AuditTopic:
             facts = self._lister.list(self._topic_partition.topic.__eq__)[1].get(self._topic_partition.topic)
             if facts is None:
                 raise KafkaFault(missing_audit_topic(self._settings))
-            self._id, self._look_at = facts.id or self._id, time.monotonic() + LOOK_AGAIN_S
+            self._id = facts.id or self._id
+            self._look_at = time.monotonic() + LOOK_AGAIN_S
         keys = () if self._keyring is None else self._keyring.trust().keys
         return repr((self._id, sorted((key.key_id, key.valid_until is None) for key in keys)))
 
@@ -74,7 +79,8 @@ class AuditTopic:
 
     def read_ledger_start(self) -> dict[int, LedgerStart]:
         """Return the oldest offset of each ledger partition, with its time."""
-        topic, now_ms = self._settings.topics.ledger, time.time_ns() // 1_000_000
+        topic = self._settings.topics.ledger
+        now_ms = time.time_ns() // 1_000_000
         partitions = [TopicPartition(topic, number) for number in range(self._reader.partitions_of(topic))]
         marks = {tp: self._reader.watermarks(tp, REQUEST_MS) for tp in partitions}
         starts = {tp: oldest for tp, (oldest, end) in marks.items() if oldest < end}

@@ -152,7 +152,8 @@ class Trail:
                     notes.spans = merge_spans([*notes.spans, *merge_spans(entry.spans, notes.topic_from_ms)])
                 elif isinstance(entry, str) and entry:
                     notes.ignored += 1
-                    notes.ignored_why, notes.ignored_at_ms = entry, record.appended_at_ms
+                    notes.ignored_why = entry
+                    notes.ignored_at_ms = record.appended_at_ms
             tables.store_results(db, (each for each in entries if isinstance(each, ResultEntry)), is_published=True)
 
     def _read(self, record: Record) -> DecisionEntry | ResultEntry | CoverageEntry | str:

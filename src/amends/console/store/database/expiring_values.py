@@ -35,7 +35,10 @@ class ExpiringValues(Generic[T]):
     """
 
     def __init__(self, database: Database, kind: str, shape: type[T], secret: bytes = b"") -> None:
-        self._database, self._kind, self._shape, self._json = database, kind, shape, SignedJson(secret)
+        self._database = database
+        self._kind = kind
+        self._shape = shape
+        self._json = SignedJson(secret)
         database.create_tables(_TABLES)
 
     def get(self, key: str, now_ms: int) -> T | None:

@@ -43,7 +43,9 @@ _DEFAULTS = {
 }
 _ROWS_PER_INSERT = (128, 32, 8, 1)  # few sizes, so that the statements stay prepared
 # PostgreSQL's text cannot hold NUL, so NUL is escaped, and so is the escape character.
-_ESCAPE, _ESCAPED_NUL, _ESCAPED_ESCAPE = "\uffff", "\uffff0", "\uffff1"
+_ESCAPE = "\uffff"
+_ESCAPED_NUL = "\uffff0"
+_ESCAPED_ESCAPE = "\uffff1"
 _REJECTIONS = (psycopg.DataError, psycopg.IntegrityError, psycopg.errors.ProgramLimitExceeded, UnicodeEncodeError)
 _ERRORS = (psycopg.Error, UnicodeEncodeError)
 
@@ -62,7 +64,8 @@ class _TextLoader(Loader):
 
 class _Transaction(Transaction):
     def __init__(self, connection: psycopg.Connection[Any], schema: str) -> None:
-        self._connection, self._schema = connection, schema
+        self._connection = connection
+        self._schema = schema
         self._held: set[str] = set()
 
     def _run(self, sql: str, parameters: Sequence[object]) -> Any:
@@ -188,9 +191,11 @@ class PostgresDatabase(Database):
         """Return a connection in a transaction. Idle connections that the server has closed are replaced."""
         while True:
             try:
-                connection, is_new = self._idle.pop(), False
+                connection = self._idle.pop()
+                is_new = False
             except IndexError:
-                connection, is_new = self._connect(), True
+                connection = self._connect()
+                is_new = True
             try:
                 connection.execute(statements, prepare=False)
             except psycopg.Error:

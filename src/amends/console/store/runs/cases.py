@@ -20,7 +20,10 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.transitions.child_side import looked_for_from_ms
 from amends.schemas.commands import Phase
 
-MEMBERS_MAX, ANCESTORS_MAX, CALLS_LISTED, INCIDENTS_MAX = 5_000, 50, 3, 50
+MEMBERS_MAX = 5_000
+ANCESTORS_MAX = 50
+CALLS_LISTED = 3
+INCIDENTS_MAX = 50
 CACHED_MAX = 50_000
 """How many runs and calls are remembered."""
 _RUNS = "SELECT workflow_id, run, last_offset, started_at_ms, phase, reason, is_vacant FROM runs"
@@ -77,8 +80,10 @@ class CaseReader:
 
     def _read_footprints(self, db: Reader, runs: Iterable[_Run]) -> dict[_Run, Footprint]:
         if self._size > CACHED_MAX:
-            self._footprints, self._size = {}, 0
-        known, wanted = self._footprints, list(runs)
+            self._footprints = {}
+            self._size = 0
+        known = self._footprints
+        wanted = list(runs)
         new = {run.id: run for run in wanted if run not in known}
         for name, footprint in RunReader(db, self._config).footprints(new).items():
             known[new[name]] = footprint
@@ -91,12 +96,15 @@ class CaseReader:
         A run belongs to the parent that it names itself, because an announced id may be that of another workflow.
         """
         children: defaultdict[RunId, list[_Run]] = defaultdict(list)
-        generation, missing, gaps = dict(tree), list[str](), list[str]()
+        generation = dict(tree)
+        missing = list[str]()
+        gaps = list[str]()
         while names := list(dict.fromkeys(name for each in generation.values() for name in each.children)):
             if len(tree) + len(names) > MEMBERS_MAX:
                 del names[max(0, MEMBERS_MAX - len(tree)) :]
                 gaps = [f"Only the first {MEMBERS_MAX:,} workflows are counted."]
-            parents, order = {run.id for run in generation}, {name: number for number, name in enumerate(names)}
+            parents = {run.id for run in generation}
+            order = {name: number for number, name in enumerate(names)}
             since_ms = looked_for_from_ms(min(run.started_at_ms for run in generation))
             rows = map(_Run._make, db.among(f"{_RUNS} WHERE +started_at_ms >= {since_ms:d} AND workflow_id IN", names))
             found = self._read_footprints(db, sorted(rows, key=lambda run: (order[run.workflow_id], run.offset)))

@@ -53,7 +53,8 @@ class RunReader:
     """Reads runs from one consistent state of the database. `terms` are an agent, tenant, tool or release by kind."""
 
     def __init__(self, db: Reader, config: PartitionConfig) -> None:
-        self._db, self._config = db, config
+        self._db = db
+        self._config = config
 
     def select(
         self, terms: Mapping[str, str], since_ms: int, before_ms: int | None, limit: int, changed_since_ms: int = 0
@@ -99,7 +100,8 @@ class RunReader:
 
     def changed_after(self, offsets: Mapping[int, int]) -> list[RunRow]:
         """Return the runs that have a record at or after an offset, given by partition."""
-        sql, rows = f"SELECT {_COLUMNS} FROM runs t", []
+        sql = f"SELECT {_COLUMNS} FROM runs t"
+        rows = []
         for partition, end in self.ledger_ends().items():
             if (offset := offsets.get(partition, 0)) < end:
                 for index, is_open in (("runs_by_position", "NOT is_open"), ("runs_open", "is_open")):
@@ -109,7 +111,8 @@ class RunReader:
 
     def footprints(self, runs: Collection[RunId]) -> dict[RunId, Footprint]:
         """Return the footprints of those runs that have one, from summaries, or else from the copies of records."""
-        wanted, found = set(runs), dict[RunId, Footprint]()
+        wanted = set(runs)
+        found = dict[RunId, Footprint]()
         sql = "SELECT workflow_id, run, footprint FROM summaries WHERE workflow_id IN"
         for workflow_id, offset, packed in self._db.among(sql, sorted({name for name, _ in wanted})):
             if (workflow_id, offset) in wanted:
@@ -155,9 +158,12 @@ class RunReader:
 def _match(terms: Mapping[str, str], since_ms: int) -> tuple[str, str, Where]:
     """Return the tables, the sort column and the conditions for runs `t`. The first term's index is used."""
     pairs = [(kind, truncate_text(value)) for kind, value in terms.items()]
-    where, table, sort = Where(), "runs t", "t.sort"
+    where = Where()
+    table = "runs t"
+    sort = "t.sort"
     if pairs:
-        table, sort = "terms d CROSS JOIN runs t ON t.sort = d.sort", "d.sort"
+        table = "terms d CROSS JOIN runs t ON t.sort = d.sort"
+        sort = "d.sort"
         where.add("d.kind = ? AND d.value = ?", *pairs[0])
     for pair in pairs[1:]:
         where.add(_HAS_TERM, *pair)

@@ -25,7 +25,8 @@ class KafkaSource:
     """
 
     def __init__(self, settings: KafkaSettings, find_outage: Callable[[], str]) -> None:
-        self._settings, self._find_outage = settings, find_outage
+        self._settings = settings
+        self._find_outage = find_outage
         self._threads = [ThreadPoolExecutor(1, "amends-console-fetch") for _ in range(READERS)]
         self._readers: dict[int, OffsetReader] = {}
         self._queued = [0] * READERS

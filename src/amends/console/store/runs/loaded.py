@@ -72,9 +72,12 @@ class LoadedWorkflow:
 
     def archive(self, batch: RowBatch) -> None:
         """Replace the copies of the runs by summaries, once no run is open. Discard this object afterwards."""
-        replay, done, keep = self.replay, set(), 0
+        replay = self.replay
+        done = set()
+        keep = 0
         for run in sorted(self.trackers, reverse=True):
-            tracker, workflow = self.trackers[run], replay.find_run(run)
+            tracker = self.trackers[run]
+            workflow = replay.find_run(run)
             keep = NEIGHBOURS + 1 if tracker.needs_copies(workflow) else keep - 1
             if keep <= 0 and workflow is not None:
                 batch.summaries.append(tracker.build_summary(replay, workflow))

@@ -19,11 +19,14 @@ def find_marked_at_ms(header: Header, step: Step) -> int:
 
 def build_step_row(replay: WorkflowReplay, workflow: Workflow, step: Step) -> tuple[object, ...] | None:
     """Return a row if the step has had an incident or is at risk."""
-    header, at_risk = workflow.header, is_at_risk(workflow, step)
-    undo, is_waiting = step.undo, step.number in workflow.outstanding and not header.observe
+    header = workflow.header
+    at_risk = is_at_risk(workflow, step)
+    undo = step.undo
+    is_waiting = step.number in workflow.outstanding and not header.observe
     if not at_risk and not step.incidents:
         return None
-    contract, money = workflow.contract_of(step), replay.amount(workflow, step)
+    contract = workflow.contract_of(step)
+    money = replay.amount(workflow, step)
     state = "reconciling" if undo is None or undo.state in CLOSED_UNDO else undo.state.value
     state = "dead" if find_awaited_step(workflow, step) else state  # it waits for an operator, not for its lane
     return (

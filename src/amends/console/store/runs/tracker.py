@@ -51,8 +51,11 @@ class RunTracker:
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
-        self.partition, self.run, self.is_stored = partition, run, is_stored
-        self._offsets, self._times = array("q"), array("q")
+        self.partition = partition
+        self.run = run
+        self.is_stored = is_stored
+        self._offsets = array("q")
+        self._times = array("q")
         self._contexts: dict[int, str] = {}
         self._resources: dict[str, dict[str, str]] = {}  # by step id
         self._tables: dict[str, tuple[RowCounts, ...]] = {}
@@ -111,16 +114,21 @@ class RunTracker:
 
     def add_changes(self, batch: RowBatch, replay: WorkflowReplay) -> None:
         """Add the rows that have changed since the last call."""
-        workflow, offset, at_ms = replay.find_run(self.run), self._offsets[-1], self._times[-1]
+        workflow = replay.find_run(self.run)
+        offset = self._offsets[-1]
+        at_ms = self._times[-1]
         position = (replay.workflow_id, self.run, self.partition, offset)
         was_stored, self.is_stored = self.is_stored, True
         if workflow is None or workflow.header.phase is Phase.NONE:  # not listed, but pruned like any run
-            sort, self._state = sort_key(at_ms, self.partition, offset), ()
+            sort = sort_key(at_ms, self.partition, offset)
+            self._state = ()
             batch.changed_runs.append((sort, *position, Phase.NONE.value, False, False, "", "", 0, at_ms, 0, "[]", ""))
             return
-        header, tenant = workflow.header, replay.tenant(workflow)
+        header = workflow.header
+        tenant = replay.tenant(workflow)
         basis = (header.phase, header.rollbacks, header.observe, tenant, has_own_incident(workflow))
-        is_first, steps = not self._steps_basis, self._take_changed_steps(workflow, basis)
+        is_first = not self._steps_basis
+        steps = self._take_changed_steps(workflow, basis)
         for step in steps:
             if step.child is None and step.tool_name not in self._tools:
                 self._tools[step.tool_name] = None
@@ -151,12 +159,15 @@ class RunTracker:
         if (tracked := self._results) is not None:
             batch.results += tracked.results
             batch.settlements += tracked.settlements
-            tracked.results, tracked.settlements = [], []
+            tracked.results = []
+            tracked.settlements = []
 
     def _take_changed_steps(self, workflow: Workflow, basis: Row) -> list[Step]:
         """Return the steps whose rows may have changed: those that were replaced, and those that wait behind others."""
         waiting = workflow.waiting() if workflow.abandoned else _NOTHING
-        changed, workflow.changed, self._changed = workflow.changed.union(self._changed), set(), []
+        changed = workflow.changed.union(self._changed)
+        workflow.changed = set()
+        self._changed = []
         before, self._waiting = self._waiting, waiting
         if basis != self._steps_basis:
             self._steps_basis = basis
@@ -193,7 +204,8 @@ class RunTracker:
         return bool(header.incidents or header.unread or header.is_reviewing or workflow.with_incidents)
 
     def pack_calls(self, replay: WorkflowReplay, workflow: Workflow) -> str:
-        resources, tables = self._resources, self._tables
+        resources = self._resources
+        tables = self._tables
         return pack_calls([
             summarize_call(s, replay.amount(workflow, s), resources.get(s.step_id), tables.get(s.step_id, ()))
             for s in workflow.steps

@@ -35,12 +35,15 @@ from amends.schemas.contract import PLAIN, Contract, is_restorable, lane_of
 from amends.schemas.facts import Origin
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, id_digest, newly_made
 
-READS, WRITES = "r", "w"
+READS = "r"
+WRITES = "w"
 OVERWRITES = "o"
 """Like `WRITES`, by a call whose undo restores a value without checking who has changed it since."""
 MAKES = "m"
 """The name is new in the call's output. The call has created it, unless another workflow's output has it too."""
-TABLE, ROW, ANY_RECORD = "table ", "row ", "any record of "
+TABLE = "table "
+ROW = "row "
+ANY_RECORD = "any record of "
 
 _NO_FLOW = DataFlow((UNKNOWN_ID,), ())
 _SEPARATOR = re.compile(r"(?<=.)[/.]")
@@ -55,7 +58,8 @@ def list_claims(
     rows: Sequence[str] = (),
 ) -> list[str]:
     """Return the claims of a call. `resources` are its external resource ids, and `rows` its database's claims."""
-    flow, address = step.flow or _NO_FLOW, record_address(step, contract)
+    flow = step.flow or _NO_FLOW
+    address = record_address(step, contract)
     inputs = {name for name in flow.uses if name[:1] != VALUE}
     values = {id_digest(value) for value in address}
     # A transaction declares its whole database, and its tables are more exact.

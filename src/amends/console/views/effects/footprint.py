@@ -116,7 +116,10 @@ def build_footprint(
     find_time: Callable[[int], int | None] = lambda offset: None,
 ) -> Footprint:
     """Return a run's footprint. The mappings are by step id, and `find_time` takes a ledger offset."""
-    header, calls, found, reversals = workflow.header, list[Call](), list[Call](), list[Reversal]()
+    header = workflow.header
+    calls = list[Call]()
+    found = list[Call]()
+    reversals = list[Reversal]()
     for step in workflow.steps:
         if step.child is not None or step.effect is NO_EFFECT:
             continue
@@ -128,7 +131,9 @@ def build_footprint(
             continue
         if step.undo is None and call_status(step) is ABSENT:
             continue
-        contract, money, rows = workflow.contract_of(step), find_amount(step), tables.get(step.step_id, ())
+        contract = workflow.contract_of(step)
+        money = find_amount(step)
+        rows = tables.get(step.step_id, ())
         is_settled = (
             step.undo is not None and step.undo.state in CLOSED_UNDO and step.number not in workflow.outstanding
         )

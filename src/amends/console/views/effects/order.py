@@ -47,7 +47,8 @@ def find_order(workflows: Sequence[Sequence[Call]]) -> Order:
     after: list[set[int]] = [set() for _ in workflows]
     blind = set[tuple[int, int]]()
     for uses in _index_uses(workflows).values():
-        writer, readers = None, list[_Use]()
+        writer = None
+        readers = list[_Use]()
         for use in sorted(uses, reverse=True):
             waits_for = ([] if writer is None else [writer]) + ([] if use.role == READS else readers)
             for user in waits_for:
@@ -58,8 +59,11 @@ def find_order(workflows: Sequence[Sequence[Call]]) -> Order:
             if use.role == READS:
                 readers.append(use)
             else:
-                writer, readers = use, []
-    sequence, unsafe, last_of = list[int](), set[int](), dict[int, int]()
+                writer = use
+                readers = []
+    sequence = list[int]()
+    unsafe = set[int]()
+    last_of = dict[int, int]()
     for cycle in _find_components(after):
         cycle.sort(key=lambda index: (min((call.at_ms for call in workflows[index]), default=0), index), reverse=True)
         position = {index: number for number, index in enumerate(cycle)}
@@ -83,7 +87,8 @@ def _index_uses(workflows: Sequence[Sequence[Call]]) -> dict[str, list[_Use]]:
     for index, calls in enumerate(workflows):
         for call in sorted(calls, key=lambda call: call.at_ms):
             for claim in call.claims:
-                role, name = claim[0], claim[1:]
+                role = claim[0]
+                name = claim[1:]
                 if role == MAKES:
                     role = WRITES if len(makers[name]) == 1 else READS
                 found[name].setdefault((index, role == READS), _Use(call.at_ms, index, role))
@@ -102,7 +107,10 @@ def _find_makers(workflows: Iterable[Sequence[Call]]) -> Mapping[str, set[int]]:
 
 def _find_components(after: Sequence[set[int]]) -> Iterator[list[int]]:
     """Yield the strongly connected components, each after those that it points to (Tarjan, without recursion)."""
-    found_at, low, stack, done = dict[int, int](), dict[int, int](), list[int](), set[int]()
+    found_at = dict[int, int]()
+    low = dict[int, int]()
+    stack = list[int]()
+    done = set[int]()
     for root in reversed(range(len(after))):
         path = [] if root in found_at else [(root, iter(sorted(after[root], reverse=True)), len(stack))]
         while path:
@@ -125,7 +133,8 @@ class LaterUses(Generic[K]):
     """Finds the workflows that stay in effect, and that used what some others had written or created."""
 
     def __init__(self, workflows: Sequence[Sequence[Call]]) -> None:
-        self._workflows, self._makers = workflows, _find_makers(workflows)
+        self._workflows = workflows
+        self._makers = _find_makers(workflows)
         self._names = Counter(name for calls in workflows for name in {c[1:] for call in calls for c in call.claims})
         self._latest: defaultdict[tuple[str, bool], list[tuple[int, K]]] = defaultdict(list)  # by name and "it writes"
         self._made_elsewhere = set[str]()
@@ -147,7 +156,8 @@ class LaterUses(Generic[K]):
         found: dict[K, str] = {}
         for call in self._workflows[index] if self._latest else ():
             for claim in call.claims:
-                role, name = claim[0], claim[1:]
+                role = claim[0]
+                name = claim[1:]
                 if role == MAKES and (name in self._made_elsewhere or len(self._makers[name]) > 1):
                     continue
                 if role == READS and not name.startswith(ANY_RECORD):
@@ -164,7 +174,8 @@ class LaterUses(Generic[K]):
         Such an id has steady later traffic, is claimed by several of the workflows, and comes with another name that
         identifies what the call did. Watching it would make a rewind of a live system skip every workflow.
         """
-        busy, needed = set[str](), set[str]()
+        busy = set[str]()
+        needed = set[str]()
         for call in self._workflows[index]:
             if call.is_unchecked and not call.overwrites:
                 written = {claim[1:] for claim in call.claims if claim[0] == WRITES}

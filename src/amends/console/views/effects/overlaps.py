@@ -63,7 +63,8 @@ class Overlaps:
         # A workflow's first write is undone last, so it decides the value.
         first = {c: each for each in sorted(own, key=lambda each: -each.called_at_ms) for c in each.claims}
         for claim, each in first.items():
-            start, end = each.called_at_ms, each.undone_at_ms or inf
+            start = each.called_at_ms
+            end = each.undone_at_ms or inf
             for role in (OVERWRITES + WRITES) * (claim[0] == OVERWRITES):
                 for (run, called), undone in self._undos.get(role + claim[1:], {}).items():
                     if run not in runs and (called < start < undone <= end or start < called <= end <= undone):

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from amends.console.views.lists.period import InvalidFilterError
 from amends.schemas.rules.amounts import is_currency
 
-TIME, AMOUNT = "time", "amount"
+TIME = "time"
+AMOUNT = "amount"
 WORKFLOW_KEYS = (TIME, "workflow", "agent", "tenant", "calls", AMOUNT)
 INCIDENT_KEYS = (TIME, "workflow", "tool", AMOUNT)
 DEAD_LETTER_KEYS = (TIME, "workflow", "tool")

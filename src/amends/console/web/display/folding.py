@@ -33,7 +33,8 @@ class Run(Generic[Row]):
     @property
     def choices(self) -> list[tuple[str, str]]:
         """The ways to unfold these rows, each as a label and an item of `show`."""
-        rows, size = self.rows, UNFOLDED_AT_ONCE
+        rows = self.rows
+        size = UNFOLDED_AT_ONCE
         parts = {f"Show the first {size}": rows[:size], f"Show the last {size}": rows[-size:]}
         parts = parts if len(rows) > size else {"Show": rows}
         return [(label, format_range(self.name, part[0][0], part[-1][0])) for label, part in parts.items()]
@@ -52,7 +53,8 @@ def fold_rows(name: str, rows: Sequence[tuple[int, Row]], focus: Iterable[int], 
         show: The value of the query parameter. Items that are not valid are ignored.
     """
     items = filter(None, map(_RANGE.fullmatch, show.split(",")[-RANGES_MAX:]))
-    ranges, shown = [range(int(item[2]), int(item[3]) + 1) for item in items if item[1] == name], set(focus)
+    ranges = [range(int(item[2]), int(item[3]) + 1) for item in items if item[1] == name]
+    shown = set(focus)
 
     def is_folded(row: tuple[int, Row]) -> bool:
         return len(rows) > WHOLE_MAX and row[0] not in shown and not any(row[0] in each for each in ranges)

@@ -43,7 +43,9 @@ def offered_actions(request: Request, target: Target, subject: str) -> list[Acti
 @router.post("/actions")
 def perform_action(request: Request, who: Actor, fields: Fields) -> Response:
     try:
-        action, target, subject = Action(fields["action"]), Target(fields["target"]), fields["id"]
+        action = Action(fields["action"])
+        target = Target(fields["target"])
+        subject = fields["id"]
     except (KeyError, ValueError):
         raise HTTPException(400, "The form names no valid action. Nothing was done. Reload the page.") from None
     require_role(who, action)
@@ -52,7 +54,8 @@ def perform_action(request: Request, who: Actor, fields: Fields) -> Response:
     except Refused as refused:
         result = ActionResult(Outcome.REFUSED, str(refused))
     title, tone = OUTCOMES.get(result.outcome, ("Nothing was done.", "bad"))
-    notice, back = Notice(tone, title, result.message.removeprefix("Recorded. ")), target_url(target, subject)
+    notice = Notice(tone, title, result.message.removeprefix("Recorded. "))
+    back = target_url(target, subject)
     if result.outcome not in _FAILURES:
         return redirect_with_notice(request, back, notice)
     # The form comes back with what was typed, unless the subject has changed since the operator read it.

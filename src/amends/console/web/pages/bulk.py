@@ -44,7 +44,8 @@ def bulk_actions_for(*kinds: str) -> list[Action]:
 
 def has_safe_retry(request: Request, incident_ids: Iterable[str]) -> bool:
     """Return whether a bulk retry would run any of the first few of these incidents, instead of skipping them."""
-    services, half_minute = services_of(request), now_ms() // 30_000
+    services = services_of(request)
+    half_minute = now_ms() // 30_000
     return any(_is_retry_safe(services.actions, each, half_minute) for each in islice(incident_ids, RETRIES_CHECKED))
 
 
@@ -79,12 +80,14 @@ def _find_incidents_of_letters(request: Request, fields: Mapping[str, str], peri
 def preview_bulk(
     request: Request, who: Operator, fields: Fields, ids: Annotated[tuple[str, ...] | None, Depends(_read_selection)]
 ) -> Response:
-    action, minutes = fields.get("action", ""), fields.get("minutes", "")
+    action = fields.get("action", "")
+    minutes = fields.get("minutes", "")
     if action not in BULK_ACTIONS or (minutes and not (minutes.isdecimal() and len(minutes) < 8)):
         raise HTTPException(400, "The form names no valid bulk action. Nothing was done. Reload the page.")
     period = parse_period(fields.get("since", ""), fields.get("until", ""))
     if action == Action.REDRIVE and period != Period():
-        ids, period = ids or _find_incidents_of_letters(request, fields, period), Period()
+        ids = ids or _find_incidents_of_letters(request, fields, period)
+        period = Period()
     wanted = BulkFilter(
         kind=fields.get("kind"),
         tool=fields.get("tool"),
@@ -113,8 +116,10 @@ def show_bulk(request: Request, bulk_id: str) -> Response:
 @router.post("/bulk/{bulk_id}")
 def run_bulk(request: Request, bulk_id: str, who: Operator, fields: Fields) -> Response:
     url = f"/bulk/{_find(request, bulk_id).id}"
-    actions, login = services_of(request).actions, request.app.state.access.record_login(who)
-    reason, evidence = fields.get("reason", ""), fields.get("evidence", "")
+    actions = services_of(request).actions
+    login = request.app.state.access.record_login(who)
+    reason = fields.get("reason", "")
+    evidence = fields.get("evidence", "")
     try:
         bulk = actions.run(bulk_id, who.acting_name(), reason, evidence, login=login)
     except (Refused, KafkaFault) as error:

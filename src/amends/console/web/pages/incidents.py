@@ -41,7 +41,8 @@ def list_incidents(
     tenant: str = "",
     closed: bool = False,
 ) -> Response:
-    store, sorting = services_of(request).store, Sorting.parse(listed, INCIDENT_KEYS)
+    store = services_of(request).store
+    sorting = Sorting.parse(listed, INCIDENT_KEYS)
     chosen = {"kind": kind or None, "tool": tool or None, "lane": lane or None, "tenant": tenant or None}
     query = IncidentFilter(closed, kind=kind or None, tool=tool or None, lane=lane or None, tenant=tenant or None)
     query = replace(query, needs_attention=not kind, since_ms=listed.period.since_ms, until_ms=listed.period.until_ms)
@@ -65,7 +66,9 @@ def list_incidents(
 @router.get("/approvals")
 @router.get("/approvals.csv")
 def list_approvals(request: Request, listed: Listed, tool: str = "", closed: bool = False) -> Response:
-    store, sorting, period = services_of(request).store, Sorting.parse(listed, INCIDENT_KEYS), listed.period
+    store = services_of(request).store
+    sorting = Sorting.parse(listed, INCIDENT_KEYS)
+    period = listed.period
     query = IncidentFilter(
         closed, APPROVAL_INCIDENT, tool=tool or None, since_ms=period.since_ms, until_ms=period.until_ms
     )
@@ -86,7 +89,8 @@ def list_approvals(request: Request, listed: Listed, tool: str = "", closed: boo
 @router.get("/incidents/{incident_id}")
 def show_incident(request: Request, incident_id: str, advice: str = "") -> Response:
     detail = find_incident(request, incident_id)
-    incident, advisor = detail.row.incident, services_of(request).advisor
+    incident = detail.row.incident
+    advisor = services_of(request).advisor
     approval = parse_approval_request(incident)
     advised_id, proposals = request.app.state.advice.get(advice) or (None, None)
     options = offered_actions(request, Target.INCIDENT, incident.incident_id)

@@ -27,7 +27,8 @@ from amends.schemas.rules.operator_actions import TARGET
 router = APIRouter()
 
 _SPANS_MS = {"15m": 900_000, "1h": 3_600_000, "6h": 21_600_000, "24h": 86_400_000}
-_BARS_MAX, _CAUSES_SHOWN = 60, 20
+_BARS_MAX = 60
+_CAUSES_SHOWN = 20
 _YEAR_S = 31_536_000
 
 
@@ -76,7 +77,8 @@ def _can_retry_all(request: Request, row: CauseRow) -> bool:
 @router.get("/lanes")
 def show_lanes(request: Request, tool: str = "") -> Response:
     store = services_of(request).store
-    lanes, waiting = store.lanes(), store.waiting_undos(limit=50)
+    lanes = store.lanes()
+    waiting = store.waiting_undos(limit=50)
     pauses = {pause.name: pause for pause in store.pauses() if pause.scope == Target.TOOL}
     tools = sorted({tool.strip(), *pauses} - {""})
     return render_page(

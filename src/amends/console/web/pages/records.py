@@ -22,7 +22,9 @@ router = APIRouter()
 def list_dead_letters(
     request: Request, listed: Listed, tool: str = "", lane: str = "", settled: bool = False
 ) -> Response:
-    store, sorting, period = services_of(request).store, Sorting.parse(listed, DEAD_LETTER_KEYS), listed.period
+    store = services_of(request).store
+    sorting = Sorting.parse(listed, DEAD_LETTER_KEYS)
+    period = listed.period
     query = DeadLetterQuery(
         lane or None, tool or None, open_only=not settled, since_ms=period.since_ms, until_ms=period.until_ms
     )

@@ -21,7 +21,9 @@ from amends.schemas.topics import DAY_MS
 
 router = APIRouter()
 
-ROWS_SHOWN, CHARTS_MAX, CHARTED_DAYS_MAX = 100, 4, 400
+ROWS_SHOWN = 100
+CHARTS_MAX = 4
+CHARTED_DAYS_MAX = 400
 _CHARTED = {"recovered": ("Recovered", "good"), "lost": ("Left in effect", "plain"), "at_risk": ("At risk", "warn")}
 
 

@@ -42,7 +42,8 @@ class SelectionForm:
 async def _read_form(request: Request) -> SelectionForm:
     async with request.form(max_files=1, max_fields=MEMBERS_MAX, max_part_size=ID_LIST_BYTES_MAX) as form:
         fields = {name: value for name, value in form.items() if isinstance(value, str)}
-        rows, upload = tuple(each for each in form.getlist("ids") if isinstance(each, str)), form.get("file")
+        rows = tuple(each for each in form.getlist("ids") if isinstance(each, str))
+        upload = form.get("file")
         if isinstance(upload, UploadFile) and upload.filename:
             return SelectionForm(fields, rows, upload.filename, await upload.read())
         return SelectionForm(fields, rows, "", b"")
@@ -50,7 +51,8 @@ async def _read_form(request: Request) -> SelectionForm:
 
 def parse_selection(form: SelectionForm, at_ms: int) -> tuple[Selection, tuple[str, ...]]:
     """Return the selection, and notes on what was ignored in the ids. Raises InvalidFilterError."""
-    period, listed = _parse_period(form.fields, at_ms), _parse_ids(form)
+    period = _parse_period(form.fields, at_ms)
+    listed = _parse_ids(form)
     if period.since_ms is None and not listed.ids:
         raise InvalidFilterError(
             "A rewind needs a period or a list of ids." if "period" in form.fields else "No workflow was selected."
@@ -96,10 +98,8 @@ def preview_rewind(request: Request, who: Operator, form: Annotated[SelectionFor
         url = f"/rewinds/{services_of(request).rewinds.preview(selection, who.acting_name()).id}"
     except (InvalidFilterError, Refused, KafkaFault) as error:
         typed = {"pasted": "\n".join(form.rows), **form.fields}
-        notice, status = (
-            Notice("bad", "There is no preview.", str(error)),
-            503 if isinstance(error, KafkaFault) else 422,
-        )
+        notice = Notice("bad", "There is no preview.", str(error))
+        status = 503 if isinstance(error, KafkaFault) else 422
         return _render_form(request, typed, status=status, notice=notice, lost_file=form.file_name)
     if notes:
         return redirect_with_notice(request, url, Notice("warn", "About the ids:", " ".join(notes)))

@@ -24,7 +24,8 @@ from amends.schemas.rules.incident_decisions import is_same_person
 
 router = APIRouter()
 
-ROWS, EXAMPLES = 25, 3
+ROWS = 25
+EXAMPLES = 3
 STOP_POLLING = 286  # the status with which htmx applies an update and then ends the polling
 
 Limit = Annotated[int | None, Form(ge=1)]
@@ -46,7 +47,9 @@ def show_rewind(
     q: str = "",
     after: str | None = None,
 ) -> Response:
-    service, rewind, identity = services_of(request).rewinds, _find(request, rewind_id), identity_of(request)
+    service = services_of(request).rewinds
+    rewind = _find(request, rewind_id)
+    identity = identity_of(request)
     name = identity.name if identity else ""
     query = MemberQuery(state, cause, with_later=only == "later", cannot_undo=only == "cannot-undo", text=q.strip())
     examples: dict[str, MemberQuery] = {}
@@ -107,7 +110,8 @@ def start_rewind(
     limit: Limit = None,
     accept: Annotated[bool, Form()] = False,
 ) -> Response:
-    service, login = services_of(request).rewinds, request.app.state.access.record_login(who)
+    service = services_of(request).rewinds
+    login = request.app.state.access.record_login(who)
     return _change(
         request,
         rewind_id,
@@ -124,7 +128,8 @@ def pause_rewind(request: Request, rewind_id: str, who: Operator) -> Response:
 
 @router.post("/rewinds/{rewind_id}/continue")
 def continue_rewind(request: Request, rewind_id: str, who: Operator, limit: Limit = None) -> Response:
-    service, login = services_of(request).rewinds, request.app.state.access.record_login(who)
+    service = services_of(request).rewinds
+    login = request.app.state.access.record_login(who)
     return _change(request, rewind_id, lambda: service.resume(rewind_id, who.acting_name(), limit=limit, login=login))
 
 

@@ -39,7 +39,9 @@ _EVENTS_MAX = 50
 def list_workflows(request: Request, listed: Listed, q: str = "", state: str = "") -> Response:
     if state not in _STATES:
         raise HTTPException(400, f"{state!r} is not a workflow state. Choose one from the list of workflows.")
-    store, text, sorting = services_of(request).store, q.strip(), Sorting.parse(listed, WORKFLOW_KEYS)
+    store = services_of(request).store
+    text = q.strip()
+    sorting = Sorting.parse(listed, WORKFLOW_KEYS)
     period = listed.period
     query = replace(_STATES[state][1], text=text, started_since_ms=period.since_ms, started_until_ms=period.until_ms)
     if listed.is_download:

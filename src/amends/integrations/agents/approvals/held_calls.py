@@ -73,9 +73,11 @@ def build_pending(workflow_id: str, held: Held, *, has_waited: bool) -> Approval
 
 def read_requests(ledger: Ledger, steps: Iterable[HeldStep], known: Mapping[str, History]) -> list[RecordedRequest]:
     """Return the requests of those steps that have not withdrawn them. Blocks, to read the histories not `known`."""
-    found, requests = list[RecordedRequest](), {id: find_requests(history) for id, history in known.items()}
+    found = list[RecordedRequest]()
+    requests = {id: find_requests(history) for id, history in known.items()}
     for step in dict.fromkeys(steps):
-        id, first = step.workflow_id, step.workflow_offset
+        id = step.workflow_id
+        first = step.workflow_offset
         if id not in requests:
             requests[id] = find_requests(filter_by_run(ledger.history(id, first, NEWEST), first))
         if (latest := requests[id].get(step.step_id)) is not None:
@@ -87,7 +89,9 @@ class HeldCalls:
     """The waiting calls of an open run, by the model's tool-call id. Thread-safe."""
 
     def __init__(self, handle: WorkflowHandle, ledger: Ledger, settings: Settings) -> None:
-        self._handle, self._ledger, self._settings = handle, ledger, settings
+        self._handle = handle
+        self._ledger = ledger
+        self._settings = settings
         self._fresh: dict[str, HeldCall] = {}  # held by this run
         self._inherited: dict[str, HeldCall] = {}  # held by an earlier run, and not yet made again or declined
         self._asked: dict[str, str] = {}  # a digest of the tool and the arguments of each fresh call
@@ -105,7 +109,8 @@ class HeldCalls:
         found = read_requests(self._ledger, list_steps(listed), {self._handle.config.workflow_id: history})
         self._recorded = {each.step: each for each in found}
         self._undecided = {each.step for each in found if self._judge(each).state == "pending"}
-        self._declined, self._has_list = set(listed.declined), offset >= 0
+        self._declined = set(listed.declined)
+        self._has_list = offset >= 0
         for id, own_id, is_confirmed, steps in listed.calls:
             if held := {each.step: each.describe() for each in found if each.step in steps}:
                 self._inherited[id] = HeldCall(own_id, is_confirmed, held, listed.digests.get(id, ""))

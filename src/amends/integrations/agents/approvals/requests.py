@@ -116,7 +116,8 @@ def find_requests(history: History) -> dict[str, tuple[int, StepEvent]]:
 
 def judge_request(recorded: RecordedRequest, status: WorkflowEcho | StatusView | None, now_ms: int) -> ApprovalRequest:
     """Return a request with its state, given the latest status of its own workflow."""
-    request, event = recorded.describe(), recorded.event
+    request = recorded.describe()
+    event = recorded.event
     assert event.approval is not None
     if status is None or status.folded_to < recorded.offset:  # the processor has not seen the request yet
         return request if now_ms < event.timestamp_ms + event.approval.stands_ms else replace(request, state="expired")

@@ -85,7 +85,8 @@ def watch_approvals(
     def deliver() -> None:
         try:
             with closing(watch):
-                requests, is_cancelled = watch.wait(), watch.is_closed
+                requests = watch.wait()
+                is_cancelled = watch.is_closed
             if not is_cancelled:
                 callback(requests)
         except Exception:
@@ -102,7 +103,8 @@ class _Watch:
         check_id(workflow_id)
         within_ms = None if within is None else 0 if within == 0 else duration_ms(within)
         self._until_ms = None if within_ms is None else clock.elapsed_ms() + within_ms
-        self._id, self._runtime = workflow_id, recording_runtime(runtime)
+        self._id = workflow_id
+        self._runtime = recording_runtime(runtime)
         self._recorded: list[RecordedRequest] = []
         self._statuses: dict[str, WorkflowEcho] = {}
         self._following = ExitStack()
@@ -114,7 +116,8 @@ class _Watch:
         """Read the requests and subscribe to their workflows. Blocks."""
         if self._runtime is None:  # in off mode, nothing waits for an approval
             return
-        ledger, id = self._runtime.ledger, self._id
+        ledger = self._runtime.ledger
+        id = self._id
         with ExitStack() as following:
             following.callback(ledger.follow(id, self._observe))
             if (status := ledger.last_status(id)) is None:

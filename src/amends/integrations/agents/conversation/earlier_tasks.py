@@ -51,7 +51,8 @@ logger = logging.getLogger(__name__)
 
 THREADS_MAX = 10_000
 TASKS_PER_THREAD_MAX = 100
-POLL_MIN_MS, POLL_MAX_MS = 50, 1_000
+POLL_MIN_MS = 50
+POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
 WITHDRAWAL_MS = 5_000
 """How long the older of two tasks that start together waits for the younger, which gives up after `CANCELLATION_MS`."""
@@ -83,7 +84,10 @@ class EarlierTasks:
     """
 
     def __init__(self, handle: WorkflowHandle, ledger: Ledger, thread: str | None, within: Duration) -> None:
-        self._handle, self._ledger, self._thread, self._within_ms = handle, ledger, thread, duration_ms(within)
+        self._handle = handle
+        self._ledger = ledger
+        self._thread = thread
+        self._within_ms = duration_ms(within)
         self._id = handle.config.workflow_id
         self._statuses: dict[str, WorkflowEcho | None] = {}
         self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
@@ -344,7 +348,9 @@ class EarlierTasks:
             observe(self._statuses[id])
             following.callback(self._ledger.follow(id, observe))
             observe(self._ledger.last_status(id))  # it may have changed before `follow`
-            began_ms, within_ms, poll_ms = clock.elapsed_ms(), self._within_ms, POLL_MIN_MS
+            began_ms = clock.elapsed_ms()
+            within_ms = self._within_ms
+            poll_ms = POLL_MIN_MS
             while True:
                 changed.clear()
                 status = self._statuses[id] = max(reversed(seen), key=lambda each: each.folded_to)

@@ -26,7 +26,8 @@ def save_notes(handle: WorkflowHandle | None, build: Callable[[], Iterable[Note]
             handle.require_open()
     except AmendsError:
         return
-    config, status = handle.config, handle.status
+    config = handle.config
+    status = handle.status
     if status is None or status.phase is not Phase.RUNNING or handle.find_takeover():
         return
     for note in build():

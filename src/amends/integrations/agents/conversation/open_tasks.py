@@ -56,7 +56,9 @@ class OpenTasks:
     """
 
     def __init__(self, runtime: Runtime, running: list[str]) -> None:
-        self._ledger, self._must_claim, self._running = runtime.ledger, not runtime.can_acquire, running
+        self._ledger = runtime.ledger
+        self._must_claim = not runtime.can_acquire
+        self._running = running
 
     def search(self, thread: str, form: IdForm, agent: str, *, is_only_source: bool = False) -> dict[str, str]:
         """Return the task id for each open workflow of this agent and thread that is recent, or that ran here.
@@ -136,7 +138,8 @@ class OpenTasks:
     def _name_pause(self, status: WorkflowEcho, events: TaskEvents, *, must_be_kept: bool) -> str:
         """Return the owner of a pause. Beside 0.4.0, whose processors accept every resume, first win a claim to it."""
         if self._must_claim:
-            id, claim = status.workflow_id, uuid4().hex
+            id = status.workflow_id
+            claim = uuid4().hex
             event = WorkflowEvent(
                 id,
                 status.epoch,

@@ -70,7 +70,8 @@ class PausedCalls:
 
     def read(self, ledger: Ledger, task: WorkflowEcho, progress: Progress, *, overlaps: bool) -> None:
         """Read the calls of a task and of its child workflows that have not been rolled back. Blocks."""
-        statuses, seen = [task], {task.workflow_id}
+        statuses = [task]
+        seen = {task.workflow_id}
         calls: list[_EarlierCall] = []
         for status in statuses:  # The list grows.
             first = status.workflow_offset
@@ -109,7 +110,8 @@ class PausedCalls:
             return None
         earlier = [each for calls in list(self._calls.values()) for each in calls]
         arguments = decode_payload(encode_payload(dict(call.arguments)))
-        contract, visible = tool.contract, arguments.keys() - set(tool.shape.secrets)
+        contract = tool.contract
+        visible = arguments.keys() - set(tool.shape.secrets)
         is_once = declares_effects(contract) and contract.duplicates != ALLOW and not contract.repeatable
         for each in earlier if is_once else ():
             if each.overlaps and each.has(tool.name, arguments, visible):
@@ -167,7 +169,8 @@ def _build_duplicate_error(earlier: _EarlierCall) -> EarlierTaskOpen:
 
 
 def _build_error(earlier: _EarlierCall) -> EarlierTaskOpen:
-    task, state = earlier.task, earlier.progress
+    task = earlier.task
+    state = earlier.progress
     error = EarlierTaskOpen(
         f"{earlier.tool} was not called, because the thread's {state} task {task!r} has made that call too, and a "
         "rollback of that task would revert both."

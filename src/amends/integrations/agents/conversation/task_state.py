@@ -98,7 +98,8 @@ class TaskEvents:
 
     def _add_workflow_event(self, offset: int, event: WorkflowEvent) -> None:
         if offset == self.workflow_offset:
-            self._is_task, self._policy = UNDO_ABANDONED in event.attributes, _read_policy(event)
+            self._policy = _read_policy(event)
+            self._is_task = UNDO_ABANDONED in event.attributes
         if event.status is WorkflowStatus.STARTED:
             if offset == self.workflow_offset or event.attributes.get(ON_EXISTING) == RESUME:
                 self._change_owner(event)
@@ -122,19 +123,25 @@ class TaskEvents:
                 self._last = event
 
     def _change_owner(self, started: WorkflowEvent) -> None:
-        self.owner, self._lease_ms, self._last = started.instance, started.lease_ms, started
-        self.pause_reason, self.claim, self._is_announced = None, "", False
+        self.owner = started.instance
+        self._lease_ms = started.lease_ms
+        self._last = started
+        self.pause_reason = None
+        self.claim = ""
+        self._is_announced = False
         self.if_unanswered = None
 
     def _add_claim(self, note: Note, at_ms: int) -> None:
         is_claimable = self.is_kept if note.only_if_kept else self.pause_reason is not None
         if is_claimable and (not self.claim or at_ms - self._claimed_at_ms > CLAIM_LASTS_MS):
             self.turn += not self.claim
-            self.claim, self._claimed_at_ms = note.continued_by, at_ms
+            self.claim = note.continued_by
+            self._claimed_at_ms = at_ms
 
     def judge(self) -> TaskState:
         """Return the state of the task, whose status record shows it as running."""
-        last, failed_by = self._last, self._policy.failed_by
+        last = self._last
+        failed_by = self._policy.failed_by
         if last is None or not self._is_task or FailedBy.SILENCE not in failed_by:
             return TaskState.LEFT_OPEN
         if last.status is WorkflowStatus.FAILED:

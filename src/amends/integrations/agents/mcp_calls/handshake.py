@@ -30,9 +30,13 @@ from amends.schemas.serialization.codec import decode_as, encode
 from amends.tools.arguments.expressions import MISSING
 
 PREFIX = "dev.amends/"
-ASK, TICKET, REPORT = f"{PREFIX}ask", f"{PREFIX}ticket", f"{PREFIX}report"
-PLANNED, NOT_FORWARDED = 7301, 7302
-"""JSON-RPC error codes. Their `data` is a signed plan and a report."""
+ASK = f"{PREFIX}ask"
+TICKET = f"{PREFIX}ticket"
+REPORT = f"{PREFIX}report"
+# JSON-RPC error codes. Their `data` is a signed plan and a report.
+PLANNED = 7301
+NOT_FORWARDED = 7302
+
 
 UNRECORDED = "unrecorded"
 """In a ticket, in place of a before-image's digest: the caller needs neither a comparison nor a report."""

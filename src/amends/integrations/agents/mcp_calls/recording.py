@@ -75,7 +75,9 @@ class ProxiedCall:
     """One call whose server is behind the proxy. `invocation` is the model's tool call that makes it, if any."""
 
     def __init__(self, request: Request, handle: WorkflowHandle, invocation: ToolInvocation | None) -> None:
-        self._request, self._handle, self._invocation = request, handle, invocation
+        self._request = request
+        self._handle = handle
+        self._invocation = invocation
         self._is_models_tool = invocation is not None and request.is_all_of(invocation)
         self._started: StepEvent | None = None
         self._result: Any = None
@@ -92,7 +94,8 @@ class ProxiedCall:
             plan = handshake.read_plan(offer, ask, self._settings.secrets, clock.wall_ms())
         except InvalidTicketError as error:
             return await self._leave_to_proxy(str(error), is_undone=offer["undoes_on_disconnect"] is True)
-        contract, invocation = plan.contract, self._invocation
+        contract = plan.contract
+        invocation = self._invocation
         if contract is None or await self._is_recorded_by_caller(contract):
             if plan.rejection:
                 return self._request.build_result(plan.rejection, is_error=True)
@@ -182,13 +185,16 @@ class ProxiedCall:
 
     async def _record(self, plan: Plan, server: _Server) -> Status:
         """Make the call as one step, and keep what the client gets."""
-        request, invocation, contract = self._request, self._invocation, plan.contract
+        request = self._request
+        invocation = self._invocation
+        contract = plan.contract
         assert contract is not None
         assert server.latest is not None
         if invocation is not None and self._is_models_tool:
             contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
         arguments = request.arguments if plan.step_input is None else plan.step_input
-        self._contract, call = contract, Call(contract, b"", arguments)
+        call = Call(contract, b"", arguments)
+        self._contract = contract
         if invocation is not None:
             # An overwrite may have to restore a value, and a SQL statement may be a query.
             is_once = declares_effects(contract) and not contract.captures and plan.step_input is None
@@ -231,7 +237,8 @@ class ProxiedCall:
             note_event(self._invocation, self._handle, event, self._contract)
 
     def _replay(self, step: RecordedStep, call: Call) -> Report:
-        self._result, self._error = self._request.build_result(step.output), None
+        self._result = self._request.build_result(step.output)
+        self._error = None
         if self._invocation is not None:
             self._invocation.not_made(call, self._handle, None)
             if self._is_models_tool:

@@ -16,7 +16,8 @@ class Request:
     """A client's `tools/call`, which can be sent several times with different additions to its `_meta`."""
 
     def __init__(self, request: Any, send: Callable[[Any], Awaitable[Any]]) -> None:
-        self._request, self._send = request, send
+        self._request = request
+        self._send = send
         self._inner = getattr(request, "root", request)  # version 1 wraps each request
         params = self._inner.params.model_dump(by_alias=True, mode="json", exclude_none=True)
         self.tool: str = params["name"]
@@ -28,7 +29,8 @@ class Request:
         """Send the call, and return the client's result or raise its error."""
         if not added:
             return await self._send(self._request)
-        params, meta = self._inner.params, {**self.meta, **added}
+        params = self._inner.params
+        meta = {**self.meta, **added}
         params = params.model_copy(update={"meta": getattr(params, "Meta", dict)(**meta)})
         inner = self._inner.model_copy(update={"params": params})
         return await self._send(inner if self._inner is self._request else type(self._request)(inner))
@@ -44,7 +46,8 @@ class Request:
 
     def is_all_of(self, invocation: ToolInvocation) -> bool:
         """Return whether the model's tool is one that a framework has built to send this call and do nothing else."""
-        call, function = invocation.call, invocation.function
+        call = invocation.call
+        function = invocation.function
         if function is None:
             return self.has_name_of(call)
         # CrewAI cuts a long name short.

@@ -36,7 +36,9 @@ class CallIndex:
     ) -> None:
         self.journal = Journal()
         self.of_task: Repeats = Repeats(workflow_id, None if shared is None else shared.of_task)
-        self._handle, self._parent, self._shared = handle, parent, shared
+        self._handle = handle
+        self._parent = parent
+        self._shared = shared
         self.returned_errors: ReturnedErrors | None = None
         if handle is not None and handle.is_enforced:
             self.returned_errors = ReturnedErrors(handle, self.journal, parent.returned_errors if parent else None)
@@ -48,7 +50,9 @@ class CallIndex:
     def identify(self, call: Call, turn: str | None) -> Call:
         """Return the call, with an id of its own if it is a rewrite or a retry after an error in words."""
         assert self._handle is not None
-        contract, id, own = call.contract, call.tool_call_id, None
+        contract = call.contract
+        id = call.tool_call_id
+        own = None
         if id and contract.captures and contract.duplicates == RESULT:
             own = _name_rewrite(self.journal.calls(), id, self._handle.digest(call))
         if own is None and id and self.journal.has_error_text and contract.duplicates != REFUSE:
@@ -58,7 +62,9 @@ class CallIndex:
 
     def check_effect(self, call: Call, proceed: Callable[[Call, str], CallFlow]) -> CallFlow:
         """Return the flow of a call. `proceed` also receives why a recorded result may be out of date, or ""."""
-        contract, handle, changes = call.contract, self._handle, self.journal.changes
+        contract = call.contract
+        handle = self._handle
+        changes = self.journal.changes
         may_repeat = call.tool_call_id and call.call_id is None and contract.duplicates != ALLOW
         is_known = may_repeat and not contract.repeatable and changes.has_tool(contract.tool_name)
         if not is_known or handle is None or not handle.is_enforced:
@@ -109,7 +115,8 @@ def _name_rewrite(every: Sequence[CallRecord], tool_call_id: str, digest: str) -
 
     The third of the writes A, B, A is not a repeat: answering it from the record would leave B in place.
     """
-    calls, own = [call for call in every if call._overwrites], f"{tool_call_id}#{digest}"
+    calls = [call for call in every if call._overwrites]
+    own = f"{tool_call_id}#{digest}"
     equal = [call for call in calls if call._digest == digest]
     if not equal or any(call._call_id == tool_call_id for call in equal):
         return None
@@ -127,7 +134,8 @@ def _name_retry(calls: Sequence[CallRecord], tool_call_id: str, digest: str, tur
     The tool has told the model that it failed, so the retry runs as it would without amends. The earlier tries stay
     unknown. A try that gave no answer, as after a timeout, still prevents a retry.
     """
-    equal, own = [call for call in calls if call._digest == digest], f"{tool_call_id}#again"
+    equal = [call for call in calls if call._digest == digest]
+    own = f"{tool_call_id}#again"
     if any(call._call_id == own for call in equal):
         return own
     tries = [call for call in equal if call._is_error_text and call.took_effect is None]

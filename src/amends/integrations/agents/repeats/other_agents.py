@@ -68,7 +68,8 @@ class Repeats:
     """One run's view of the calls of its task. Each method is atomic enough for parallel calls, so there is no lock."""
 
     def __init__(self, workflow_id: str, parent: Repeats | None) -> None:
-        self._id, self._parent = workflow_id, parent
+        self._id = workflow_id
+        self._parent = parent
         self._lineage: frozenset[str] = frozenset({workflow_id, *(parent._lineage if parent else ())})
         self._calls: list[DoneCall] = parent._calls if parent else []
         self._undoing: set[str] = parent._undoing if parent else set()  # the `agent_tool` of each undo
@@ -105,19 +106,22 @@ class Repeats:
                 self._undoing.add(contract.undo.agent_tool)
                 self._undoable.update((contract.tool_name, *contract.undo.covers))
         names = {tool.entry.name, *(each.tool_name for each in contracts), *(each.tool for each in records)}
-        is_undoing, is_undoable = not names.isdisjoint(self._undoing), not names.isdisjoint(self._undoable)
+        is_undoing = not names.isdisjoint(self._undoing)
+        is_undoable = not names.isdisjoint(self._undoable)
         overwrites = any(each.captures for each in contracts)
         for each in tuple(self._calls) if is_undoing or is_undoable or overwrites else ():
             is_opposite = (is_undoing and each.tool in self._undoable) or (is_undoable and each.tool in self._undoing)
             if not each.is_in_doubt and (is_opposite or (overwrites and each.overwrites)):
-                each.is_in_doubt, each.is_saved = True, False
+                each.is_in_doubt = True
+                each.is_saved = False
 
     def note_success(self, tool: KnownTool, call: ToolCall, value: Any, records: Iterable[CallRecord]) -> None:
         """Remember a call of this run."""
         if _can_repeat(tool):
             done = DoneCall(tool.entry.tool.name, self._id, self._id, call.arguments, value)
             done.records = tuple(each for each in records if not each._is_handled)
-            done.secrets, done.overwrites = _find_secrets(tool), bool(tool.entry.contract.captures)
+            done.secrets = _find_secrets(tool)
+            done.overwrites = bool(tool.entry.contract.captures)
             self._warn_if_made_twice(done)
             self._calls.append(done)
 
@@ -151,7 +155,8 @@ class Repeats:
         """Note that this sub-agent has succeeded, so that its calls now belong to its parent."""
         for each in tuple(self._calls):
             if each.holder == self._id and self._parent is not None:
-                each.holder, each.is_saved = self._parent._id, False
+                each.holder = self._parent._id
+                each.is_saved = False
 
     def take_unsaved(self) -> list[Note]:
         """Return the notes that save this run's calls since the last time."""

@@ -26,7 +26,9 @@ from amends.schemas.payload.placeholders import UnreadablePayload
 from amends.schemas.rules.data_flow import deciding, newly_made, target_of, values_in
 from amends.tools.arguments.expressions import paths_read
 
-_OVERWRITTEN, _UNDONE, _IN_DOUBT = "overwritten", "undone", "in doubt"
+_OVERWRITTEN = "overwritten"
+_UNDONE = "undone"
+_IN_DOUBT = "in doubt"
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +54,8 @@ class Attempt:
 
     def is_undone_by(self, other: Attempt) -> bool:
         """Return whether `other` calls the `agent_tool` of this call's undo on its whole target."""
-        undo, outcome = self.contract.undo, self.outcome
+        undo = self.contract.undo
+        outcome = self.outcome
         if undo is None or outcome is None or undo.agent_tool != other.contract.tool_name:
             return False
         arguments = outcome.undo_arguments or self.started.undo_arguments or b"{}"
@@ -74,7 +77,8 @@ class Changes:
     def end(self, event: StepEvent) -> None:
         """Apply the outcome of an attempt."""
         if (attempt := self._attempts.get(event.attempt)) is not None and not attempt.succeeded:
-            attempt.outcome, attempt.is_reported = event, False
+            attempt.outcome = event
+            attempt.is_reported = False
 
     def drop(self, attempt: str) -> None:
         """Forget an attempt that was not made."""
@@ -102,7 +106,8 @@ class Changes:
         own = [each for each in tuple(self._attempts.values()) if each.succeeded]
         undoing = {each.contract.undo.agent_tool for each in (*own, other) if each.contract.undo is not None}
         for each in own:
-            step, before = each.started.step_id, self._changes.get(each.started.step_id)
+            step = each.started.step_id
+            before = self._changes.get(each.started.step_id)
             if each.started.timestamp_ms > other.started.timestamp_ms:
                 continue
             if is_kept and other.succeeded and (each.is_undone_by(other) or other.is_undone_by(each)):
@@ -130,7 +135,8 @@ class Changes:
 
         A call that must run again gets a call id of its own. `inherited` holds the steps of earlier runs.
         """
-        contract, own = call.contract, f"{call.tool_call_id}#{digest}"
+        contract = call.contract
+        own = f"{call.tool_call_id}#{digest}"
         equal = [each for each in tuple(self._attempts.values()) if each.started.call_digest == digest]
         ids = [each.started.call_id for each in equal]
         if own in ids:
@@ -181,7 +187,8 @@ def _check_value(call: Call, last: Attempt, bytes_max: int) -> Generator[Effect,
         current = encode_after_image(read.value, bytes_max)
         if current is None:
             return None
-        now, then = decode_payload(current), decode_payload(written)
+        now = decode_payload(current)
+        then = decode_payload(written)
         return bool(now == then) and canonical_digest(now) == canonical_digest(then)
     except UnreadablePayload:
         return None

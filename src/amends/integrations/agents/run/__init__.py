@@ -53,7 +53,8 @@ class Run:
         self, protection: object, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
     ) -> None:
         self._context = RunContext(self, protection, adapter, settings, toolbox, request)
-        self._reports, self.is_sub_agent = self._context.reports, self._context.is_sub_agent
+        self._reports = self._context.reports
+        self.is_sub_agent = self._context.is_sub_agent
 
     def __repr__(self) -> str:
         return f"<Run {self.workflow_id!r}: {self.outcome or 'not ended'}>"
@@ -259,7 +260,8 @@ class Run:
         return build_reply(await self._call(ASYNC, call, invoke))
 
     async def _call(self, mode: Mode, call: ToolCall, invoke: Callable[..., Any]) -> ToolInvocation | Answer:
-        run, id = self._context, call.id or ""
+        run = self._context
+        id = call.id or ""
         self.skipped(call.id, call.name)
         if run.kind is Kind.REPEATED_ID and self._may_have_effects(call):
             why = REPEATED_ID.format(self.workflow_id, "has succeeded")
@@ -398,7 +400,9 @@ class Run:
 
         Only then does a child pause its parent for an operator. Any other child would do its work a second time.
         """
-        run, outer, call = self._context, self._context.outer, self._context.outer_call
+        run = self._context
+        outer = self._context.outer
+        call = self._context.outer_call
         is_resumable = outer is not None and not outer.would_restart and isinstance(outer.adapter, type(run.adapter))
         if is_resumable and run.is_child and call is not None:
             self._reports.is_checkpointed = True

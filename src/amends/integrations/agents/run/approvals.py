@@ -147,7 +147,9 @@ def awaits_operator(run: RunContext, cause: BaseException | None) -> bool:
 
 def hold_in_parent(run: RunContext) -> bool:
     """Let the parent wait for a child's requests too. Return False if there is no parent or no request."""
-    outer, call, id = run.outer, run.outer_call, run.workflow.id
+    outer = run.outer
+    call = run.outer_call
+    id = run.workflow.id
     if outer is None or outer.held is None or not run.is_child or run.held is None or not run.held.fresh:
         return False
     steps = {step._replace(child=id): request for step, request in run.held.fresh.items()}

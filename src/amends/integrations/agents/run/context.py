@@ -52,17 +52,26 @@ class RunContext:
     def __init__(
         self, run: Any, protection: Any, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
     ) -> None:
-        self.run, self.protection = run, protection
-        self.adapter, self.settings, self.toolbox, self.request = adapter, settings, toolbox, request
-        self.state, self.kind = State.NEW, Kind.RESUME if request.resuming else Kind.FIRST
-        self.reports, self.children, self.names = Reports(), Children(), CallNames()
+        self.run = run
+        self.protection = protection
+        self.adapter = adapter
+        self.settings = settings
+        self.toolbox = toolbox
+        self.request = request
+        self.state = State.NEW
+        self.kind = Kind.RESUME if request.resuming else Kind.FIRST
+        self.reports = Reports()
+        self.children = Children()
+        self.names = CallNames()
         self.calls: Calls | None = None
         self.held: HeldCalls | None = None
         self.earlier: EarlierTasks | None = None
         self.report: Story | None = None
         self.found_pause: str | None = None
         self.found_success: PreparedSuccess | None = None
-        self.task, self.previous, self.note = request.task, request.previous, ""
+        self.task = request.task
+        self.previous = request.previous
+        self.note = ""
         outer, call = position.get() or (None, None)
         self.outer_call: ToolInvocation | None = call
         self.outer: RunContext | None = outer
@@ -76,8 +85,12 @@ class RunContext:
 
     def _choose_id(self) -> str:
         """Return the workflow's id, decide what happens if it is in use, and tell the outer run of it."""
-        request, outer, call, chosen = self.request, self.outer, self.outer_call, self.settings.workflow_id
-        given, own = request.workflow_id, task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
+        request = self.request
+        outer = self.outer
+        call = self.outer_call
+        chosen = self.settings.workflow_id
+        given = request.workflow_id
+        own = task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
         if call is not None:
             call.children += 1
         if outer is not None and self.is_sub_agent and request.resuming:  # a tool may answer its sub-agent's pause
@@ -87,12 +100,14 @@ class RunContext:
             self.message = ""
         if self.message:
             self.task = next(name_tasks(self.message))
-            self.options["on_existing"], own = "refuse", self.name_task(self.task)
+            own = self.name_task(self.task)
+            self.options["on_existing"] = "refuse"
         elif given is None and chosen is None and outer is not None and self.is_child:
             if call is not None and call.call.id:
                 own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
             own = join_id(outer.workflow.id, own)
-            self.options["on_existing"], self.previous = "resume", None  # the parent decides whether it can be resumed
+            self.options["on_existing"] = "resume"
+            self.previous = None  # the parent decides whether it can be resumed
         elif request.resuming:
             self.options["on_existing"] = "resume_only"
         elif request.task is not None and not isinstance(chosen, str):
@@ -261,7 +276,8 @@ class RunContext:
 
 class _Active:
     def __init__(self, run: RunContext, binding: Binding) -> None:
-        self._run, self._binding = run, binding
+        self._run = run
+        self._binding = binding
 
     def __enter__(self) -> None:
         self._binding.__enter__()

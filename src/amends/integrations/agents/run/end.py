@@ -89,12 +89,18 @@ class _End:
     """The end of one run. `error` is the framework's exception."""
 
     def __init__(self, run: RunContext, error: BaseException | None) -> None:
-        self._run, self._error, self._calls = run, error, run.open_calls()
-        self._reports, self._settings, self._workflow = run.reports, run.settings, run.workflow
+        self._run = run
+        self._error = error
+        self._calls = run.open_calls()
+        self._reports = run.reports
+        self._settings = run.settings
+        self._workflow = run.workflow
         self._remark = ""  # for the caller, on why the task was not kept open or is kept open for a short time
 
     async def finish(self, mode: Mode) -> None:
-        run, workflow, settings = self._run, self._workflow, self._settings
+        run = self._run
+        workflow = self._workflow
+        settings = self._settings
         cause: Cause = self._find_cause()
         try:
             if isinstance(cause, Exception | None):  # a cancelled run must not wait
@@ -133,20 +139,26 @@ class _End:
 
     def _find_cause(self) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""
-        run, error, reason = self._run, self._error, self._reports.pause_reason
+        run = self._run
+        error = self._error
+        reason = self._reports.pause_reason
         if run.earlier is not None and not run.children.stopped:  # those are settled before the verdict
             run.earlier.close()
         if error is not None and run.adapter.judge_error(error) is Verdict.CONTROL:
-            self._reports.pause_reason, error = reason or "interrupt", None
+            self._reports.pause_reason = reason or "interrupt"
+            error = None
         elif error is not None and self._is_rejected_resume(error):
             error.add_note(f"amends: nothing has run, so workflow {run.workflow.id!r} is still paused.")
-            self._reports.pause_reason, error = "its last resume was rejected", None
+            self._reports.pause_reason = "its last resume was rejected"
+            error = None
         if error is None or isinstance(error, Exception):
             error = run.stopped or error or self._find_bypass() or approvals.find_unreported_pause(run)
-        cause, reason = approvals.fail_if_overdue(run, error), self._reports.pause_reason
+        cause = approvals.fail_if_overdue(run, error)
+        reason = self._reports.pause_reason
         awaits_operator = approvals.awaits_operator(run, cause)
         if (awaits_operator or (cause is None and reason is not None)) and (why := self._why_cannot_pause()):
-            cause, awaits_operator = ValueError(f"{why}. The run has failed instead of pausing."), False
+            cause = ValueError(f"{why}. The run has failed instead of pausing.")
+            awaits_operator = False
         if not (awaits_operator and approvals.hold_in_parent(run)):
             run.stop_parent(cause)
         if awaits_operator:
@@ -161,7 +173,8 @@ class _End:
 
     def _prepare_resume(self, pause_reason: str | None, *, is_stopped: bool) -> None:
         """Leave a run that was cancelled or is paused in a state from which it can be resumed."""
-        run, is_pausing = self._run, pause_reason is not None
+        run = self._run
+        is_pausing = pause_reason is not None
         if (is_stopped or is_pausing) and (runtime := run.find_runtime()) is not None:
             runtime.run_outside_collection(
                 lambda: self._save_for_resume(is_pausing=is_pausing, has_answered=is_pausing)
@@ -202,7 +215,8 @@ class _End:
 
     def _save_for_resume(self, *, is_pausing: bool, has_answered: bool) -> None:
         """Record what a process that resumes the run cannot learn from its steps. Never waits."""
-        run, reports = self._run, self._reports
+        run = self._run
+        reports = self._reports
         notes = run.children.build_notes(is_pausing=is_pausing)
         if has_answered and run.message:
             notes.append(Note(answered=run.message))
@@ -219,7 +233,8 @@ class _End:
 
     def _is_rejected_resume(self, error: BaseException) -> bool:
         """Return whether the framework has raised before it did anything, and so still waits at its interrupt."""
-        run, reports = self._run, self._reports
+        run = self._run
+        reports = self._reports
         was_interrupted = run.found_pause is not None and not run.found_pause.startswith(REASON)
         is_untouched = was_interrupted and run.adapter.reports_progress and not reports.has_progressed
         return is_untouched and isinstance(error, Exception) and run.stopped is None and not reports.is_cancelled
@@ -420,7 +435,8 @@ class _End:
         return {step.step_id for step in status.steps if step.step_id in status.abandoned and not step.is_open}
 
     def _notify(self) -> None:
-        run, id = self._run, self._workflow.id
+        run = self._run
+        id = self._workflow.id
         if run.earlier is not None:
             run.earlier.close()
         if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded):
@@ -442,7 +458,9 @@ class _End:
 
     def _raise_for(self, cause: Cause) -> None:
         """Raise what the caller must get, unless that is the framework's own error."""
-        run, report, id = self._run, self._run.report, self._workflow.id
+        run = self._run
+        report = self._run.report
+        id = self._workflow.id
         if report is not None and (
             isinstance(cause, str) or (isinstance(cause, WorkflowTurned) and cause.workflow_id == id)
         ):
@@ -470,16 +488,20 @@ class _End:
 
     def _hand_over(self) -> list[str]:
         """Give the calls of a run that has succeeded to its parent, and return the tools that count there."""
-        outer, outermost, toolbox = self._run.outer, self._settings.outermost, self._run.toolbox
+        outer = self._run.outer
+        outermost = self._settings.outermost
+        toolbox = self._run.toolbox
         self._calls.index.hand_over(is_parent_running=outer is not None and not outer.has_ended)
         if outer is None or outermost is None or outer.has_ended:
             return []
-        calls, parent_calls = self._calls.journal.calls(), outer.open_calls().journal.calls()
+        calls = self._calls.journal.calls()
+        parent_calls = outer.open_calls().journal.calls()
         has_rule = outermost.succeeded is not None or outermost.keep_open is not None
         return find_credits(calls, parent_calls, toolbox.required(), toolbox.alternatives(), has_rule=has_rule)
 
     def _credit_parent(self, tools: list[str]) -> None:
-        outer, call = self._run.outer, self._run.outer_call
+        outer = self._run.outer
+        call = self._run.outer_call
         assert outer is not None
         child = hashlib.sha256(self._workflow.id.encode()).hexdigest()[:16]
         with outer.active():

@@ -130,7 +130,8 @@ def _leave_ended_task(run: RunContext) -> None:
 
 async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> None:
     """Enter the task that is kept open for this run, or else its own. Add the thread's `running` tasks to that list."""
-    may_continue, discards = run.may_continue, run.reports.discards_pause and run.previous
+    may_continue = run.may_continue
+    discards = run.reports.discards_pause and run.previous
     runtime = run.find_runtime() if run.message or may_continue or discards else None
     if runtime is not None and runtime.settings.mode == "enforce":
         if run.message:
@@ -147,7 +148,10 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> Non
             except WorkflowTurned:  # its pause has just ended, so a new task begins, whose model is told why
                 run.previous = kept.task
             else:
-                run.workflow, run.kind, run.task, run.previous = resumed, Kind.NEXT_TURN, kept.task, None
+                run.workflow = resumed
+                run.kind = Kind.NEXT_TURN
+                run.task = kept.task
+                run.previous = None
                 return
     await mode.enter(run.workflow)
 
@@ -192,7 +196,9 @@ def _note_discarded(run: RunContext, id: str) -> None:
 
 def _find_kept_task(run: RunContext, runtime: Runtime, running: list[str]) -> KeptTask | None:
     """Return the thread's task that is kept open. Blocks."""
-    open_tasks, thread, form = OpenTasks(runtime, running), run.request.thread, run.id_form
+    open_tasks = OpenTasks(runtime, running)
+    thread = run.request.thread
+    form = run.id_form
     tasks = {run.name_task(task): task for task in (run.previous, run.message and run.task) if task}
     if run.request.may_be_unsaved and thread and form is not None:
         agent = runtime.settings.agent_id if run.options.get("agent") is None else run.options["agent"]
@@ -202,7 +208,8 @@ def _find_kept_task(run: RunContext, runtime: Runtime, running: list[str]) -> Ke
 
 def _explain_rollback(run: RunContext, error: WorkflowTurned) -> RolledBack:
     """Return the error for a run whose own workflow has been rolled back. Blocks."""
-    id, run.report = run.workflow.id, run.look_up_report() or build_bare_report(error)
+    id = run.workflow.id
+    run.report = run.look_up_report() or build_bare_report(error)
     run.notice.undone_before[id] = run.report
     message = (
         f"workflow {id!r} has been rolled back, so the run cannot be resumed: its checkpoint describes effects that "
@@ -220,7 +227,9 @@ def _explain_rollback(run: RunContext, error: WorkflowTurned) -> RolledBack:
 def _set_up(run: RunContext) -> None:
     """Create the parts of a run whose workflow is open."""
     run.move(State.RUNNING)
-    runner, handle, runtime = unbind(run.workflow), handle_of(run.workflow), run.find_runtime()
+    runner = unbind(run.workflow)
+    handle = handle_of(run.workflow)
+    runtime = run.find_runtime()
     above = None if run.outer is None else run.outer.calls
     parent, shared = (above.index if above and wanted else None for wanted in (run.is_child, run.is_sub_agent))
     index = CallIndex(run.workflow.id, handle, parent, shared)
@@ -247,17 +256,20 @@ def _read_history(run: RunContext) -> None:
     Raises:
         Rejected: The run answers a pause that the task has left behind.
     """
-    calls, runtime = run.open_calls(), run.find_runtime()
+    calls = run.open_calls()
+    runtime = run.find_runtime()
     assert calls.handle is not None and run.held is not None and runtime is not None  # noqa: PT018 - it is recorded
     history = calls.handle.read_earlier_events()
     events = [event for _, event in history]
     run.held.load(history)
     if run.is_resuming:  # a run that begins again cannot recognise its responses, so their ids must match
-        before, own = TaskEvents(history[0][0]), calls.handle.config.instance
+        before = TaskEvents(history[0][0])
+        own = calls.handle.config.instance
         before.add(tuple(each for each in history if getattr(each[1], "instance", "") != own))
         run.names.ids.load(events)
         calls.load_invalid(read_notes(events), is_new_message=run.kind is Kind.NEXT_TURN)
-        run.names.message, run.found_pause = before.next_turn, before.pause_reason
+        run.names.message = before.next_turn
+        run.found_pause = before.pause_reason
         run.found_success = before.if_unanswered
         if run.kind is Kind.RESUME and name_pause(before.turn, run.reports.resumed_response) in before.answered:
             raise build_answered_error(run.workflow.id, "pause")

@@ -21,7 +21,8 @@ class AgentRuns:
     """
 
     def __init__(self, adapter: type[Adapter], own: Protection | None = None, *, is_automatic: bool = True) -> None:
-        self.own, self.is_automatic = own, is_automatic
+        self.own = own
+        self.is_automatic = is_automatic
         self._adapter = adapter
         self._runs: WeakSet[Run] = WeakSet()
 

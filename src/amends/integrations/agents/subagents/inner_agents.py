@@ -24,7 +24,8 @@ def find_inner(
     """
     inner: list[AgentTools] = []
     protections: list[Protection] = []
-    agents, seen = list(called), set[tuple[str | None, int]]()
+    agents = list(called)
+    seen = set[tuple[str | None, int]]()
     for caller, agent in agents:  # The list grows.
         if (caller, id(agent)) in seen:
             continue

@@ -34,7 +34,8 @@ def check_credentials(plan: Any) -> str | None:
     if sender is None:
         create_own_client("sts", None).get_caller_identity()
         return None
-    service, arguments = sender.client.meta.service_model.service_name, plan.calls[0].arguments
+    service = sender.client.meta.service_model.service_name
+    arguments = plan.calls[0].arguments
     chosen = _choose_read(sender.client, plan.calls[0].tool.rpartition(".")[2], arguments)
     if chosen is None:
         return None if find_account(sender.client) else "STS did not accept the credentials, or could not be reached"

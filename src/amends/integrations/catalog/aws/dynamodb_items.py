@@ -104,7 +104,8 @@ class _Write:
 
 def read_items(**call: Any) -> Image:
     """Capture the items that the call writes, with strongly consistent reads."""
-    writes, sender = _list_writes(call), current_sender.get()
+    writes = _list_writes(call)
+    sender = current_sender.get()
     keys, items = _read(call, writes)
     if sender is None:
         return _describe_for_comparison(writes, items)
@@ -139,7 +140,8 @@ def restore_items(step: Step) -> Undone | InUse:
 
 
 def _restore_once(step: Step) -> Undone | InUse:
-    writes, forced = _list_writes(step.input), is_forced()
+    writes = _list_writes(step.input)
+    forced = is_forced()
     keys, items = _read(step.input, writes)
     before = _read_before_image(step, writes)
     written = _read_after_image(step, writes, before)
@@ -173,7 +175,8 @@ def are_items_restored(step: Step) -> Undone | StillThere | Unknown:
     if current_step().reported_done:  # DynamoDB has acknowledged the conditional write
         return Undone()
     writes = _list_writes(step.input)
-    before, items = _read_before_image(step, writes), _read(step.input, writes)[1]
+    before = _read_before_image(step, writes)
+    items = _read(step.input, writes)[1]
     if any("Counters" in each for each in before):
         return Unknown("an earlier attempt may have subtracted from the counter, and its value does not show that")
     if _is_unchanged(writes, before, items):

@@ -86,7 +86,9 @@ def build_restore(key: Item, before: Item | None, after: Item | None) -> Request
     """Return the write that turns the whole item `after` into `before`, or None if they are equal."""
     if before == after:
         return None
-    builder, old, new = _Builder(), before or {}, after or {}
+    builder = _Builder()
+    old = before or {}
+    new = after or {}
     changed = sorted(name for name in {*old, *new} - {*key} if old.get(name) != new.get(name))
     for name in key:
         builder.require_value((name,), new.get(name))
@@ -108,17 +110,20 @@ def build_reversal(
         image: The update's before-image.
         forced: Whether to overwrite other writers' values in the attributes that the update changed.
     """
-    before, builder = image["Attributes"], _Builder()
+    before = image["Attributes"]
+    builder = _Builder()
     if item is None and before is None:
         return None
-    old, written = before or {}, update.predict(before)
+    old = before or {}
+    written = update.predict(before)
     changed = [path for path in update.compared if old.get(label(path)) != written.get(label(path))]
     expected = (update.project(item) or {}) if forced else written
     for name, value in key.items():
         builder.require_value((name,), None if forced and item is None else value)
     removed = set()
     for path in changed:
-        was, now = old.get(label(path)), expected.get(label(path))
+        was = old.get(label(path))
+        now = expected.get(label(path))
         if path in update.members:
             _restore_members(builder, path, was, written.get(label(path)))
             is_emptied = find_value(item, path) == now
@@ -128,7 +133,8 @@ def build_reversal(
         if was is None and is_emptied:
             removed.add(path)
     for path, counter in update.counters.items():
-        was, now = image["Counters"].get(label(path)), find_value(item, path)
+        was = image["Counters"].get(label(path))
+        now = find_value(item, path)
         left = as_number(compute_left(counter, was))
         if was is None and now == left:
             builder.replace(path, now, None)

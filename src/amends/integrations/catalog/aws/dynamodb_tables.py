@@ -46,7 +46,8 @@ def delete_table(step: Step) -> Undone | AlreadyUndone | InUse:
         if step.input["aws"]["account"] is None:
             return check_unused("the table", lambda: [_MAY_BE_ELSEWHERE], may_lag=False) or AlreadyUndone()
         return AlreadyUndone("the table no longer exists")
-    api, name = Api("dynamodb", step.input["aws"]), step.input["TableName"]
+    api = Api("dynamodb", step.input["aws"])
+    name = step.input["TableName"]
     if in_use := check_unused(f"the table {name}", lambda: _list_uses(api, step.input, step.output), may_lag=False):
         return in_use
     api("delete_table", TableName=name)
@@ -94,7 +95,8 @@ def _read_indexes(table: Mapping[str, Any]) -> dict[str, Any]:
 
 def _is_there(step: Step) -> bool:
     """Return whether the call's own table exists, and not a later one of the same name."""
-    table, created = _describe(step.input), step.output["TableDescription"]
+    table = _describe(step.input)
+    created = step.output["TableDescription"]
     identity = "TableId" if "TableId" in created else "CreationDateTime"
     return table is not None and table["TableStatus"] != "DELETING" and table.get(identity) == created.get(identity)
 

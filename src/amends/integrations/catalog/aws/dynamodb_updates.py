@@ -165,7 +165,8 @@ def as_number(number: Decimal) -> Value:
 
 
 def _list_required(request: Mapping[str, Any]) -> set[Path]:
-    names, condition = request.get("ExpressionAttributeNames", {}), request.get("ConditionExpression", "")
+    names = request.get("ExpressionAttributeNames", {})
+    condition = request.get("ConditionExpression", "")
     texts = [left or right for left, right in _EQUALITY.findall(condition)] if isinstance(condition, str) else []
     expected = request.get("Expected", {}).items()
     legacy = {(name,) for name, each in expected if each.get("ComparisonOperator", "EQ") == "EQ"}
@@ -227,7 +228,8 @@ def _as_set(kind: str, members: set[Any]) -> Value | None:
 def _compute(action: _Action, item: Item) -> Value | None:
     if action.verb == "SET":
         return _evaluate(action.operand, item)
-    current, [(kind, content)] = find_value(item, action.path), action.operand.items()
+    current = find_value(item, action.path)
+    [(kind, content)] = action.operand.items()
     if kind in ("N", "L"):  # `AttributeUpdates` can also add to a list
         function = _Function("+" if kind == "N" else "list_append", (action.path, action.operand))
         return dict(action.operand) if current is None else _evaluate(function, item)
@@ -245,7 +247,8 @@ def _evaluate(operand: Any, item: Item) -> Value:
     first, second = operand.operands
     if operand.name == "if_not_exists":
         return find_value(item, first) or _evaluate(second, item)
-    left, right = _evaluate(first, item), _evaluate(second, item)
+    left = _evaluate(first, item)
+    right = _evaluate(second, item)
     if operand.name == "list_append":
         return {"L": left["L"] + right["L"]}
     return as_number((EXACT.add if operand.name == "+" else EXACT.subtract)(Decimal(left["N"]), Decimal(right["N"])))
@@ -253,7 +256,8 @@ def _evaluate(operand: Any, item: Item) -> Value:
 
 def _store(item: Item, path: Path, value: Value | None) -> None:
     """Set the value at a path, or remove it. An index past the end of a list appends."""
-    parent, last = find_value(item, path[:-1]) or {}, path[-1]
+    parent = find_value(item, path[:-1]) or {}
+    last = path[-1]
     if isinstance(last, int):
         parent["L"][last : last + 1] = [] if value is None else [value]
         return

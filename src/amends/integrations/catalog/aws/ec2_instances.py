@@ -40,14 +40,17 @@ from amends.integrations.outgoing.boto.locations import Finding, current_sender
 from amends.integrations.outgoing.boto.origins import read_time
 from amends.tools import Absent, Accepted, InUse, Present, Step, StillThere, Undone, Unknown, current_step
 
-_ON, _OFF, _GONE = ("pending", "running"), ("stopping", "stopped"), ("shutting-down", "terminated")
+_ON = ("pending", "running")
+_OFF = ("stopping", "stopped")
+_GONE = ("shutting-down", "terminated")
 _FILTER_VALUES_MAX = 200
 _FOLLOWING = "following"  # beside the instances' states in a before-image: see `follows_own_switch`
 
 
 def read_launched(**call: Any) -> dict[str, Any]:
     """Capture the instances that the caller's own token has launched before. EC2 would return them again."""
-    api, sender = Api("ec2", call["aws"]), current_sender.get()
+    api = Api("ec2", call["aws"])
+    sender = current_sender.get()
     token = "" if sender is None else sender.token
     states = _index_states(_list_by_token(api, call, token) if token else [])
     review_response(functools.partial(_review_launch, states))
@@ -80,7 +83,8 @@ def find_launched(step: Step) -> Present | Absent:
 
 def terminate(step: Step) -> Undone | Accepted | InUse:
     """Terminate the instances that the call launched. Their security groups stay in use until that has finished."""
-    api, ids = Api("ec2", step.input["aws"]), _list_launched(step)
+    api = Api("ec2", step.input["aws"])
+    ids = _list_launched(step)
     states = read_settled(step, lambda: _read_states(api, ids), lambda found: len(found) == len(ids))
     alive = _select(states, _ON + _OFF)
 
@@ -139,8 +143,10 @@ def find_termination(step: Step) -> Present | Absent | Unknown:
 
 def switch_back(step: Step) -> Undone | InUse:
     """Stop the instances that the call started, or start those that it stopped, unless others have done so since."""
-    api, (ids, wanted) = Api("ec2", step.input["aws"]), _list_switched(step)
-    states, at = _read_states(api, ids), find_response_time(step)
+    api = Api("ec2", step.input["aws"])
+    ids, wanted = _list_switched(step)
+    states = _read_states(api, ids)
+    at = find_response_time(step)
     alive = _select(states, _ON + _OFF)
     if changing := _select(states, ("stopping",) if wanted is _ON else ("pending",)):
         raise RefusedError(f"{', '.join(changing)} must first finish changing state")
@@ -196,7 +202,8 @@ def _list_captured_states(step: Step) -> dict[str, str]:
 
 def _find_change(step: Step, field: str, target: tuple[str, ...]) -> Present | Absent | Unknown:
     """Probe a start or stop. Nothing shows who changed an instance's state."""
-    before, ids = _list_captured_states(step), step.input["InstanceIds"]
+    before = _list_captured_states(step)
+    ids = step.input["InstanceIds"]
     if before.keys() != set(ids):
         return Unknown("EC2 did not list all the instances before the call")
     output = {field: [{"InstanceId": each, "PreviousState": {"Name": before[each]}} for each in before]}

@@ -29,7 +29,8 @@ _DELETED = ("deleting", "deleted")
 
 def read_volumes(**call: Any) -> dict[str, Any]:
     """Capture the recent volumes that the call could be confused with."""
-    times, sender = _list_similar_volumes(call), current_sender.get()
+    times = _list_similar_volumes(call)
+    sender = current_sender.get()
     since = max(times.values(), default=time.time() - _CLOCK_ERROR_S) - _RECENT_S  # by AWS's clock, if possible
     image = note_time(since=since, existing=[id for id, at in times.items() if at >= since])
     if sender is not None and sender.token:
@@ -130,7 +131,8 @@ def delete_group(step: Step) -> Undone | InUse:
 
 
 def _list_group_uses(step: Step) -> list[str]:
-    call, own = step.input, step.output["GroupId"]
+    call = step.input
+    own = step.output["GroupId"]
     uses = [tag for group in _read_group(step) for tag in list_changes(group, call, step.output)]
     uses += (f"the launch template {name}" for name in _list_templates_with(call, own))
     rules = _describe_rules({**call, "GroupId": own})

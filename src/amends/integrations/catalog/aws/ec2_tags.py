@@ -22,7 +22,8 @@ _FILTER_VALUES_MAX = 200
 
 def read_before_create(**call: Any) -> list[dict[str, Any]]:
     """Capture each tag that `create_tags` changes, with its value before and after. None stands for no tag."""
-    tags, wanted = _read_tags(call), {each["Key"]: each.get("Value", "") for each in call["Tags"]}
+    tags = _read_tags(call)
+    wanted = {each["Key"]: each.get("Value", "") for each in call["Tags"]}
     changes = [_change(resource, key, tags, value) for resource in call["Resources"] for key, value in wanted.items()]
     return [each for each in changes if each["before"] != each["after"]]
 
@@ -48,7 +49,8 @@ def find_tags(step: Step) -> Present | Unknown:
 
 def restore_tags(step: Step, changes: list[dict[str, Any]]) -> Undone | NothingToUndo | InUse:
     """Give each tag its earlier value, unless one of them has changed since the call."""
-    api, forced = Api("ec2", step.input["aws"]), is_forced()
+    api = Api("ec2", step.input["aws"])
+    forced = is_forced()
     if not step.output_known and not _differing(step, "before"):
         return NothingToUndo("the tags have the values that they had before the call")
     if not forced and not step.output_known:
@@ -112,7 +114,8 @@ def _change(resource: str, key: str, tags: Mapping[tuple[str, str], str], after:
 
 
 def _read_tags(call: Mapping[str, Any]) -> dict[tuple[str, str], str]:
-    api, ids = Api("ec2", call["aws"]), call["Resources"]
+    api = Api("ec2", call["aws"])
+    ids = call["Resources"]
     chunks = (ids[at : at + _FILTER_VALUES_MAX] for at in range(0, len(ids), _FILTER_VALUES_MAX))
     pages = (
         p for chunk in chunks for p in api.pages("describe_tags", Filters=[{"Name": "resource-id", "Values": chunk}])

@@ -64,7 +64,8 @@ def delete_bucket(step: Step) -> Undone | NothingToUndo | InUse:
     """Delete the bucket that the call created, unless it holds objects or has been configured."""
     if step.captured["existed"]:
         return NothingToUndo("the bucket existed before the call")
-    api, name = Api("s3", _locate(step)["aws"]), step.input["Bucket"]
+    api = Api("s3", _locate(step)["aws"])
+    name = step.input["Bucket"]
     if in_use := check_unused(f"the bucket {name}", lambda: _list_configurations(api, step.input), may_lag=False):
         return in_use
     try:

@@ -67,7 +67,8 @@ _own_objects: WeakKeyDictionary[object, dict[int, _Written]] = WeakKeyDictionary
 def read_history(**call: Any) -> dict[str, Any]:
     """Capture the key's history before a put, a copy or the completion of an upload, and what the call will write."""
     api = Api("s3", call["aws"])
-    history, content = _list_history(api, call), predict_content(api, call)
+    history = _list_history(api, call)
+    content = predict_content(api, call)
     latest = next((each for each in history if each["is_latest"]), None)
     destroys = _replaces_content(api, call, history)
     is_equal = destroys and latest is not None and (latest["id"], latest["etag"]) == (_NULL, content["etag"])
@@ -113,7 +114,8 @@ def _holds_own_object(call: Mapping[str, Any], history: list[Version]) -> bool:
 
 def find_write(step: Step) -> Present | Absent | Unknown:
     """Probe a put, a copy or the completion of an upload. Only the id of an upload shows who wrote an object."""
-    call, api = step.input, Api("s3", step.input["aws"])
+    call = step.input
+    api = Api("s3", step.input["aws"])
     if "UploadId" in call and call["UploadId"] in list_uploads(**call):
         return Absent("the upload is still unfinished")
     objects, _ = _split(_list_history(api, call, is_strict=True))
@@ -293,7 +295,8 @@ def _list_history(api: Api, call: Mapping[str, Any], *, is_strict: bool = False)
 
 def _describe(entry: Mapping[str, Any]) -> Version:
     etag = entry.get("ETag", "").strip('"') or None
-    version, modified = entry.get("VersionId") or _NULL, entry["LastModified"].timestamp()
+    version = entry.get("VersionId") or _NULL
+    modified = entry["LastModified"].timestamp()
     return {"id": version, "etag": etag, "modified": modified, "is_latest": entry.get("IsLatest", False)}
 
 

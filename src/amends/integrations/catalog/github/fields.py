@@ -37,7 +37,9 @@ class FieldEdit(Edit):
     """Restores the fields of an issue, a comment or a pull request."""
 
     def __init__(self, path: tuple[str, ...], id: str, restorable: tuple[str, ...]) -> None:
-        self._segments, self._id, self._restorable = path, id, restorable
+        self._segments = path
+        self._id = id
+        self._restorable = restorable
 
     def _path(self, step: Step) -> str:
         return in_repository(step, *self._segments, step.input["path"][self._id])
@@ -70,7 +72,8 @@ class FieldEdit(Edit):
     def find_use(self, step: Step, previous: Json) -> str | None:
         if previous.get("state") != "closed":
             return None
-        left, found = self.after_image(step), self.read(step)
+        left = self.after_image(step)
+        found = self.read(step)
         if any(found.get(name, 0) > left.get(name, 0) for name in ("comments", "review_comments", "commits")):
             return "it has new comments or commits since the call reopened it"
         return None

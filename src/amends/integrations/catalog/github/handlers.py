@@ -64,8 +64,10 @@ _HARMLESS_EVENTS = (
 
 def _judge(step: Step, listed: Iterable[Json], *names: str, branch: str = "") -> Present | Absent | Unknown:
     """Return a probe's answer, given the recent objects and the fields that hold the call's content."""
-    sent, own_login = sent_fields(step), read_own_login()
-    content, rewrites = [sent.get(name) for name in names], Rewrites(step, own_login)
+    sent = sent_fields(step)
+    own_login = read_own_login()
+    content = [sent.get(name) for name in names]
+    rewrites = Rewrites(step, own_login)
 
     def is_equal(found: Json) -> bool | None:
         if all(as_text(found.get(name)) == as_text(sent.get(name)) for name in names):

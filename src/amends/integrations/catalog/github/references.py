@@ -68,7 +68,8 @@ class ReferenceEdit(Edit):
         found = self.read(step)
         if not found:
             return Absent("the reference does not exist")
-        sent, activity = sent_fields(step), self._activity(step)
+        sent = sent_fields(step)
+        activity = self._activity(step)
         creation = next((each for each in activity if each["activity_type"] == "branch_creation"), None)
         if creation is None:  # a tag, or the log lags
             return Unknown("the reference exists, but GitHub does not say when it was created")
@@ -80,7 +81,8 @@ class ReferenceEdit(Edit):
         return read_activity(step, "/".join(("refs", *self._name(step))))
 
     def find_other_author(self, step: Step, names: Collection[str]) -> str | None:
-        activity, written = self._activity(step), sent_fields(step).get("sha") or ""
+        activity = self._activity(step)
+        written = sent_fields(step).get("sha") or ""
         if not activity or activity[0]["after"] != (written or "0" * len(activity[0]["after"])):  # the log can lag
             return None
         if self.is_applied(step, self.fields(step, step.captured or {})):  # the call had nothing to change
@@ -93,7 +95,8 @@ class ReferenceEdit(Edit):
         return None
 
     def find_use(self, step: Step, previous: Json) -> str | None:
-        [sha], (kind, *parts) = previous.values(), self._name(step)
+        [sha] = previous.values()
+        kind, *parts = self._name(step)
         name = "/".join(parts)
         if kind == "tags":
             return "the tag has a release" if sha is None and _has_release(step, name) else None
@@ -121,7 +124,8 @@ class ReferenceEdit(Edit):
         return None
 
     def write(self, step: Step, previous: Json, current: Json) -> None:
-        [sha], name = previous.values(), self._name(step)
+        [sha] = previous.values()
+        name = self._name(step)
         if sha is None:
             GITHUB.send_json("DELETE", in_repository(step, "git", "refs", *name))
         elif not any(current.values()):

@@ -49,7 +49,8 @@ class Rewrites:
     """Judges the objects that one probe finds. Each of the workflow's earlier calls explains at most one of them."""
 
     def __init__(self, step: Step, own_login: str | None) -> None:
-        self._step, self._own_login = step, own_login
+        self._step = step
+        self._own_login = own_login
         self._earlier = list(step.captured.get("earlier") or ()) if isinstance(step.captured, dict) else []
 
     def may_hide_call(self, found: Json) -> bool:

@@ -118,7 +118,8 @@ def _has_content(message: Json, sent: Json) -> bool | None:
     """Return whether a message has the content that was sent, or None if Slack's rewriting could explain a mismatch."""
     if contains_not_kept([sent.get(name) for name in _CONTENT]):
         return None
-    text, held = str(sent.get("text") or "").strip(), str(message.get("text") or "").strip()
+    text = str(sent.get("text") or "").strip()
+    held = str(message.get("text") or "").strip()
     layout = [name for name in _CONTENT[1:] if _parsed(sent.get(name))]
     is_text_equal = not text or _plain(held) == _plain(text)
     if (text or layout) and is_text_equal and all(_includes(message.get(n), _parsed(sent[n])) for n in layout):
@@ -147,7 +148,8 @@ def _build_mark(key: str) -> Json:
 def probe_message(step: Step) -> Present | Absent | Unknown:
     """Find the message that the call posted."""
     sent = sent_fields(step)
-    channel, thread = sent["channel"], sent.get("thread_ts")
+    channel = sent["channel"]
+    thread = sent.get("thread_ts")
     if not _CHANNEL_ID.fullmatch(channel):
         return Unknown("the call names its channel, and Slack shows a history only by the channel's id")
     query = {"channel": channel, "oldest": search_from(step), "ts": thread, "include_all_metadata": True}

@@ -86,7 +86,8 @@ def list_all(stripe: Service, kind: str, query: Mapping[str, Any], customer: obj
         NoEffectError: A page could not be read. The status is 404 if the service has no such list.
         UnclearError: The list is too long to read.
     """
-    path, after = build_path("v1", *(("customers", customer) if customer else ()), *kind.split("/")), None
+    path = build_path("v1", *(("customers", customer) if customer else ()), *kind.split("/"))
+    after = None
     for _ in range(PAGES_MAX):
         page = stripe.get(path, {**query, "limit": PAGE_SIZE, "starting_after": after})
         if not isinstance(page, dict) or "data" not in page:
@@ -154,7 +155,8 @@ def list_changed_fields(step: Step, found: Json, as_sent: Collection[str], ignor
 
 def _differs(recorded: Any, found: Any) -> bool:
     """Compare two values as a form would send them, because a request and an expanded response differ otherwise."""
-    was, now = as_parameter(recorded), as_parameter(found)
+    was = as_parameter(recorded)
+    now = as_parameter(found)
     if isinstance(was, dict) or isinstance(now, dict):
         was, now = (each if isinstance(each, dict) else {} for each in (was, now))
         return any(_differs(was.get(name), now.get(name)) for name in (was.keys() | now.keys()) - {KEY_FIELD})

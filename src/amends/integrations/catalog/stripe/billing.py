@@ -72,7 +72,8 @@ def undo_subscription(step: Step) -> Reversal:
 
     An unpaid invoice is voided, which returns the customer's credit. For a paid one, the undo returns credit and money.
     """
-    stripe, id = stripe_of(step), recorded_output(step).get("id")
+    stripe = stripe_of(step)
+    id = recorded_output(step).get("id")
     subscription = retrieve(stripe, "subscriptions", id)
     if not current_step().forced and (use := first_use(uses_of_subscription(step, subscription, _first_invoice(step)))):
         return InUse(use)
@@ -83,7 +84,8 @@ def undo_subscription(step: Step) -> Reversal:
         _for_invoices(step).send_form("POST", build_path("v1", "invoices", invoice["id"], "void"), {})
     elif invoice is not None and invoice["status"] == "paid":
         if amount := _balance_to_return(stripe, subscription, invoice):
-            customer, currency = id_of(subscription["customer"]), invoice.get("currency") or subscription["currency"]
+            customer = id_of(subscription["customer"])
+            currency = invoice.get("currency") or subscription["currency"]
             adjust_balance(stripe, customer, amount, currency, invoice["id"])
         if invoice["amount_paid"]:
             return reverse_intent(stripe, _payment_of(stripe, invoice), step.step_id)
@@ -92,7 +94,8 @@ def undo_subscription(step: Step) -> Reversal:
 
 def verify_subscription(step: Step) -> Check:
     """Check that the call's subscription has ended, and that its first invoice has cost the customer nothing."""
-    stripe, id = stripe_of(step), recorded_output(step).get("id")
+    stripe = stripe_of(step)
+    id = recorded_output(step).get("id")
     subscription = retrieve(stripe, "subscriptions", id)
     if (status := subscription["status"]) not in ENDED:
         return StillThere(f"{id} is {status}")
@@ -127,7 +130,8 @@ def _for_invoices(step: Step) -> Service:
 
 def _first_invoice(step: Step) -> Json | None:
     """Return the subscription's first invoice. A probe's output can name a later one."""
-    made, stripe = recorded_output(step), _for_invoices(step)
+    made = recorded_output(step)
+    stripe = _for_invoices(step)
     if (id := id_of(made.get("latest_invoice"))) is None:
         return None
     invoice = retrieve(stripe, "invoices", id)

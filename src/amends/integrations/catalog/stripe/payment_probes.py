@@ -18,7 +18,8 @@ _PROGRESS = ("status", "latest_charge", "payment_method", "amount_received", "am
 
 def probe_intent(step: Step) -> Present | Absent | Unknown:
     """Find the payment intent that the call created. One whose payment the call saw declined counts as a refusal."""
-    found, confirms = find_by_key(step, "payment_intents", {}, _hints(step)), is_set(step, "confirm")
+    found = find_by_key(step, "payment_intents", {}, _hints(step))
+    confirms = is_set(step, "confirm")
     found = [each for each in found if not (confirms and is_declined(each))]
     answer = answer_for(found)
     if isinstance(answer, Present) and confirms and _has_several_attempts(step, found[0]):
@@ -42,7 +43,8 @@ def probe_refund(step: Step) -> Present | Absent | Unknown:
 def probe_confirmation(step: Step) -> Present | Absent | Unknown:
     """Check whether the call has moved the payment intent on from the state in which the agent read it."""
     intent = _read_intent(step)
-    id, status = intent["id"], intent["status"]
+    id = intent["id"]
+    status = intent["status"]
     if not isinstance(step.captured, dict):
         return Unknown(f"{id} could not be read before the call")
     before = step.captured["status"]

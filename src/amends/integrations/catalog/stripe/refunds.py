@@ -60,7 +60,8 @@ class Share:
 
     def check(self) -> Check:
         """Check that the share is refunded."""
-        refunds, id = self._list_refunds(), self.charge["id"]
+        refunds = self._list_refunds()
+        id = self.charge["id"]
         if self._remaining_amount(refunds):
             return StillThere(f"{self.charge['amount_refunded']} of {self.charge['amount']} are refunded on {id}")
         own = [each for each in refunds if _mark_of(each) == self.mark]
@@ -70,7 +71,8 @@ class Share:
 
     def find_use(self) -> str | None:
         """Return why an operator has to decide on a share that is not refunded, or None."""
-        id, refunds = self.charge["id"], self._list_refunds()
+        id = self.charge["id"]
+        refunds = self._list_refunds()
         if not self._remaining_amount(refunds):
             return None
         if self.charge.get("disputed"):
@@ -81,7 +83,8 @@ class Share:
 
     def refund(self) -> Reversal:
         """Refund the remaining amount of the share. For a charge that is not captured, that releases the hold."""
-        charge, state = self.charge, self.check()
+        charge = self.charge
+        state = self.check()
         if not isinstance(state, StillThere):
             return state if isinstance(state, Undone) else Accepted(state.evidence)
         if not current_step().forced and (use := self.find_use()):

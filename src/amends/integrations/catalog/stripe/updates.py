@@ -48,7 +48,8 @@ class StripeEdit(Edit):
     """The type of the event of an update."""
 
     def __init__(self, kind: str, restorable: Collection[str]) -> None:
-        self._kind, self._restorable = kind, restorable
+        self._kind = kind
+        self._restorable = restorable
         self.recorded = (*restorable, *_MERGED, "latest_invoice")
         """The fields that the before-image must have."""
 
@@ -92,7 +93,8 @@ class StripeEdit(Edit):
 
     def probe(self, step: Step) -> Present | Absent | Unknown:
         """Check the object's fields, and ask the events which request has changed them."""
-        answer, found = super().probe(step), self.read(step)
+        answer = super().probe(step)
+        found = self.read(step)
         if found.get("deleted"):
             return Absent(f"{found['id']} is deleted, and nothing is left of any update")
         current = self.fields(step, found)
@@ -111,7 +113,8 @@ class StripeEdit(Edit):
 
     def changed_by_call(self, step: Step) -> set[str]:
         """Return the names of the fields in which the before-image and the after-image differ."""
-        before, after = self.fields(step, self.before_image(step)), self.fields(step, self.after_image(step))
+        before = self.fields(step, self.before_image(step))
+        after = self.fields(step, self.after_image(step))
         return {name for name in before.keys() | after.keys() if before.get(name, "") != after.get(name, "")}
 
 
@@ -169,7 +172,8 @@ class CustomerEdit(StripeEdit):
         return previous, current, [name for name in changed_since if name in previous]
 
     def _take_back_balance(self, step: Step) -> None:
-        found, change = self.read(step), self._balance_change(step)
+        found = self.read(step)
+        change = self._balance_change(step)
         if found.get("deleted") or (
             found["balance"] == self.before_image(step)["balance"] and not self.find_lasting_use(step)
         ):
@@ -206,7 +210,8 @@ class IntentEdit(StripeEdit):
         terms = sorted(name for name in self.changed_by_call(step) if not name.startswith(_DESCRIPTIVE))
         found = self.read(step)
         if terms and self.after_image(step)["status"] in _EDITABLE and is_paid_or_held(stripe_of(step), found):
-            before, current = self.fields(step, self.before_image(step)), self.fields(step, found)
+            before = self.fields(step, self.before_image(step))
+            current = self.fields(step, found)
             if any(before.get(name) != current.get(name) for name in terms):
                 return f"another request has confirmed {found['id']} with the {', '.join(terms)} that the call set"
         return None
@@ -259,7 +264,9 @@ class SubscriptionEdit(StripeEdit):
         return found["status"] not in ENDED
 
     def find_lasting_use(self, step: Step) -> str | None:
-        found, left, changed = self.read(step), self.after_image(step), self.changed_by_call(step)
+        found = self.read(step)
+        left = self.after_image(step)
+        changed = self.changed_by_call(step)
         invoice = id_of(found.get("latest_invoice"))
         if changed.intersection(_BILLED) and invoice != id_of(left.get("latest_invoice")):
             return f"the invoice {invoice} was issued while {found['id']} had the call's terms"

@@ -73,7 +73,8 @@ def first_use(uses: Iterator[str]) -> str | None:
 
 def uses_of_customer(step: Step, customer: Json) -> Iterator[str]:
     """Yield what deleting the call's customer would take from others."""
-    stripe, id = stripe_of(step), customer["id"]
+    stripe = stripe_of(step)
+    id = customer["id"]
     owned = {"customer": id}
     subscriptions = list(list_all(stripe, "subscriptions", {**owned, "status": "all"}))
     for each in subscriptions:
@@ -127,7 +128,8 @@ def _uses_of_billing(step: Step, stripe: Service, customer: Json) -> Iterator[st
 
 def _saved_methods(step: Step, stripe: Service, customer: Json, payments: list[Json]) -> Iterator[str]:
     """Yield the customer's payment methods, except those that the workflow saved or that an undone step used."""
-    id, sent = customer["id"], sent_fields(step)
+    id = customer["id"]
+    sent = sent_fields(step)
     if "balance" in customer:
         saved = list_if_offered(stripe, "payment_methods", {}, id)
     else:  # localstripe has only this list
@@ -170,7 +172,9 @@ def _undone_defaults(step: Step, customer: Json) -> set[object]:
 
 def uses_of_subscription(step: Step, subscription: Json, invoice: Json | None) -> Iterator[str]:
     """Yield what cancelling the call's subscription, and taking back its first invoice, would take from others."""
-    stripe, id, has_ended = stripe_of(step), subscription["id"], subscription["status"] in ENDED
+    stripe = stripe_of(step)
+    id = subscription["id"]
+    has_ended = subscription["status"] in ENDED
     latest = id_of(subscription.get("latest_invoice"))
     if latest != (invoice and invoice["id"]):
         yield f"{id} has been billed again, with the invoice {latest}"
@@ -204,7 +208,8 @@ def _is_last_set_by_other(step: Step, subscription: Json) -> bool:
 
 
 def _uses_of_invoice(step: Step, stripe: Service, invoice: Json) -> Iterator[str]:
-    id, sent = invoice["id"], sent_fields(step)
+    id = invoice["id"]
+    sent = sent_fields(step)
     lines = invoice.get("lines") or {"data": [], "has_more": False}
     added = [each for each in lines["data"] if each.get("type") == "invoiceitem" and not each.get("proration")]
     if len(added) > len(sent.get("add_invoice_items") or ()):
@@ -245,7 +250,8 @@ def _quantities(found: Json) -> Json:
 
 
 def _first_quantities(step: Step) -> Json:
-    made, sent = recorded_output(step), _quantities(sent_fields(step))
+    made = recorded_output(step)
+    sent = _quantities(sent_fields(step))
     return _quantities(made) if RESPONSE in made or None in sent or not sent else sent
 
 

@@ -59,7 +59,8 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
     if tool is None:
         return await send()
     if tool.effect is Effect.UNCLASSIFIED:  # it has no handlers
-        twin, location = None, locate(client, tool)
+        twin = None
+        location = locate(client, tool)
     else:
         twin = await _find_twin(client)
         location = await asyncio.to_thread(locate, twin, tool)
@@ -97,7 +98,8 @@ def _create_twin(client: Any, credentials: Any) -> Any:
 
     options = {name: getattr(client.meta.config, name) for name in _CONNECTION_OPTIONS}
     if credentials is None:
-        options["signature_version"], keys = botocore.UNSIGNED, {}
+        options["signature_version"] = botocore.UNSIGNED
+        keys = {}
     else:
         keys = {
             "aws_access_key_id": credentials.access_key,

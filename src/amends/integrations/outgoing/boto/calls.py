@@ -95,7 +95,8 @@ def find_tool(exchange: Exchange) -> Tool | None:
         return None
     service = exchange.operation.service_model.service_name
     name = f"aws.{service}.{xform_name(exchange.operation.name)}"
-    naming, reads = find_interceptions(service), is_read(exchange.operation, exchange.parameters)
+    naming = find_interceptions(service)
+    reads = is_read(exchange.operation, exchange.parameters)
     if reads:  # only a contract under its exact name says otherwise
         naming = [each for each in naming if name in each.catalog.locations]
     for interception in naming:
@@ -119,7 +120,8 @@ def build_call(
     tool: Tool, location: dict[str, Any], exchange: Exchange, request: dict[str, Any], send: Callable[[], Any]
 ) -> OutgoingCall:
     """Return the call that records a serialized request. For an async client, `send` returns an awaitable."""
-    operation, parameters = exchange.operation, exchange.parameters
+    operation = exchange.operation
+    parameters = exchange.parameters
     given = {name: value for name, value in parameters.items() if name not in exchange.generated_tokens}
 
     def send_with_key(key: str) -> Any:

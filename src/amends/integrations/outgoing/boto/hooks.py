@@ -79,7 +79,8 @@ class _TaskInContext:
     """A task of s3transfer that runs in the workflow of the code that submitted it."""
 
     def __init__(self, task: Any) -> None:
-        self._task, self._context = task, contextvars.copy_context()
+        self._task = task
+        self._context = contextvars.copy_context()
 
     def __call__(self, *arguments: Any) -> Any:
         return self._context.run(self._task, *arguments)

@@ -58,7 +58,8 @@ def locking_items(tool_name: str, parameters: Mapping[str, Any]) -> Iterator[Non
 @asynccontextmanager
 async def locking_items_async(tool_name: str, parameters: Mapping[str, Any]) -> AsyncIterator[None]:
     """Like `locking_items`, without blocking the event loop."""
-    names, deadline = _name_items(tool_name, parameters), time.monotonic() + _WAIT_MAX_S
+    names = _name_items(tool_name, parameters)
+    deadline = time.monotonic() + _WAIT_MAX_S
     while not (is_held := _acquire(names, 0)) and time.monotonic() < deadline:  # noqa: ASYNC110 - threads release too
         await asyncio.sleep(_POLL_S)
     try:

@@ -79,7 +79,8 @@ def find_account(client: Any) -> str | None:
     credentials = client._request_signer._credentials
     if credentials is None:
         return None
-    frozen, endpoint = credentials.get_frozen_credentials(), find_endpoint(client)
+    frozen = credentials.get_frozen_credentials()
+    endpoint = find_endpoint(client)
     if account := getattr(frozen, "account_id", None):
         return str(account)
     known = _accounts.get((frozen.access_key, endpoint))

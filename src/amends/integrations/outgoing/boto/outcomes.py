@@ -36,7 +36,8 @@ def had_no_effect(operation: str, response: Mapping[str, Any] | None, error: Bas
     """Return whether a try certainly changed nothing: it was never sent, or AWS redirected or rejected it."""
     if response is None:
         return error is not None and _is_unsent(error)
-    status, code = read_status(response), read_error_code(response)
+    status = read_status(response)
+    code = read_error_code(response)
     if status in (301, 307) or (status == 503 and code == "RequestLimitExceeded"):
         return True
     is_from_aws = not code.isdecimal()  # a proxy's error page has no code

@@ -91,7 +91,8 @@ def _describe_body(body: Any) -> Cut:
     except (AttributeError, OSError, ValueError):  # it can be read only once
         return Cut(0, "")
     try:
-        size, md5 = body.tell() - start, hashlib.md5(usedforsecurity=False)
+        size = body.tell() - start
+        md5 = hashlib.md5(usedforsecurity=False)
         if size > _HASHED_BYTES_MAX:
             return Cut(size, "")
         body.seek(start)

@@ -52,15 +52,20 @@ class _Transfer:
     """A request of a session. `options` are those of `ClientSession.request`, and `url` has the whole query."""
 
     def __init__(self, session: Any, method: str, url: URL, options: Mapping[str, Any], send: Send) -> None:
-        self.method, self.url = method, str(url)
-        self._session, self._url, self._options, self._send = session, url, options, send
+        self.method = method
+        self.url = str(url)
+        self._session = session
+        self._url = url
+        self._options = options
+        self._send = send
         self._trace = Trace()
         self._last: Any = None
 
     @cached_property
     def _payload(self) -> Any:
         """The body as aiohttp will encode it, or None if it is empty, a stream or multipart."""
-        data, value = self._options.get("data"), self._options.get("json")
+        data = self._options.get("data")
+        value = self._options.get("json")
         if value is not None and data is None:
             if (serialize := getattr(self._session, "_json_serialize_bytes", None)) is not None:
                 return aiohttp.BytesPayload(serialize(value), content_type="application/json")
@@ -142,13 +147,15 @@ class _Transfer:
         return not self._trace.tries
 
     def rebuild(self, response: Response) -> Any:
-        kind, url = self._session._response_class, self._url.with_user(None)
+        kind = self._session._response_class
+        url = self._url.with_user(None)
         parts = {"writer": None, "continue100": None, "timer": None, "traces": [], "session": self._session}
         if "stream_writer" in inspect.signature(aiohttp.ClientResponse).parameters:  # since 3.14
             parts["stream_writer"] = SimpleNamespace(output_size=0)
         about = aiohttp.RequestInfo(url, self.method, CIMultiDictProxy(CIMultiDict(self.headers())), url)
         rebuilt = kind(self.method, url, request_info=about, loop=asyncio.get_running_loop(), **parts)
-        rebuilt.version, rebuilt.status = aiohttp.HttpVersion11, response.status
+        rebuilt.version = aiohttp.HttpVersion11
+        rebuilt.status = response.status
         rebuilt.reason = reasons.get(response.status, "")
         rebuilt._headers = CIMultiDictProxy(CIMultiDict(response.headers))
         rebuilt._raw_headers = tuple((name.encode(), value.encode()) for name, value in response.headers.items())

@@ -39,8 +39,12 @@ def install(library: str) -> Callable[[], None]:
 
 class _Transfer:
     def __init__(self, httpx: Any, client: Any, request: Any, send: Callable[[Any], Any], options: Any = None) -> None:
-        self.method, self.url = request.method, str(request.url)
-        self._httpx, self._client, self._request, self._send = httpx, client, request, send
+        self.method = request.method
+        self.url = str(request.url)
+        self._httpx = httpx
+        self._client = client
+        self._request = request
+        self._send = send
         self._options = {**(options or {}), "stream": False}
 
     def headers(self) -> Mapping[str, str]:
@@ -58,7 +62,8 @@ class _Transfer:
         vars(request).update(vars(self._request), headers=self._request.headers.copy())
         request.headers.update(headers)
         if body is not None:
-            request.stream, request._content = self._httpx.ByteStream(body), body
+            request.stream = self._httpx.ByteStream(body)
+            request._content = body
         return request
 
     def send(self, headers: Mapping[str, str], body: bytes | None) -> Any:
@@ -86,7 +91,8 @@ class _Transfer:
         redirects = tuple(each.status_code for each in response.history if each.is_redirect)
         last = response.request
         path = last.url.raw_path.partition(b"?")[0].decode()
-        headers, sent = lowercase(response.headers), lowercase(last.headers)
+        headers = lowercase(response.headers)
+        sent = lowercase(last.headers)
         return Response(response.status_code, headers, body, redirects, last.method, path, sent)
 
     def is_unsent(self, error: Exception) -> bool:

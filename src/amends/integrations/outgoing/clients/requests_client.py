@@ -28,8 +28,11 @@ def install() -> Callable[[], None]:
 
 class _Transfer:
     def __init__(self, request: Any, send: Callable[..., Any], *, is_streamed: bool = False) -> None:
-        self.method, self.url = str(request.method), str(request.url)
-        self._request, self._send, self._is_streamed = request, send, is_streamed
+        self.method = str(request.method)
+        self.url = str(request.url)
+        self._request = request
+        self._send = send
+        self._is_streamed = is_streamed
 
     def headers(self) -> Mapping[str, str]:
         return lowercase(self._request.headers)
@@ -47,7 +50,10 @@ class _Transfer:
 
     def get(self, url: str, headers: Mapping[str, str]) -> Response | None:
         request = self._request.copy()
-        request.method, request.url, request.body, request._body_position = "GET", url, None, None
+        request.method = "GET"
+        request.url = url
+        request.body = None
+        request._body_position = None
         request.headers = CaseInsensitiveDict(headers)
         try:
             return _describe(self._send(request, stream=False), is_read=True)

@@ -81,7 +81,8 @@ def _put_request(original: Any, connection: Any, method: str, url: str, *argumen
 
 def _warn_of_write(connection: Any, url: str) -> None:
     if "://" not in url.partition("?")[0]:  # a request through a proxy has the whole URL
-        host, port = connection._tunnel_host or connection.host, connection._tunnel_port or connection.port
+        host = connection._tunnel_host or connection.host
+        port = connection._tunnel_port or connection.port
         scheme = "https" if connection.default_port == http.client.HTTPS_PORT else "http"
         url = f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
     target = parse_target(url)

@@ -55,7 +55,8 @@ def is_connect_error(error: object) -> bool:
 
 def build_response(response: Response, **options: Any) -> urllib3.HTTPResponse:
     """Return urllib3's form of a recorded response."""
-    body, reason = io.BytesIO(response.body or b""), reasons.get(response.status, "")
+    body = io.BytesIO(response.body or b"")
+    reason = reasons.get(response.status, "")
     return urllib3.HTTPResponse(body, dict(response.headers), response.status, reason=reason, **options)
 
 
@@ -63,8 +64,11 @@ class _Transfer:
     """A request of a pool or a pool manager. `send` takes the method, the URL and the options of `urlopen`."""
 
     def __init__(self, owner: Any, method: str, url: str, options: dict[str, Any], send: Callable[..., Any]) -> None:
-        self.method, self.url = method, _absolute(owner, url)
-        self._given_url, self._options, self._send = url, options, send
+        self.method = method
+        self.url = _absolute(owner, url)
+        self._given_url = url
+        self._options = options
+        self._send = send
         self._headers = options.get("headers", owner.headers)
         if self._headers is None:
             self._headers = owner.headers if isinstance(owner, urllib3.HTTPConnectionPool) else {}
@@ -85,7 +89,8 @@ class _Transfer:
         """Return the options with these headers set and, unless it is None, this body."""
         if not headers:
             return self._options
-        merged, replaced = self._headers.copy(), lowercase(headers)
+        merged = self._headers.copy()
+        replaced = lowercase(headers)
         for name in [name for name in merged if lowercase({name: ""}).keys() <= replaced.keys()]:
             del merged[name]
         merged.update(headers)
@@ -117,7 +122,8 @@ class _Transfer:
         if isinstance(result, Exception):
             return None
         redirects = tuple(status for status in trace.statuses[:-1] if status // 100 == 3)
-        method, path = "GET" if 303 in redirects else self.method.upper(), urlsplit(result.geturl() or "").path
+        method = "GET" if 303 in redirects else self.method.upper()
+        path = urlsplit(result.geturl() or "").path
         return Response(result.status, lowercase(result.headers), self._content, redirects, method, path)
 
     def is_unsent(self, error: Exception) -> bool:

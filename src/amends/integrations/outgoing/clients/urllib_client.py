@@ -31,8 +31,10 @@ def install() -> Callable[[], None]:
 
 class _Transfer:
     def __init__(self, request: Request, send: Callable[[Request], Any]) -> None:
-        self.method, self.url = request.get_method(), request.full_url
-        self._request, self._send = request, send
+        self.method = request.get_method()
+        self.url = request.full_url
+        self._request = request
+        self._send = send
         self._content: bytes | None = None
 
     def headers(self) -> Mapping[str, str]:
@@ -46,7 +48,8 @@ class _Transfer:
     def changed(self, headers: Mapping[str, str], body: bytes | None = None) -> Request:
         """Return a copy of the request with headers that a redirect does not take along."""
         request = copy.copy(self._request)
-        request.headers, request.unredirected_hdrs = dict(request.headers), dict(request.unredirected_hdrs)
+        request.headers = dict(request.headers)
+        request.unredirected_hdrs = dict(request.unredirected_hdrs)
         if body is not None:
             request.data = body
         for name, value in headers.items():
@@ -76,7 +79,8 @@ class _Transfer:
         if not isinstance(response, HTTPResponse):
             return None
         redirects = tuple(status for status in trace.statuses[:-1] if status // 100 == 3)
-        method, path = "GET" if redirects else self.method, urlsplit(response.url).path
+        method = "GET" if redirects else self.method
+        path = urlsplit(response.url).path
         body = _buffer(response) if isinstance(result, HTTPError) else self._content
         return Response(response.status, lowercase(response.headers), body, redirects, method, path)
 
@@ -101,7 +105,9 @@ def _buffer(response: Any) -> bytes | None:
         return None
     body = response.read()
     if body:
-        response.fp, response.chunked, response.length = cast("Any", io.BytesIO(body)), False, len(body)
+        response.fp = cast("Any", io.BytesIO(body))
+        response.chunked = False
+        response.length = len(body)
     return decompress(lowercase(response.headers), body)
 
 
@@ -121,7 +127,8 @@ def _open(
 def _open_hop(original: Any, handler: Any, http_class: Any, request: Request, **options: Any) -> Any:
     def send(request: Request) -> Any:
         trace = current_trace()
-        trace.hops, trace.tries = trace.hops + 1, trace.tries + 1
+        trace.hops = trace.hops + 1
+        trace.tries = trace.tries + 1
         with handled_above():
             response = original(handler, http_class, request, **options)
         trace.statuses.append(response.status)

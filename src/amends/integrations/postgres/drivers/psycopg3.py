@@ -99,7 +99,8 @@ def _text_of(cursor: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) 
 
 
 def _execute(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> Any:
-    link, send = _link_to(cursor.connection), functools.partial(original, cursor, *arguments, **keywords)
+    link = _link_to(cursor.connection)
+    send = functools.partial(original, cursor, *arguments, **keywords)
     # An ordinary cancellation can leave an async connection in its pipeline.
     can_pipeline = (
         psycopg.Pipeline.is_supported() and not link.is_async and not isinstance(cursor, psycopg.ServerCursor)
@@ -109,29 +110,34 @@ def _execute(original: Any, cursor: Any, *arguments: Any, **keywords: Any) -> An
 
 
 def _commit(original: Any, connection: Any) -> Any:
-    link, send = _link_to(connection), functools.partial(original, connection)
+    link = _link_to(connection)
+    send = functools.partial(original, connection)
     if connection._num_transactions:  # psycopg refuses it inside a `transaction` block
         return send()
     return _run(link, recording.commit(link, send), send)
 
 
 def _two_phase(original: Any, connection: Any, *arguments: Any, **keywords: Any) -> Any:
-    link, send = _link_to(connection), functools.partial(original, connection, *arguments, **keywords)
+    link = _link_to(connection)
+    send = functools.partial(original, connection, *arguments, **keywords)
     return _run(link, recording.commit(link, send, is_two_phase=True), send)
 
 
 def _rollback(original: Any, connection: Any) -> Any:
-    link, send = _link_to(connection), functools.partial(original, connection)
+    link = _link_to(connection)
+    send = functools.partial(original, connection)
     return _run(link, recording.pass_control(link, send, ends=not connection._num_transactions), send)
 
 
 def _enter_block(original: Any, block: Any) -> Any:
-    link, send = _link_to(block.connection), functools.partial(original, block)
+    link = _link_to(block.connection)
+    send = functools.partial(original, block)
     return _run(link, recording.begin_block(link, send), send)
 
 
 def _exit_block(original: Any, block: Any, kind: Any, error: Any, traceback: Any) -> Any:
-    link, send = _link_to(block.connection), functools.partial(original, block, kind, error, traceback)
+    link = _link_to(block.connection)
+    send = functools.partial(original, block, kind, error, traceback)
     if error is None and not block.force_rollback:
         if not block._outer_transaction:  # RELEASE leaves the tag as it is
             return send()
@@ -216,7 +222,8 @@ async def _stream_async(original: Any, cursor: Any, *arguments: Any, **keywords:
 
 
 def install() -> Callable[[], None]:
-    cursors, connections = (psycopg.Cursor, psycopg.AsyncCursor), (psycopg.Connection, psycopg.AsyncConnection)
+    cursors = (psycopg.Cursor, psycopg.AsyncCursor)
+    connections = (psycopg.Connection, psycopg.AsyncConnection)
     server_cursors = (psycopg.ServerCursor, psycopg.AsyncServerCursor)
     return patch(
         *((each, "execute", _execute) for each in (*cursors, *server_cursors)),

@@ -71,7 +71,8 @@ class _Connection(_Base):  # type: ignore[misc]  # it is mixed into the caller's
             super().commit()
 
     def rollback(self) -> None:
-        link, ends = _Link(self), self.status == extensions.STATUS_BEGIN
+        link = _Link(self)
+        ends = self.status == extensions.STATUS_BEGIN
         link.run_unless_nested(recording.pass_control(link, super().rollback, ends=ends), super().rollback)
 
     def tpc_prepare(self) -> None:
@@ -121,8 +122,11 @@ def _record(name: str, query_name: str = "") -> Callable[..., Any]:
 
 class _Cursor(_Base):  # type: ignore[misc]  # it is mixed into the caller's cursor class
     amends_prefix = ""
-    execute, executemany = _record("execute", "query"), _record("executemany", "query")
-    callproc, copy_from, copy_expert = _record("callproc"), _record("copy_from"), _record("copy_expert")
+    execute = _record("execute", "query")
+    executemany = _record("executemany", "query")
+    callproc = _record("callproc")
+    copy_from = _record("copy_from")
+    copy_expert = _record("copy_expert")
 
     @property
     def query(self) -> bytes | None:

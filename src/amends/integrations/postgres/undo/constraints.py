@@ -126,8 +126,12 @@ def _check_index(database: Database, table: Table, constraint: _Constraint) -> I
 
 def _check_reference(table: Table, constraint: _Constraint) -> Iterator[tuple[str, str]]:
     """Yield the restored rows that lack their parent, and the removed keys that still have children."""
-    child, parent, own, referenced = constraint.child, constraint.parent, constraint.own, constraint.referenced
-    parent_name, child_name = parent.removeprefix("only "), child.removeprefix("only ")
+    child = constraint.child
+    parent = constraint.parent
+    own = constraint.own
+    referenced = constraint.referenced
+    parent_name = parent.removeprefix("only ")
+    child_name = child.removeprefix("only ")
     if constraint.is_child:
         rows, key = _touched(table, own, "n.before", nulls_max=len(own) - 1 if constraint.is_match_full else 0)
         applies = "true" if child == table.sql else f"exists (select from {child} c where {_row('c', own)} = {key})"
@@ -147,7 +151,8 @@ def _check_swapped_keys(
 ) -> Iterator[tuple[str, str]]:
     """Yield the rows whose undo would give a child another parent, because a key has passed from one row to another."""
     columns = [column for name in constraint.referenced for column in table.columns if column.name == name]
-    referenced, own = names_of(columns), f"array[{', '.join(map(literal, constraint.own))}]"
+    referenced = names_of(columns)
+    own = f"array[{', '.join(map(literal, constraint.own))}]"
     log = _key_changes(table, referenced, logged)
     swapped = f"select after -> {referenced} from {log} intersect select before -> {referenced} from {log}"
     if not fetch_one(database, f"select exists (select from {log} and before is not null) and exists ({swapped})")[0]:

@@ -92,7 +92,10 @@ def undo(
     if not isinstance(values := values or {}, dict):
         return InUse('Nothing was restored, because "values" must be an object, such as {"orders.priority": 3}')
     texts = {name: each if isinstance(each, str | None) else json.dumps(each) for name, each in values.items()}
-    overruled, is_committing, remainder, may_skip = current_step().overruled.split(), False, None, False
+    overruled = current_step().overruled.split()
+    is_committing = False
+    remainder = None
+    may_skip = False
     try:
         with _closed(step) as (database, log):
             if log.is_undone:
@@ -108,7 +111,8 @@ def undo(
             restored = restore(database, _tag_of(step), Decisions(overruled, skip_conflicts is True, texts))
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}", *restored.example.checks)
-            evidence, remainder = describe_result(restored), describe_remainder(restored)
+            evidence = describe_result(restored)
+            remainder = describe_remainder(restored)
             database.execute(
                 f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
                 f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"

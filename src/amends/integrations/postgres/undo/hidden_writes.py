@@ -39,7 +39,9 @@ def keep_moved_writes(history: History) -> None:
     Such a change is logged under the new key, where the undo of an earlier write does not look. Without a primary key,
     every update and deletion counts as one. A move between partitions is logged as a deletion and an insertion.
     """
-    table, old_key, new_key = history.table, history.key_of("c.before"), history.key_of("c.after")
+    table = history.table
+    old_key = history.key_of("c.before")
+    new_key = history.key_of("c.after")
     is_move = "c.before is not null"
     if table.keys:
         is_move += f" and {old_key} {'is distinct from' if table.is_partitioned else '<>'} {new_key}"

@@ -50,7 +50,9 @@ class History:
     """
 
     def __init__(self, database: Database, rows: Rows, tag: str, logged: str, own_last: datetime) -> None:
-        self.database, self.table, self.rows = database, rows.table, rows
+        self.database = database
+        self.table = rows.table
+        self.rows = rows
         table = rows.table
         self._keys = keys = names_of(table.keys) if table.keys else "null"
         parts = {

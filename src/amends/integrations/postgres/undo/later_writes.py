@@ -77,7 +77,8 @@ class LaterWrites:
 def find_later_writes(database: Database, table: Table, tag: str, own_last: datetime) -> LaterWrites:
     """Find the writes after `own_last`. Call it once the rows are restored, because no writer is in flight then."""
     loose = names_of(each for each in table.columns if each.is_loose)
-    keys, effect = names_of(table.keys), f"(c.after - coalesce(c.before, '') - {loose})"
+    keys = names_of(table.keys)
+    effect = f"(c.after - coalesce(c.before, '') - {loose})"
     if table.keys:
         is_relevant = (
             f"slice(coalesce(c.after, c.before), {keys}) = slice({IMAGE}, {keys}) "
@@ -87,7 +88,8 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         is_same_value = f"not ({UPDATED}) or {effect} = '' or r.restored - {effect} <> r.restored"
     else:  # An insertion of the same values is another row.
         is_relevant = "c.operation <> 'I' and coalesce(c.after, c.before) = n.after"
-        is_compared, is_same_value = "n.after is not null", "true"
+        is_compared = "n.after is not null"
+        is_same_value = "true"
     query = _LATER.format(
         key=table.key_text,
         restored=table.restored,
@@ -101,7 +103,8 @@ def find_later_writes(database: Database, table: Table, tag: str, own_last: date
         is_same_value=is_same_value,
     )
     groups = search_log(database, query)
-    conflicts, updated = [], ""
+    conflicts = []
+    updated = ""
     for is_conflict, is_rewritten, was_deleted, count, ids, shown in groups:
         if is_conflict:
             rewritten = _INSERTED_AGAIN if was_deleted else BY_OUTSIDER if table.keys else BY_UNKNOWN

@@ -86,7 +86,8 @@ def open_log(database: Database, tag: str, overruled: Collection[str]) -> dict[i
 
 def _read_table(reading: _Reading, oid: int, shape_id: int, names: list[str]) -> Iterator[str]:
     """Add one table's entries of one shape to the reading, and yield its differences."""
-    database, of_table = reading.database, f"{_ROOT.format('relation')} = {oid}"
+    database = reading.database
+    of_table = f"{_ROOT.format('relation')} = {oid}"
     found = database.execute(_SHAPES.format(shapes=reading.log.shapes, id=shape_id)).fetchall() if shape_id else []
     shapes = {id: msgspec.convert(definition, Shape) for id, definition in found}
     old = shapes.get(shape_id)
@@ -156,7 +157,8 @@ def _with_source(column: Column, source: Source) -> Column:
 
 def _translate(image: str, old: Shape, current: Shape, sources: dict[str, Source]) -> str:
     """Return the SQL that makes an image of the shape `old` current."""
-    values, unchanged = {}, set()
+    values = {}
+    unchanged = set()
     for now in current.columns:
         oldest, is_new, conversion = sources[now.name]
         value = literal(oldest.initial) if is_new else f"({image} -> {literal(oldest.name)})"

@@ -117,7 +117,8 @@ def _trace(field: Field, shapes: Sequence[Shape]) -> Source:
         same = (it for it in older.columns if (it.number == field.number if is_numbered else it.name == field.name))
         if (earlier := next(same, None)) is None:
             return Source(field, is_new=True)
-        conversion, field = conversion or _explain_conversion(older, earlier, newer, field), earlier
+        conversion = conversion or _explain_conversion(older, earlier, newer, field)
+        field = earlier
     return Source(field, is_new=False, conversion=conversion)
 
 
@@ -143,7 +144,8 @@ def is_wider(old: str, new: str) -> bool:
     """Return whether the type `new` holds every value of `old` with the same meaning."""
     if old.endswith("[]") and new.endswith("[]"):
         return is_wider(old[:-2], new[:-2])
-    (kind, *room), (new_kind, *new_room) = _measure(old), _measure(new)
+    kind, *room = _measure(old)
+    new_kind, *new_room = _measure(new)
     is_same_kind = kind == new_kind != "" or (kind, new_kind) == ("integer", "numeric")
     return is_same_kind and all(float(a) <= float(b) for a, b in zip(room, new_room, strict=True))
 
@@ -154,7 +156,8 @@ def _measure(type: str) -> tuple[str, float, float]:
         return "integer", _INTEGER_DIGITS[type], 0
     if (found := _TYPE.fullmatch(type)) is None:
         return "", 0, 0
-    kind, scale = "numeric" if found[1] == "numeric" else "text", int(found[3] or 0)
+    kind = "numeric" if found[1] == "numeric" else "text"
+    scale = int(found[3] or 0)
     return (kind, inf, inf) if found[2] is None else (kind, int(found[2]) - scale, scale)
 
 

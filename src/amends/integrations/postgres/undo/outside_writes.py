@@ -126,7 +126,9 @@ def mark_outside_writes(history: History) -> None:
     Raises:
         DatabaseError: The workflow's agent held one of the rows, and has committed. A later attempt can succeed.
     """
-    database, table, is_deliberate = history.database, history.table, history.fill(_IS_DELIBERATE)
+    database = history.database
+    table = history.table
+    is_deliberate = history.fill(_IS_DELIBERATE)
     [snapshot] = fetch_one(database, "select pg_current_snapshot()::text")  # from before any wait for a lock
     if not table.keys:
         database.execute(history.fill(_LOCK_COPIES))

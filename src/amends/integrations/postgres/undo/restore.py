@@ -122,7 +122,8 @@ def restore(database: Database, tag: str, decisions: Decisions) -> Restored:
     known = {f"{table.name}.{column.name}" for table in tables.values() for column in table.columns}
     if unknown := sorted(decisions.values.keys() - known):
         raise DefinitionError(f'"values" names {unknown[0]}, which is no column of the tables that were written')
-    of_tag, total = f"tag = {literal(tag)} and relation is not null", Restored()
+    of_tag = f"tag = {literal(tag)} and relation is not null"
+    total = Restored()
     query = f"select transaction, max(written_at) from {LOG} where {of_tag} group by 1 order by 1 desc"
     for transaction, last_write in database.execute(query).fetchall():
         database.execute(f"truncate {NET}")
@@ -169,7 +170,8 @@ def _load_parts(database: Database, logged: str, tables: Mapping[int, Table], de
         group by 1 order by 1"""
     for oid, relations, was_truncated in database.execute(query).fetchall():
         table = tables[oid]
-        own, keys = f"{logged} and relation::oid = any('{relations}'::oid[])", names_of(table.keys)
+        own = f"{logged} and relation::oid = any('{relations}'::oid[])"
+        keys = names_of(table.keys)
         # An image may lack a key column that was added later. Such a row matches nothing, and so has a conflict.
         same = f"slice(b.image, {keys}) = slice(a.image, {keys}) and b.image ?& {keys}" if table.keys else "false"
         database.execute(_FILL_NET.format(logged=own, oid=oid, same=same))
@@ -187,7 +189,8 @@ def _mark_moved(database: Database, table: Table, logged: str) -> None:
 
     Without a primary key, the whole row is the key. A move between partitions is logged as a deletion and an insertion.
     """
-    log, keys = f"{LOG} where {logged}", names_of(table.keys or table.columns)
+    log = f"{LOG} where {logged}"
+    keys = names_of(table.keys or table.columns)
     is_move = f"slice(before, {keys}) <> slice(after, {keys})"
     query = f"select bool_or(operation = 'I') and bool_or(operation = 'D') from {log}"
     if table.is_partitioned and fetch_one(database, query)[0]:
@@ -211,7 +214,8 @@ def _restore_parts(
     """
     for _ in range(_ROUNDS_MAX):
         database.execute("savepoint amends_round")
-        marks, updated = [], []
+        marks = []
+        updated = []
         for part in parts:
             part.rows.restore()
             later = find_later(part.rows.table)

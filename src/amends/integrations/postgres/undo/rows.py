@@ -72,7 +72,10 @@ class Rows:
     """
 
     def __init__(self, database: Database, table: Table, entries: str, *, stops: bool) -> None:
-        self._database, self.table, self._entries, self._stops = database, table, entries, stops
+        self._database = database
+        self.table = table
+        self._entries = entries
+        self._stops = stops
         self.own_writers = f"select xmin from {LOG} where {entries} group by 1"
         shapes = f"select distinct akeys(coalesce(before, after)) from {NET} n where n.relation = {table.oid}"
         logged = {name for (names,) in database.execute(shapes) for name in names}
@@ -128,7 +131,8 @@ class Rows:
 
     def name_check(self) -> str:
         """Name the check that others have not written these rows. The name changes if they write other values."""
-        table, loose = self.table, names_of(self._loose)
+        table = self.table
+        loose = names_of(self._loose)
         compared = f"akeys(case when {UPDATED} then {table.restored} else {IMAGE} - {loose} end)"
         query = _OTHERS_VALUES.format(table=table.sql, oid=table.oid, compared=compared, entries=self._entries)
         return f"rows-{table.oid}-{fetch_one(self._database, query + (table.matches(IMAGE) or 'false'))[0]}"
@@ -197,7 +201,8 @@ class Rows:
                 and f.number <= f.copies and f.total >= f.copies returning f.id)"""
 
     def _insert(self, rows: str) -> str:
-        table, stored = self.table, [each for each in self._logged if not each.is_generated]
+        table = self.table
+        stored = [each for each in self._logged if not each.is_generated]
         is_free = f"not exists (select from {table.sql} t where {table.matches('n.before')})" if table.keys else "true"
         return f"""done as materialized (
                 select n.id, n.before from {NET} n, generate_series(1, n.copies) where {rows} and {is_free}),
@@ -292,7 +297,8 @@ def _can_count(column: Column) -> str:
 
 def _restored(column: Column) -> str:
     """Return the value that a column of an updated row gets."""
-    current, before = f"t.{column.sql}", column.value_in("n.before")
+    current = f"t.{column.sql}"
+    before = column.value_in("n.before")
     cases = f"when not ({column.is_changed}) then {current}"
     if column.declared == "counter":
         counted = f"{current} - {column.value_in('n.after')} + coalesce({before}, '0')"

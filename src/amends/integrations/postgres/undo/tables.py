@@ -24,7 +24,8 @@ BY_OUTSIDER = "was written again outside any workflow, probably with the same va
 BY_UNKNOWN = "has been written again, and without a primary key amends cannot tell whose row it is now"
 """The `problem` of a row whose `is_rewritten` is true, in a table with and without a primary key."""
 
-INSERTED, DELETED = "n.before is null", "n.after is null"
+INSERTED = "n.before is null"
+DELETED = "n.after is null"
 UPDATED = "n.before is not null and n.after is not null"
 IMAGE = "coalesce(n.after, n.before)"
 """The last image of a row in `NET`."""
@@ -163,7 +164,8 @@ def describe_more(keys: Sequence[str | None], count: int) -> str:
 
 def is_of_block(tag: str) -> str:
     """Return the condition that the log entry `c` is from the same workflow block as a tag."""
-    start, stop = BLOCK_IN_TAG.start, BLOCK_IN_TAG.stop
+    start = BLOCK_IN_TAG.start
+    stop = BLOCK_IN_TAG.stop
     return f"substr(c.tag::text, {start + 1}, {stop - start}) = {literal(tag[BLOCK_IN_TAG])}"
 
 

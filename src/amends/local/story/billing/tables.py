@@ -6,7 +6,8 @@ from dataclasses import dataclass
 
 from amends.integrations.postgres.database import Database
 
-GOOD_RELEASE, BAD_RELEASE = "prompt-v41", "prompt-v42"
+GOOD_RELEASE = "prompt-v41"
+BAD_RELEASE = "prompt-v42"
 EACH = 200
 """The number of workflows of each release."""
 TABLES = ("subscriptions", "invoices", "revenue")
@@ -59,7 +60,9 @@ def create_tables(database: Database) -> None:
 
 def record_renewal(database: Database, customer: Customer) -> None:
     """Extend a subscription, write its invoice and add to the revenue, which both releases share."""
-    name, cents, currency = customer.name, customer.cents, customer.currency
+    name = customer.name
+    cents = customer.cents
+    currency = customer.currency
     with database.transaction():
         database.execute(
             "update subscriptions set state = 'active', months_paid = months_paid + 1 where customer = %s", [name]
