@@ -54,6 +54,7 @@ class BulkRollbacks:
         source = self._service.runs
         now_ms = self._service.clock()
         source.state.refresh()
+        # Each run comes with the reason why it is left out, or with "".
         selected = select_runs(wanted, Context(source.state, by, now_ms))[::-1]
         if len(selected) > MEMBERS_MAX:
             raise Refused(
@@ -62,7 +63,7 @@ class BulkRollbacks:
         trees = source.read_trees(run.instance for run, why in selected if not why)
         candidates = [_as_candidate(run, trees.get(run.instance, {})) for run, why in selected if not why]
         notices = list[str]()
-        evicted = None
+        evicted = None  # how many matches the processors no longer hold, which only a read model knows
         read_to = dict[str, int]()
         if source.store is None:
             members = build_members(candidates, (), (), now_ms, is_urgent=True)
@@ -95,12 +96,23 @@ class BulkRollbacks:
         elif before.count:
             rewind = service.start(bulk_id, before.version, by, reason, login=login)
         is_repeat = rewind == before and bool(before.started_by)
-        begun = -1
-        while begun != (begun := count_begun(service.get(bulk_id))):
-            service.advance(only=bulk_id)
+        self._begin_all(bulk_id)
         bulk = self._read(bulk_id)
-        repeated = f"{bulk.run_by} has already run this action. Nothing was written again."
-        return replace(bulk, message=repeated) if is_repeat else bulk if before.count else replace(bulk, finished=True)
+        if is_repeat:
+            return replace(bulk, message=f"{bulk.run_by} has already run this action. Nothing was written again.")
+        if not before.count:  # without members it was never started, so no runner will finish it
+            return replace(bulk, finished=True)
+        return bulk
+
+    def _begin_all(self, bulk_id: str) -> None:
+        """Advance a rollback until a step begins no further member."""
+        begun = count_begun(self._service.get(bulk_id))
+        while True:
+            self._service.advance(only=bulk_id)
+            begun_before = begun
+            begun = count_begun(self._service.get(bulk_id))
+            if begun == begun_before:
+                return
 
     def follow(self, bulk_id: str) -> Bulk:
         if self._service.runs.store is None:  # a command has no background work
@@ -112,11 +124,12 @@ class BulkRollbacks:
 
 
 def _as_candidate(run: RollbackTarget, tree: RunTree) -> Candidate:
+    # The columns that only the read model has stay empty.
     return Candidate(RunRow(*run.instance, 0, 0, run.agent_id, "", run.started_at_ms, b"", ""), tree, _find_cause(tree))
 
 
 def _find_cause(tree: RunTree) -> SkipCause | None:
-    """A status record does not show a request that no processor has read yet."""
+    """Return why a run is skipped. Its status record does not show a request that no processor has read yet."""
     root = next(iter(tree.values()), None)
     if root is None or not root.is_rolled_back:
         return None
@@ -179,9 +192,11 @@ def _as_bulk_member(rewind: Rewind, member: Member) -> BulkMember:
         state = MemberState.NOT_WRITTEN
         note = f"It waits for a second operator. {rewind.second_person}"
     elif member.status is MemberStatus.READY:  # it has a note while it waits for a stuck one
-        note = rewind.message if rewind.status in (RewindStatus.PAUSED, RewindStatus.STOPPED) else note
+        if rewind.status in (RewindStatus.PAUSED, RewindStatus.STOPPED):
+            note = rewind.message
         state = MemberState.NOT_WRITTEN if note else MemberState.READY
     amounts = {} if member.cause else member.impact.to_undo.amounts
+    # These two fields have room for only one currency. `amounts` has them all.
     currency, amount = next(iter(amounts.items())) if len(amounts) == 1 else ("", "")
     return BulkMember(
         *(member.workflow_id, member.workflow_offset, member.workflow_id, state, note),

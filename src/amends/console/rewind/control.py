@@ -22,10 +22,12 @@ from amends.console.decisions.planning.dispatch import require_author, require_t
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
 from amends.console.rewind import controls, report
-from amends.console.rewind.model import Member, MemberQuery, MemberStatus, Rewind, RewindStatus, list_runs
+from amends.console.rewind.limits import ALONE_WITHIN_MS, NO_CONSOLE, AloneLimits, as_single, explain_awaited
+from amends.console.rewind.messages import with_message
+from amends.console.rewind.model import Member, MemberQuery, MemberStatus, Rewind, RewindStatus, list_runs, root_run
 from amends.console.rewind.obstacles import list_obstacles
 from amends.console.rewind.preview import warn_of_members, with_preview
-from amends.console.rewind.progress import is_followed, with_message
+from amends.console.rewind.progress import is_followed
 from amends.console.rewind.runner import Runner
 from amends.console.rewind.runs import Runs
 from amends.console.rewind.selection import Candidate
@@ -34,7 +36,7 @@ from amends.console.store import Page, StoreError
 from amends.console.store.audit.trail import Trail
 from amends.console.store.database import Database
 from amends.console.store.database.memory import MemoryDatabase
-from amends.console.views.effects.footprint import Call, RunId, list_unsettled, list_uses, sum_calls
+from amends.console.views.effects.footprint import Call, RunId, RunTree, list_unsettled, list_uses, sum_calls
 from amends.console.views.effects.impact import build_impact
 from amends.console.views.effects.order import share_overwritten
 from amends.console.views.lists.csv_file import Cell, format_csv
@@ -43,7 +45,7 @@ from amends.kafka.errors import ReadTimedOut
 log = logging.getLogger(__name__)
 
 RESTORE_WAIT_S = 10
-_RESTORED = "rewinds restored from"
+_RESTORED = "rewinds restored from"  # the key under which the store notes the source of the last restore
 _UNREAD = "The console is still reading the audit trail, which counts against the limits. Try again shortly."
 
 
@@ -62,7 +64,7 @@ class Rollbacks:
         self,
         runs: Runs,
         ledger: Ledger,
-        limits: controls.AloneLimits = controls.NO_CONSOLE,
+        limits: AloneLimits = NO_CONSOLE,
         clock: Callable[[], int] = wall_ms,
         database: Database | None = None,
         secret: bytes = b"",
@@ -83,14 +85,16 @@ class Rollbacks:
         if store is None or not self.awaits_audit:
             return True
         give_up_at = time.monotonic() + wait_s
-        while not (source := Trail(store).notes.source):
+        source = Trail(store).notes.source
+        while not source:
             if time.monotonic() >= give_up_at:
                 return False
             time.sleep(0.1)
+            source = Trail(store).notes.source
         if store.read_note(_RESTORED) != source:
             self._rewinds.restore(self.clock(), with_singles=self._limits.applies_to_all)
             store.write_note(_RESTORED, source)
-        self.awaits_audit = source != "topic"
+        self.awaits_audit = source != "topic"  # the audit topic may still become readable, and has more entries
         return True
 
     def add_preview(self, rewind: Rewind, candidates: Sequence[Candidate], members: list[Member]) -> Rewind:
@@ -105,7 +109,7 @@ class Rollbacks:
 
     def _complete_preview(self, rewind: Rewind, members: list[Member], by: str) -> Rewind:
         rewind = self._limits.with_counted(with_preview(rewind, members), members)
-        recent = self._rewinds.started_since(self.clock() - controls.ALONE_WITHIN_MS)
+        recent = self._rewinds.started_since(self.clock() - ALONE_WITHIN_MS)
         why = self._explain_awaited(rewind.id, members) or self._limits.explain(rewind, by, recent)
         return with_message(replace(rewind, second_person=why))
 
@@ -117,7 +121,7 @@ class Rollbacks:
             if each.status is MemberStatus.READY and not each.is_running
             for run in list_runs(each)
         )
-        return controls.explain_awaited(runs, awaited)
+        return explain_awaited(runs, awaited)
 
     def _find_members(self, is_wanted: Callable[[Rewind], bool]) -> dict[RunId, str]:
         """Return the runs that some rewinds have yet to roll back, each with the id of its rewind."""
@@ -133,19 +137,22 @@ class Rollbacks:
         """Return why `by` may not roll back some of these runs alone, and count the others against the limits."""
         if self.runs.store is None:  # a command that uses Kafka directly knows no limits
             return {}
-        trees = {run: t for run, t in self.runs.read_trees(runs).items() if not any(f.is_running for f in t.values())}
+        # Rolling back a running workflow stops its agent, which must never wait for a second operator.
+        trees = {run: tree for run, tree in self.runs.read_trees(runs).items() if not _is_running(tree)}
         if not trees:
             return {}
         awaited = self._find_members(lambda each: each.status is RewindStatus.NEEDS_SECOND)
         now_ms = self.clock()
-        refused = {run: why for run, tree in trees.items() if (why := controls.explain_awaited(tree, awaited))}
+        reasons = {run: explain_awaited(tree, awaited) for run, tree in trees.items()}
+        refused = {run: why for run, why in reasons.items() if why}
         if self._limits.applies_to_all and not self._restore(RESTORE_WAIT_S):
             refused = dict.fromkeys(trees, _UNREAD)
         elif self._limits.applies_to_all:
+            # The members of a running bulk rollback were counted when it started.
             counted = self._find_members(lambda each: each.status is RewindStatus.RUNNING and each.filter is not None)
             alone = {run: tree for run, tree in trees.items() if run not in refused and run not in counted}
-            single = controls.as_single(alone, by, now_ms)
-            since_ms = now_ms - controls.ALONE_WITHIN_MS
+            single = as_single(alone, by, now_ms)
+            since_ms = now_ms - ALONE_WITHIN_MS
             explain = partial(self._limits.explain, single, by)
             if dry_run or not alone:
                 why = explain(self._rewinds.started_since(since_ms))
@@ -179,7 +186,8 @@ class Rollbacks:
 
     def _with_obstacles(self, rewind: Rewind) -> Rewind:
         """Add the current obstacles. They are never stored, because they can end while a preview is open."""
-        if rewind.status not in controls.NOT_STARTED or (store := self.runs.store) is None:
+        store = self.runs.store
+        if rewind.status not in controls.NOT_STARTED or store is None:
             return rewind
         return replace(rewind, obstacles=tuple(list_obstacles(store, rewind, self.clock())))
 
@@ -204,6 +212,7 @@ class Rollbacks:
         require_name(by)
         require_text(reason=reason)
         controls.require_limit(limit)
+        # Check a sample request, so that the operator learns now if the runner could not write the real ones.
         target = RollbackTarget("-", 0, None)
         try:
             self._ledger.check([build_rollback_event(target, OperatorRequest(by, reason), self.clock())])
@@ -214,13 +223,14 @@ class Rollbacks:
         ended = self._read_ended(members)
         members = [ended.get(each.number, each) for each in members]
         counted = self._limits.with_counted(self._rewinds.read(rewind_id, now_ms).rewind, members).counted
-        is_counted = counted is None or counted.workflows > 0
+        is_counted = counted is None or counted.workflows > 0  # None: it is a rewind, which counts in full
         if is_counted and not self._restore(RESTORE_WAIT_S):
             raise ReadTimedOut(f"Nothing was written. {_UNREAD}")
         awaited = self._explain_awaited(rewind_id, members)
         with self._starting(rewind_id, by) as row:
-            recent = (each for each in row.recent if each.started_at_ms > now_ms - controls.ALONE_WITHIN_MS)
-            if (before := row.rewind).status is RewindStatus.PREVIEW:
+            recent = (each for each in row.recent if each.started_at_ms > now_ms - ALONE_WITHIN_MS)
+            before = row.rewind
+            if before.status is RewindStatus.PREVIEW:
                 row.rewind = replace(before, accepts_irreversible=accept_irreversible)
                 if ended:
                     row.rewind = self._limits.with_counted(with_preview(row.rewind, members), members)
@@ -243,17 +253,18 @@ class Rollbacks:
     def _read_ended(self, members: Sequence[Member]) -> dict[int, Member]:
         """Return the members that were running in the preview and have succeeded since. The limits apply to those."""
         running = [each for each in members if each.is_running and each.status is MemberStatus.READY]
-        trees = self.runs.read_trees(list_runs(each)[0] for each in running) if self.runs.store is not None else {}
-        return {
-            each.number: replace(
-                each,
-                is_running=False,
-                children=tuple(tree)[1:],
-                impact=build_impact([sum_calls(() if each.is_covered else list_unsettled(tree), self.clock())]),
-            )
-            for each in running
-            if (tree := trees.get(list_runs(each)[0])) and not any(run.is_running for run in tree.values())
-        }
+        if self.runs.store is None:
+            return {}
+        trees = self.runs.read_trees(root_run(each) for each in running)
+        ended = {}
+        for each in running:
+            tree = trees.get(root_run(each))
+            if not tree or _is_running(tree):
+                continue
+            calls = () if each.is_covered else list_unsettled(tree)
+            impact = build_impact([sum_calls(calls, self.clock())])
+            ended[each.number] = replace(each, is_running=False, children=tuple(tree)[1:], impact=impact)
+        return ended
 
     def pause(self, rewind_id: str, by: str) -> Rewind:
         """Begin no more rollbacks until the rewind is continued."""
@@ -284,13 +295,20 @@ class Rollbacks:
         """Change a rewind's status. Raise Conflict if it would run at the same time as one that shares a record."""
         is_urgent = self._rewinds.read(rewind_id, self.clock()).rewind.filter is not None  # it waits for no other
         running = [] if is_urgent else [each.id for each in self.recent() if each.status is RewindStatus.RUNNING]
-        ours = self._read_unfinished(rewind_id) if running and rewind_id not in running else {}
+        # The records are compared before the transaction, because that is slow. A rewind that starts in between has
+        # not been compared, so it counts as a conflict below.
+        has_others = bool(running) and rewind_id not in running
+        ours = self._read_unfinished(rewind_id) if has_others else {}
         apart = {other for other in running if not (ours and _share(ours, self._read_unfinished(other)))}
-        with self._changing(rewind_id, by, self.clock() - controls.ALONE_WITHIN_MS if is_urgent else 0) as row:
+        # The limits need only the last day's rewinds, but a conflict can be with one of any age.
+        started_since_ms = self.clock() - ALONE_WITHIN_MS if is_urgent else 0
+        with self._changing(rewind_id, by, started_since_ms) as row:
             was_running = row.rewind.status is RewindStatus.RUNNING
             yield row
             has_begun = row.rewind.status is RewindStatus.RUNNING and not was_running
-            for other in row.recent if has_begun and not is_urgent else ():
+            if is_urgent or not has_begun:
+                return
+            for other in row.recent:
                 if other.status is RewindStatus.RUNNING and other.id not in apart:
                     why = "shares a record with it" if other.id in running else "has only just started"
                     raise Conflict(
@@ -314,8 +332,11 @@ class Rollbacks:
                 row.rewind = with_message(row.rewind)
                 if self.runs.store is not None:  # which has the audit trail
                     row.activity = by, *controls.describe_change(before, row.rewind)
+                # A bulk rollback stops its running workflows even while it waits for a second operator.
                 is_urgent = row.rewind.status is RewindStatus.NEEDS_SECOND and row.rewind.filter is not None
-                row.holder = row.holder or (UNCLAIMED if row.rewind.status is RewindStatus.RUNNING or is_urgent else "")
+                has_work = row.rewind.status is RewindStatus.RUNNING or is_urgent
+                if has_work and not row.holder:
+                    row.holder = UNCLAIMED
 
     def advance(self, may_operate: Callable[[str], bool] = lambda login: True, *, only: str | None = None) -> bool:
         """Take one step in each rewind that no other process runs. Return whether to call this again soon.
@@ -323,7 +344,8 @@ class Rollbacks:
         A rewind pauses if `may_operate` rejects the login of the operator who started or last continued it.
         """
         with self._advancing:
-            if (lease := self._rewinds.take_over(self.clock(), self._runners, only)) is not None:
+            lease = self._rewinds.take_over(self.clock(), self._runners, only)
+            if lease is not None:
                 self._runners[lease.bulk_id] = Runner(lease, self._rewinds, self.runs, self._ledger, self.clock)
             is_busy = lease is not None
             for rewind_id, runner in [each for each in self._runners.items() if only in (None, each[0])]:
@@ -342,6 +364,7 @@ class Rollbacks:
         if self._advancing.acquire(timeout=1):  # otherwise they expire
             for runner in self._runners.values():
                 with suppress(StoreError):
+                    # A lease that was renewed this long ago expires now.
                     self._rewinds.renew(runner.lease, self.clock() - LEASE_MS)
             self._runners.clear()
             self._advancing.release()
@@ -349,6 +372,10 @@ class Rollbacks:
     def delete_expired(self) -> None:
         self._rewinds.delete_expired(self.clock())
         self._rewinds.expire_reasons(self.clock())
+
+
+def _is_running(tree: RunTree) -> bool:
+    return any(run.is_running for run in tree.values())
 
 
 def _share(ours: Mapping[RunId, list[Call]], theirs: Mapping[RunId, list[Call]]) -> bool:

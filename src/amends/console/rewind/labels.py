@@ -34,7 +34,7 @@ def has_started(rewind: Rewind) -> bool:
 def is_open(rewind: Rewind) -> bool:
     """Return whether a rewind is under way, or waits for an operator."""
     if rewind.is_interrupted:
-        return not rewind.ended_at_ms
+        return not rewind.ended_at_ms  # an operator dismisses it by stopping it
     is_over = rewind.status in (RewindStatus.PREVIEW, RewindStatus.FINISHED, RewindStatus.STOPPED)
     return not is_over or bool(rewind.states.get(MemberStatus.STUCK))
 
@@ -43,14 +43,14 @@ def label_status(rewind: Rewind) -> tuple[str, str]:
     """Return a rewind's state. It is green only if no effect of its workflows remains."""
     if rewind.is_interrupted:
         return "Interrupted", "warn"
-    if rewind.status is RewindStatus.RUNNING and rewind.is_idle and rewind.states.get(MemberStatus.STUCK):
+    is_held_up = rewind.status is RewindStatus.RUNNING and rewind.is_idle
+    if is_held_up and rewind.states.get(MemberStatus.STUCK):
         return MEMBERS[MemberStatus.STUCK]
     if rewind.status is RewindStatus.STOPPED and not has_started(rewind):
         return "Cancelled", "plain"
-    if rewind.status is RewindStatus.FINISHED and rewind.states.get(MemberStatus.NEEDS_CHECK):
-        return "Finished, needs a check", "bad"
-    if rewind.status is RewindStatus.FINISHED and (
-        rewind.remaining.calls or MemberStatus.PARTLY_UNDONE in rewind.states
-    ):
-        return "Finished, effects remain", "warn"
+    if rewind.status is RewindStatus.FINISHED:
+        if rewind.states.get(MemberStatus.NEEDS_CHECK):
+            return "Finished, needs a check", "bad"
+        if rewind.remaining.calls or MemberStatus.PARTLY_UNDONE in rewind.states:
+            return "Finished, effects remain", "warn"
     return _STATUSES[rewind.status]

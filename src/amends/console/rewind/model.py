@@ -19,6 +19,8 @@ from amends.console.views.effects.impact import Totals as Totals
 from amends.schemas.facts import WorkflowEvent
 
 MEMBERS_MAX = 20_000
+UNKNOWN_OFFSET = -1
+"""The `workflow_offset` of a member whose id no workflow has."""
 ELSEWHERE = "Its rollback was requested outside this rewind."
 
 
@@ -70,6 +72,11 @@ class SkipCause(StrEnum):
     CHANGED = "changed"
 
 
+OTHER_ROLLBACK_RISK = "changes a record that it overwrote, so its undo could restore a wrong value."
+OTHER_ROLLBACK_ADVICE = (
+    "If the other workflow is newer, preview again after its rollback. Otherwise use `amends workflows undo`, and then "
+    "correct the record."
+)
 SKIP_TEXTS = {
     SkipCause.UNKNOWN_ID: "No workflow has this id. It is misspelt, or older than the ledger's retention.",
     SkipCause.NOT_MATCHED: "Its id is listed, but it does not meet the other conditions.",
@@ -83,11 +90,7 @@ SKIP_TEXTS = {
     SkipCause.OBSERVED: "It ran in observe mode, in which amends undoes nothing.",
     SkipCause.NO_EFFECTS: "None of its calls has an effect to undo.",
     SkipCause.INTERLEAVED: "It and another workflow overwrote records in turns, so neither order restores them all.",
-    SkipCause.OTHER_ROLLBACK: (
-        "Another rollback changes a record that it overwrote, so its undo could restore a wrong value. If the other "
-        "workflow is newer, preview again after its rollback. Otherwise use `amends workflows undo`, and then correct "
-        "the record."
-    ),
+    SkipCause.OTHER_ROLLBACK: f"Another rollback {OTHER_ROLLBACK_RISK} {OTHER_ROLLBACK_ADVICE}",
     SkipCause.CHANGED: "It, or a newer workflow that it waits for, has changed since the preview. Preview it again.",
 }
 
@@ -233,6 +236,11 @@ class MemberQuery:
     text: str = ""  # the start of the workflow id
 
 
+def root_run(member: Member) -> tuple[str, int]:
+    """Return the id and offset of a member's own run."""
+    return member.workflow_id, member.workflow_offset
+
+
 def list_runs(member: Member) -> tuple[tuple[str, int], ...]:
     """Return the id and offset of a member's run, and then those of its descendants."""
     return (member.workflow_id, member.workflow_offset), *member.children
@@ -241,5 +249,6 @@ def list_runs(member: Member) -> tuple[tuple[str, int], ...]:
 def is_included(member: Member) -> bool:
     """Return whether the preview counts a member."""
     if member.status is MemberStatus.SKIPPED:
+        # This cause arises only after the start, so the totals that the operator approved include the member.
         return member.cause is SkipCause.CHANGED
     return member.status is not MemberStatus.LEFT_OUT

@@ -19,8 +19,10 @@ def list_obstacles(store: Store, rewind: Rewind, now_ms: int) -> Iterator[str]:
             checks = combine_reports(read_check_reports(db, lane), now_ms)
         if why := why_undos_fail(checks, [tool for tool in tools if (lane, tool) in rewind.lanes]):
             yield f"Undos are likely to fail, because {why.rstrip('.')}. Fix the credentials first."
-        if (group := store.cluster.lanes.get(lane)) is not None and group.members == 0:
+        group = store.cluster.lanes.get(lane)
+        if group is not None and group.members == 0:
             yield f"No compensator serves the lane {lane}, so its undos will wait."
     for pause in store.pauses():
-        if pause.name in (lanes if pause.scope == "lane" else tools):
+        needed = lanes if pause.scope == "lane" else tools
+        if pause.name in needed:
             yield f"{pause.by} has paused the {pause.scope} {pause.name}, so its undos will wait."

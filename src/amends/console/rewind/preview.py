@@ -18,7 +18,10 @@ from dataclasses import replace
 from itertools import islice
 
 from amends.console.rewind.model import (
+    OTHER_ROLLBACK_ADVICE,
+    OTHER_ROLLBACK_RISK,
     SKIP_TEXTS,
+    UNKNOWN_OFFSET,
     LaterUse,
     Member,
     MemberStatus,
@@ -45,6 +48,7 @@ from amends.schemas.keys import digest
 EXAMPLES_MAX = 10
 _ROUNDS_MAX = 20
 _ORDERED = (None, SkipCause.ROLLING_BACK)
+"""The causes of the candidates that older ones wait for: those that are not skipped, or are already rolling back."""
 
 
 def build_members(
@@ -61,10 +65,15 @@ def build_members(
         others: The runs outside the selection.
         is_urgent: Keep the members for which no order is safe, and give them a `conflict`.
     """
+    # A bulk rollback can select a child beside its parent. The child's calls then count only with the parent.
     below = {run for each in candidates if is_urgent and each.cause is None for run in islice(each.tree, 1, None)}
     calls = [[] if each.row.id in below else list_uses(each.tree) for each in candidates]
     order = find_order([own if each.cause in _ORDERED else [] for each, own in zip(candidates, calls, strict=True)])
-    causes = [each.cause or (SkipCause.INTERLEAVED if n in order.unsafe else None) for n, each in enumerate(candidates)]
+    causes = [each.cause for each in candidates]
+    for index in order.unsafe:
+        causes[index] = causes[index] or SkipCause.INTERLEAVED
+
+    # Compare the calls that would be undone with other workflows' calls and rollbacks.
     to_undo = [own if cause is None else [] for cause, own in zip(causes, calls, strict=True)]
     later = LaterUses[LaterUse](to_undo)
     rollbacks = OtherRollbacks(to_undo)
@@ -74,11 +83,18 @@ def build_members(
     for each in candidates:
         rollbacks.add(each.row.workflow_id, list_reversals(each.tree), is_awaited=each.cause in _ORDERED)
     causes = [SkipCause.OTHER_ROLLBACK if n in rollbacks.found else cause for n, cause in enumerate(causes)]
-    conflicts = {n: cause for n, cause in enumerate(causes) if is_urgent and cause and not candidates[n].cause}
+
+    # An urgent rollback skips no workflow for the sake of the order, so the causes found here become conflicts.
+    conflicts = set[int]()
+    if is_urgent:
+        conflicts = {n for n, cause in enumerate(causes) if cause and not candidates[n].cause}
     causes = [None if n in conflicts else cause for n, cause in enumerate(causes)]
+
+    # A skipped candidate keeps its effects, so an older member's undo could take them back.
     for each, cause, own in zip(candidates, causes, calls, strict=True):
         if cause not in (None, SkipCause.ROLLING_BACK, SkipCause.NO_EFFECTS):
             later.add(LaterUse(*each.row.id, "", each.row.agent), own)
+
     numbers = {index: number for number, index in enumerate(order.sequence)}
     members = []
     for index, number in numbers.items():
@@ -86,21 +102,22 @@ def build_members(
         tree = candidates[index].tree
         cause = causes[index]
         outside = _name_resources(later.find(index))
-        why = (
-            explain_rollback(name)
-            if (name := rollbacks.found.get(index))
-            else _explain(conflicts.get(index, cause), tree)
-        )
+        other_id = rollbacks.found.get(index)
+        counted_calls = () if row.id in below else list_unsettled(tree)
         member = Member(
-            *(number, row.workflow_id, row.offset, MemberStatus.READY if cause is None else MemberStatus.SKIPPED),
-            *(row.agent, row.tenant, row.release, row.started_at_ms),
+            number=number,
+            workflow_id=row.workflow_id,
+            workflow_offset=row.offset,
+            status=MemberStatus.READY if cause is None else MemberStatus.SKIPPED,
+            agent=row.agent,
+            tenant=row.tenant,
+            release=row.release,
+            started_at_ms=row.started_at_ms,
             children=tuple(tree)[1:],
-            impact=build_impact([sum_calls(() if row.id in below else list_unsettled(tree), now_ms)]),
+            impact=build_impact([sum_calls(counted_calls, now_ms)]),
             cause=cause,
-            note=why if cause else "",
-            conflict=""
-            if cause or not why
-            else f"{why.partition('. ')[0].rstrip('.')}. Check the records in the service.",
+            note=_explain_skip(cause, tree, other_id) if cause else "",
+            conflict=_explain_conflict(other_id) if index in conflicts else "",
             later=outside,
             after=tuple(sorted(numbers[other] for other in order.after[index])),
             outside=outside,
@@ -112,21 +129,32 @@ def build_members(
             overwrites=any(call.overwrites or call.is_unchecked for call in calls[index]),
         )
         members.append(member)
-    unknown = Member(0, "", -1, MemberStatus.SKIPPED, cause=SkipCause.UNKNOWN_ID, note=SKIP_TEXTS[SkipCause.UNKNOWN_ID])
+    note = SKIP_TEXTS[SkipCause.UNKNOWN_ID]
+    unknown = Member(0, "", UNKNOWN_OFFSET, MemberStatus.SKIPPED, cause=SkipCause.UNKNOWN_ID, note=note)
     return members + [replace(unknown, number=n, workflow_id=name) for n, name in enumerate(unknown_ids, len(members))]
 
 
-def _explain(cause: SkipCause | None, tree: RunTree) -> str:
-    if cause is SkipCause.PARENT_NOT_SELECTED and (parent := next(iter(tree.values())).parent):
-        return (
-            f"It is a child of {parent[0]}, which is not selected. Select the parent, or use `amends workflows undo`."
-        )
-    return "" if cause is None else SKIP_TEXTS[cause]
+def _explain_skip(cause: SkipCause, tree: RunTree, other_id: str | None) -> str:
+    """Return why a member is skipped. `other_id` is the workflow whose rollback interferes, if there is one."""
+    if other_id:
+        return explain_rollback(other_id)
+    if cause is SkipCause.PARENT_NOT_SELECTED:
+        root = next(iter(tree.values()))
+        if root.parent:
+            advice = "Select the parent, or use `amends workflows undo`."
+            return f"It is a child of {root.parent[0]}, which is not selected. {advice}"
+    return SKIP_TEXTS[cause]
+
+
+def _explain_conflict(other_id: str | None) -> str:
+    """Return why no order is safe for a member that an urgent rollback includes anyway."""
+    risk = f"The rollback of {other_id} {OTHER_ROLLBACK_RISK}" if other_id else SKIP_TEXTS[SkipCause.INTERLEAVED]
+    return f"{risk} Check the records in the service."
 
 
 def explain_rollback(other_id: str) -> str:
     """Return why a member is skipped because of another workflow's rollback."""
-    return SKIP_TEXTS[SkipCause.OTHER_ROLLBACK].replace("Another rollback", f"The rollback of {other_id}")
+    return f"The rollback of {other_id} {OTHER_ROLLBACK_RISK} {OTHER_ROLLBACK_ADVICE}"
 
 
 def warn_of_members(candidates: Iterable[Candidate], members: Iterable[Member]) -> str:
@@ -160,14 +188,17 @@ def leave_out_members(
     """
     left_out = set(left_out)
     candidates = [each for each in members if each.status is not MemberStatus.SKIPPED]
-    for remaining in reversed(range(_ROUNDS_MAX)):
+    for rounds_left in reversed(range(_ROUNDS_MAX)):
         later = LaterUses[LaterUse](calls)
         for number in left_out:
             each = members[number]
             later.add(LaterUse(each.workflow_id, each.workflow_offset, "", each.agent), calls[number])
-        uses = {n: _name_resources(later.find(n)) for each in candidates if (n := each.number) not in left_out}
+        included = (each.number for each in candidates if each.number not in left_out)
+        uses = {number: _name_resources(later.find(number)) for number in included}
         more = {number for number, found in uses.items() if found or members[number].outside}
-        if not (with_later and more and remaining):
+        # The last round leaves out no more, so that `uses` describes the final choice.
+        needs_another_round = with_later and more and rounds_left
+        if not needs_another_round:
             break
         left_out |= more
     changed = list(members)
@@ -182,9 +213,12 @@ def leave_out_members(
 def with_preview(rewind: Rewind, members: Sequence[Member]) -> Rewind:
     """Return the rewind with the totals of a preview that has these members."""
     included = [each for each in members if is_included(each)]
-    depths = list[int]()
+    depths = list[int]()  # for each member, the longest chain of rollbacks that ends with it
     for each in members:
-        depths.append(max((depths[number] for number in each.after), default=0) + is_included(each))
+        depth = max((depths[number] for number in each.after), default=0)
+        if is_included(each):
+            depth += 1
+        depths.append(depth)
     impact = build_impact([each.impact.tools for each in included])
     return replace(
         rewind,

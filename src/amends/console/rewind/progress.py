@@ -49,7 +49,8 @@ OpenIncident = tuple[str, str, bool]
 
 def is_followed(member: Member) -> bool:
     """Return whether the rewind waits for the end of a member's rollback."""
-    return member.status in IN_PROGRESS or (member.cause is SkipCause.ROLLING_BACK and not member.is_cleared)
+    is_rolling_back_elsewhere = member.cause is SkipCause.ROLLING_BACK and not member.is_cleared
+    return member.status in IN_PROGRESS or is_rolling_back_elsewhere
 
 
 def count_begun(rewind: Rewind) -> int:
@@ -88,12 +89,14 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         return replace(member, status=status, note=note, incidents=(), is_cleared=True)
     root = next(iter(tree.values()))
     calls = list_unsettled(tree, member.settled)
+    # A closing undo window is only a warning. A parent's incident about its child comes after the child's own.
     incidents = sorted((each for each in incidents if each[1] != CLOSING), key=lambda each: each[1] == CHILD_WAITS)
-    is_stuck = root.needs_operator or any(not root.is_rolled_back or not of_step for _, _, of_step in incidents)
-    is_stuck &= not root.has_finished_rollback
+    # During a rollback, `needs_operator` already says whether a step's incident holds it up.
+    is_held_up = root.needs_operator or any(not root.is_rolled_back or not of_step for _, _, of_step in incidents)
+    is_stuck = is_held_up and not root.has_finished_rollback
     shown = tuple(name for name, _, _ in incidents[:INCIDENTS_MAX]) if is_stuck else ()
     member = replace(member, incidents=shown, is_cleared=has_no_undo_left(tree))
-    if member.cause is not None:
+    if member.cause is not None:  # a skipped member is followed only because older ones may wait for it
         return member
     results = sum_calls(calls, now_ms)
     remaining = ", ".join(f"{each.tool} ({FATE_TEXTS[each.fate]})" for each in results if each.fate not in GONE)
@@ -109,11 +112,14 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
         status = MemberStatus.STUCK
         note = " ".join(["Its rollback needs an operator.", *titles])
     if member.conflict:
-        status = MemberStatus.NEEDS_CHECK if status in ENDED else status
+        if status in ENDED:
+            status = MemberStatus.NEEDS_CHECK
         note = f"{member.conflict} {note}"
-    if recounts := [f"{call.recount}." for call in calls if call.recount]:
+    recounts = [f"{call.recount}." for call in calls if call.recount]
+    if recounts:
         note = " ".join([note.strip(), *list(dict.fromkeys(recounts))[:_RECOUNTS_MAX]])
-    note = f"{ELSEWHERE} {note.strip()}" if member.is_elsewhere else note
+    if member.is_elsewhere:
+        note = f"{ELSEWHERE} {note.strip()}"
     is_written = member.is_written or root.is_rolled_back
     residues = tuple(dict.fromkeys((call.tool, call.residue) for call in calls if call.residue))
     receipts = [
@@ -155,14 +161,16 @@ def find_turns(members: Sequence[Member], *, is_urgent: bool = False, has_stalle
     changed = dict[int, Member]()
     ready = 0
     blocked = 0
-    pending: set[int] = set()
-    stuck: dict[int, Member] = {}  # by the number of a member that waits for it, directly or not
-    stale: dict[int, Member] = {}
+    # A member waits only for members before it, so one pass can hand these three down every chain.
+    pending: set[int] = set()  # the members that are unfinished, or that wait for an unfinished one
+    stuck: dict[int, Member] = {}  # a stuck member, by its own number and those of the members that wait for it
+    stale: dict[int, Member] = {}  # likewise, a member that has changed since the preview
     for member in members:
         number = member.number
         after = member.after
         waits = not pending.isdisjoint(after)
-        if member.cause is SkipCause.CHANGED or (stale and member.status not in BEGUN):
+        may_follow_stale = bool(stale) and member.status not in BEGUN
+        if member.cause is SkipCause.CHANGED or may_follow_stale:
             source = next((stale[n] for n in after if n in stale), member)
             if source.cause is SkipCause.CHANGED:
                 stale[number] = source
@@ -173,15 +181,24 @@ def find_turns(members: Sequence[Member], *, is_urgent: bool = False, has_stalle
         blocker = next((stuck[n] for n in after if n in stuck), None) if stuck else None
         if is_followed(member) and not member.is_cleared:
             is_stuck = member.status is MemberStatus.STUCK or bool(member.incidents)
-            waits = waits or not (is_urgent and is_stuck)
-            blocker = member if is_stuck else blocker
+            may_be_overtaken = is_urgent and is_stuck
+            if not may_be_overtaken:
+                waits = True
+            if is_stuck:
+                blocker = member
         elif member.status is MemberStatus.READY:
+            ready += 1
             is_strict = not is_urgent or member.overwrites
-            holder = blocker if is_strict and not member.is_running else None
-            free += [member] * (member.is_running or not (holder or (waits and (is_strict or not has_stalled))))
-            waits = True
-            ready = ready + 1
-            blocked = blocked + (holder is not None)
+            keeps_waiting = waits and (is_strict or not has_stalled)
+            holder = None
+            if member.is_running:  # its rollback stops its agent, which cannot wait
+                free.append(member)
+            elif is_strict and blocker is not None:
+                holder = blocker
+                blocked += 1
+            elif not keeps_waiting:
+                free.append(member)
+            waits = True  # even if it is free, older members wait for the end of its rollback
             note = "" if holder is None else f"It waits for the newer workflow {holder.workflow_id}, which is stuck."
             if note != member.note:
                 changed[number] = replace(member, note=note)
@@ -204,15 +221,23 @@ def find_awaited(members: Sequence[Member]) -> set[int]:
 def with_status(rewind: Rewind, turns: Turns, pause_reason: str, now_ms: int) -> Rewind:
     """Return the rewind finished if every member is, and paused after its trial or if there is a `pause_reason`."""
     rolling, stuck, ready = (rewind.states.get(each.value, 0) for each in (*IN_PROGRESS, MemberStatus.READY))
-    if rewind.status in (RewindStatus.RUNNING, RewindStatus.PAUSED) and not (rolling or stuck or ready):
+    has_unfinished = rolling or stuck or ready
+    if rewind.status in (RewindStatus.RUNNING, RewindStatus.PAUSED) and not has_unfinished:
         rewind = replace(rewind, status=RewindStatus.FINISHED, ended_at_ms=now_ms)
     elif rewind.status is RewindStatus.RUNNING and pause_reason:
         rewind = replace(rewind, status=RewindStatus.PAUSED, pause_reason=pause_reason)
-    elif rewind.status is RewindStatus.RUNNING and ready and count_begun(rewind) >= (rewind.limit or 2**63):
+    elif rewind.status is RewindStatus.RUNNING and _is_trial_over(rewind, ready):
         tried = f"It has paused after trying {format_count(count_begun(rewind), 'workflow')}."
         rewind = replace(rewind, status=RewindStatus.PAUSED, pause_reason=tried)
     goes_on = rewind.status is RewindStatus.RUNNING and bool(turns.free or turns.waiting)
     return replace(rewind, blocked=turns.blocked, is_idle=not (goes_on or rolling))
+
+
+def _is_trial_over(rewind: Rewind, ready: int) -> bool:
+    """Return whether a rewind has begun as many rollbacks as its operator allowed, and has members left."""
+    if not ready or not rewind.limit:
+        return False
+    return count_begun(rewind) >= rewind.limit
 
 
 def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
@@ -229,43 +254,3 @@ def with_results(rewind: Rewind, members: Sequence[Member]) -> Rewind:
         remaining=total_with_fate(results, _REMAINING),
         recounted=sum(each.has_recount for each in members),
     )
-
-
-def with_message(rewind: Rewind) -> Rewind:
-    """Return the rewind with the sentences that say what is happening and what to do next."""
-    why = "a check, because someone else may have used the same resource."
-    check = _count(rewind.states.get(MemberStatus.NEEDS_CHECK, 0), "workflow needs", "workflows need", why)
-    risk = "a counter that another writer may have set to an absolute value. The CSV report says where."
-    recount = _count(rewind.recounted, "rollback has restored", "rollbacks have restored", risk)
-    return replace(rewind, message=" ".join(filter(None, [*_describe(rewind), check, recount])))
-
-
-def _describe(rewind: Rewind) -> list[str]:
-    rolling, stuck, ready = (rewind.states.get(each.value, 0) for each in (*IN_PROGRESS, MemberStatus.READY))
-    in_flight = _count(rolling, "rollback is", "rollbacks are", "still going on.")
-    needs = _count(stuck, "workflow needs", "workflows need", "an operator: decide the incidents.")
-    not_begun = _count(ready, "workflow has", "workflows have", "not been rolled back.")
-    match rewind.status:
-        case RewindStatus.PREVIEW if not rewind.states:
-            return ["No workflow matches this selection. Check the spelling of the names, and the period."]
-        case RewindStatus.PREVIEW if not rewind.count:
-            return ["There is nothing to rewind: every workflow that matches is skipped or left out."]
-        case RewindStatus.PREVIEW:
-            return ["This is a preview. Nothing has been undone."]
-        case RewindStatus.NEEDS_SECOND:
-            rest = "The successful workflows wait" if count_begun(rewind) else "Nothing is undone"
-            return [f"{rewind.started_by} has started it. {rest} until a second operator confirms it."]
-        case RewindStatus.RUNNING:
-            waiting = _count(rewind.blocked, "older workflow waits", "older workflows wait", "for a stuck rollback.")
-            return ["" if rewind.is_idle else "It is running.", needs, waiting]
-        case RewindStatus.PAUSED:
-            return [rewind.pause_reason or f"{rewind.changed_by} has paused it.", in_flight, needs, not_begun]
-        case RewindStatus.STOPPED:
-            return [f"{rewind.changed_by} has stopped it.", in_flight, needs, not_begun]
-        case RewindStatus.FINISHED:
-            remains = _count(rewind.remaining.calls, "call remains", "calls remain", "in effect.")
-            return [f"It has finished, and has undone {format_count(rewind.undone.calls, 'call')}.", remains]
-
-
-def _count(count: int, singular: str, plural: str, rest: str) -> str:
-    return f"{format_count(count, singular, plural)} {rest}" if count else ""

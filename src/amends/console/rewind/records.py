@@ -30,7 +30,7 @@ def with_record_names(store: Store, member: Member) -> Member:
     """Return a member whose later uses name its records, as far as the ledger shows them."""
     if not any(use.resource.startswith(A_RESOURCE) for use in member.later):
         return member
-    names: dict[str, dict[str, None]] = {}
+    names: dict[str, dict[str, None]] = {}  # by tool; each inner dict is an ordered set
     with suppress(PayloadsUnavailableError):
         for workflow in filter(None, (store.replay(*run) for run in list_runs(member))):
             for step in workflow.steps:
@@ -38,8 +38,13 @@ def with_record_names(store: Store, member: Member) -> Member:
                     names.setdefault(step.tool_name, {})[name] = None
 
     def named(use: LaterUse) -> LaterUse:
-        found = names.get(tool := use.resource.removeprefix(A_RESOURCE), {})
-        text = " or ".join(islice(found, _RECORDS_MAX)) + " or others" * (len(found) > _RECORDS_MAX)
-        return replace(use, resource=f"the record {text} of {tool}") if found else use
+        tool = use.resource.removeprefix(A_RESOURCE)
+        found = names.get(tool)
+        if not found:
+            return use
+        text = " or ".join(islice(found, _RECORDS_MAX))
+        if len(found) > _RECORDS_MAX:
+            text += " or others"
+        return replace(use, resource=f"the record {text} of {tool}")
 
     return replace(member, later=tuple(map(named, member.later)), outside=tuple(map(named, member.outside)))

@@ -1,7 +1,11 @@
 """Works out from the audit trail what a lost database knew about rollbacks. No I/O.
 
 A lost rewind cannot go on, because its members are gone. Like a stopped one, it counts against its operator's limits
-with what it had requested. The note of its start begins with its size and ends with its selection.
+with what it had requested.
+
+The audit note of a start has a summary for the reader, and then the rewind's size and selection as a query string:
+
+    2 workflows | count=2&agent=billing&since_ms=1000&before_ms=2000
 """
 
 from __future__ import annotations
@@ -19,8 +23,8 @@ from amends.console.store.audit.entries import NAME_MAX, parse_amounts
 from amends.console.views.effects.impact import add_totals
 from amends.schemas.text import format_count
 
-_SELECTED = "; selected by "
-_STARTS = (Activity.START_REWIND, Activity.REQUEST_REWIND)
+_SEPARATOR = " | "
+STARTS = (Activity.START_REWIND, Activity.REQUEST_REWIND)
 _ENDS = (Activity.STOP_REWIND, Activity.REJECT_REWIND)
 
 
@@ -34,19 +38,27 @@ class AuditRow(NamedTuple):
     amounts: str | None
 
 
-def with_selection(note: str, rewind: Rewind) -> str:
-    """Return an audit note with the rewind's selection, if that fits."""
+def build_start_note(summary: str, rewind: Rewind) -> str:
+    """Return the audit note of a start. It always has the rewind's size, and has its selection if that fits."""
     terms = asdict(rewind.selection)
+    # A new preview of this selection must not include workflows that started after the original one.
     terms["before_ms"] = min(terms["before_ms"] or rewind.created_at_ms, rewind.created_at_ms)
     if rewind.ids_count or rewind.filter:  # the period would select more than it did
         del terms["since_ms"]
-    longer = note + _SELECTED + urlencode({name: value for name, value in terms.items() if value})
-    return longer if len(longer) <= NAME_MAX else note
+    size = {"count": rewind.count}
+    given = {name: value for name, value in terms.items() if value}
+    note = summary + _SEPARATOR + urlencode(size | given)
+    if len(note) <= NAME_MAX:
+        return note
+    # The trail truncates a longer note, and part of a selection would match other workflows.
+    ending = _SEPARATOR + urlencode(size)
+    return summary[: NAME_MAX - len(ending)] + ending
 
 
 def recover(rewind_id: str, rows: Sequence[AuditRow]) -> Rewind:
     """Return a rewind or a single rollback as its entries show it. They are given oldest first."""
-    first = max((n for n, row in enumerate(rows) if row.action in _STARTS), default=0)
+    # A rewind is requested again after its members have changed, so the latest start is the valid one.
+    first = max((n for n, row in enumerate(rows) if row.action in STARTS), default=0)
     start = rows[first]
     actors = {row.action: row.by for row in rows[first:]}
     amounts = [Totals(amounts={m.currency: str(m.amount)}) for row in rows for m in parse_amounts(row.amounts)]
@@ -74,8 +86,13 @@ def recover(rewind_id: str, rows: Sequence[AuditRow]) -> Rewind:
 
 
 def _parse_note(note: str) -> tuple[int, Selection]:
+    """Return the size and the selection that `build_start_note` has encoded."""
+    _, separator, encoded = note.rpartition(_SEPARATOR)
     try:
-        count = int(note.partition(" ")[0].replace(",", ""))
-        return count, convert(dict(parse_qsl(note.partition(_SELECTED)[2])), Selection, strict=False)
-    except (ValueError, ValidationError):  # it is not the note of a start
+        if not separator:  # release 0.5.0 wrote only the summary, as in "1,200 workflows"
+            return int(note.partition(" ")[0].replace(",", "")), Selection()
+        terms = dict(parse_qsl(encoded))
+        count = int(terms.pop("count"))
+        return count, convert(terms, Selection, strict=False)
+    except (KeyError, ValueError, ValidationError):  # it is not the note of a start
         return 0, Selection()

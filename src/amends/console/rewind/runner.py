@@ -20,7 +20,9 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.workflow_plans import list_acceptances, with_child_skips, with_skips
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
 from amends.console.rewind import controls, progress
-from amends.console.rewind.model import Impact, Member, MemberStatus, Rewind, RewindStatus, list_runs
+from amends.console.rewind.limits import without_covered
+from amends.console.rewind.messages import with_message
+from amends.console.rewind.model import Impact, Member, MemberStatus, Rewind, RewindStatus, list_runs, root_run
 from amends.console.rewind.runs import Runs
 from amends.console.rewind.selection import Retention, read_retention
 from amends.console.rewind.storage import RewindStore
@@ -46,6 +48,7 @@ QUIET_AFTER_MS = 5_000
 STALLED_AFTER_MS = 20_000
 """How long an urgent rollback keeps its order while nothing moves, as when a lane is paused or has no compensator."""
 RETENTION_EVERY_MS = 10_000
+_RENEW_EVERY_MS = LEASE_MS // 5
 
 
 class Runner:
@@ -69,6 +72,7 @@ class Runner:
         self._begun_at_ms = 0
         self._retention = Retention()
         self._retention_at_ms = 0
+        # After so long, the operator may no longer expect it to go on, so it pauses until one continues it.
         self._abandoned_run = lease.run if lease.unattended_ms > RESUMED_WITHIN_MS else None
         self._watch: UseWatch | None = None
         self._turns: progress.Turns | None = None
@@ -94,10 +98,15 @@ class Runner:
                 changed |= {n: self._count_once(each) for n, each in self._begin(rewind, batch).items()}
                 self._find_turns(changed)
             saved = self._save(rewind, changed, pause_reason, self._problem)
-            written = self._write(saved, run) if saved is not None and not pause_reason else {}
+            written = {}
+            if saved is not None and not pause_reason:
+                written = self._write(saved, run)
             self._problem = ""
-            if saved is not None and self._is_urgent and (written or saved.problem):  # its caller waits for this
-                saved = self._save(saved, written, "", "")
+            # The caller of a bulk rollback waits to learn what was written, so that is saved at once.
+            if saved is not None and self._is_urgent:
+                has_news = written or saved.problem
+                if has_news:
+                    saved = self._save(saved, written, pause_reason="", problem="")
         except SettingsWrong as wrong:
             self._fail(rewind, saved, f"It has paused, because its decisions cannot be written: {wrong}")
         except KafkaFault as fault:
@@ -107,7 +116,11 @@ class Runner:
             self._forget()
             raise
         is_quiet = self._clock() - self._changed_at_ms > QUIET_AFTER_MS
-        return not (self.is_over or self._problem) and (saved is None or not (saved.is_idle or is_quiet))
+        if self.is_over or self._problem:
+            return False
+        if saved is None:  # the row has changed meanwhile, so the next step starts from the new one
+            return True
+        return not (saved.is_idle or is_quiet)
 
     def _fail(self, seen: Rewind, saved: Rewind | None, pause_reason: str) -> None:
         if saved is None:
@@ -117,7 +130,8 @@ class Runner:
     def _find_turns(self, changed: dict[int, Member]) -> progress.Turns:
         """Return which members may begin after these changes, and add the changes that follow from them."""
         has_stalled = self._is_urgent and not changed and self._clock() - self._changed_at_ms > STALLED_AFTER_MS
-        if changed or has_stalled or self._turns is None:
+        is_outdated = changed or has_stalled
+        if is_outdated or self._turns is None:
             members = [changed.get(each.number, each) for each in self._members]
             self._turns = progress.find_turns(members, is_urgent=self._is_urgent, has_stalled=has_stalled)
             changed |= self._turns.changed
@@ -137,7 +151,7 @@ class Runner:
     def _follow(self, rewind: Rewind) -> dict[int, Member]:
         """Return the members whose rollbacks have got further, by number."""
         followed = [each for each in self._members if progress.is_followed(each)]
-        if any(map(_is_unwritten, followed)):
+        if any(map(_is_unwritten, followed)):  # the ledger may have the request from an earlier try
             self._state.refresh()
         found = self._read_changed(followed) if followed else []
         if any(tree is None or _may_be_half_read(member, tree) for member, tree, _, _ in found):
@@ -148,22 +162,28 @@ class Runner:
         now_ms = self._clock()
         changed = {}
         for member, tree, incidents, basis in found:
-            if self._is_urgent and tree is None and _is_unwritten(member):  # it is stopped even without a replay
+            # A bulk rollback still requests the rollback of a workflow that cannot be replayed, to stop its agent.
+            must_still_request = self._is_urgent and tree is None and _is_unwritten(member)
+            if must_still_request:
                 continue
             self._seen[member.number] = basis
             checked = replace(member, conflict=conflicts[member.number]) if member.number in conflicts else member
-            if (observed := progress.observe_member(checked, tree, incidents, now_ms)) != member:
+            observed = progress.observe_member(checked, tree, incidents, now_ms)
+            if observed != member:
                 changed[member.number] = observed
         return changed
 
     def _find_conflicts(self, rewind: Rewind, ended: Sequence[tuple[Member, RunTree]]) -> dict[int, str]:
         """Return what has interfered with the undos of members that have just ended, by number."""
-        if not ended or (store := self._runs.store) is None:
+        store = self._runs.store
+        if not ended or store is None:
             return {}
-        if (watch := self._open_watch(rewind, store)).is_needed:
+        watch = self._open_watch(rewind, store)
+        if watch.is_needed:
             self._state.refresh()
             watch.catch_up()
-        return {each.number: conflict for each, tree in ended if (conflict := watch.explain_conflict(each, tree))}
+        conflicts = {each.number: watch.explain_conflict(each, tree) for each, tree in ended}
+        return {number: conflict for number, conflict in conflicts.items() if conflict}
 
     def _open_watch(self, rewind: Rewind, store: Store) -> UseWatch:
         self._watch = self._watch or UseWatch(store, rewind, self._members)
@@ -180,8 +200,8 @@ class Runner:
             basis = [marks.get(run) for run in list_runs(each)], incidents
             if basis != self._seen.get(each.number):
                 found.append((each, incidents, basis))
-        trees = self._runs.read_trees(list_runs(each)[0] for each, _, _ in found)
-        return [(each, trees.get(list_runs(each)[0]), incidents, basis) for each, incidents, basis in found]
+        trees = self._runs.read_trees(root_run(each) for each, _, _ in found)
+        return [(each, trees.get(root_run(each)), incidents, basis) for each, incidents, basis in found]
 
     def _choose(self, rewind: Rewind, free: Sequence[Member], changed: Mapping[int, Member]) -> Sequence[Member]:
         """Return those of the free members that begin now. Running workflows come first, and wait for no one."""
@@ -197,17 +217,22 @@ class Runner:
         now_ms = self._clock()
         ended = self._count_ended(changed) + sum(now_ms - at_ms <= QUEUE_MS for at_ms in self._ended_at_ms)
         window = min(max(IN_FLIGHT_MIN, ended), IN_FLIGHT_MAX)
-        room = window - sum(changed.get(m.number, m).status is MemberStatus.ROLLING_BACK for m in self._members)
-        is_due = room >= min(len(wanted), window // 4) or now_ms - self._begun_at_ms >= TOP_UP_MS
+        in_flight = sum(changed.get(m.number, m).status is MemberStatus.ROLLING_BACK for m in self._members)
+        room = window - in_flight
+        has_room_for_batch = room >= min(len(wanted), window // 4)
+        is_due = has_room_for_batch or now_ms - self._begun_at_ms >= TOP_UP_MS
         return wanted[: max(room, 0)] if is_due else ()
 
     def _begin(self, rewind: Rewind, batch: Sequence[Member]) -> dict[int, Member]:
         """Return the members as begun, or as skipped if they turn out to have changed, by number."""
         self._state.refresh()
-        trees = self._runs.read_trees(list_runs(each)[0] for each in batch)
+        trees = self._runs.read_trees(root_run(each) for each in batch)
         now_ms = self._clock()
-        if (self._is_urgent and not rewind.confirmed_by) or (store := self._runs.store) is None:
-            return {m.number: progress.begin_member(m, trees.get(list_runs(m)[0]), is_urgent=True) for m in batch}
+        store = self._runs.store
+        # A bulk rollback is checked for new uses only if it has waited for a second operator.
+        is_immediate = self._is_urgent and not rewind.confirmed_by
+        if is_immediate or store is None:
+            return {m.number: progress.begin_member(m, trees.get(root_run(m)), is_urgent=True) for m in batch}
         if now_ms - self._retention_at_ms >= RETENTION_EVERY_MS:
             self._retention = read_retention(store, with_time=False)
             self._retention_at_ms = now_ms
@@ -218,13 +243,14 @@ class Runner:
         expired = {row.id for row in rows if not self._retention.has(row)}
         begun = {}
         starts = {(row.id, row.started_at_ms) for row in rows}  # a replaced ledger may have another run at the offset
-        expired.update(list_runs(m)[0] for m in batch if (list_runs(m)[0], m.started_at_ms) not in starts)
+        expired.update(root_run(m) for m in batch if (root_run(m), m.started_at_ms) not in starts)
         for each in batch:
-            tree = trees.get(list_runs(each)[0]) if expired.isdisjoint(list_runs(each)) else None
+            tree = trees.get(root_run(each)) if expired.isdisjoint(list_runs(each)) else None
             member = progress.begin_member(each, tree, is_urgent=self._is_urgent)
-            begun[each.number] = (
-                member if member.is_written or each.is_running else watch.skip_if_unsafe(each) or member
-            )
+            may_be_skipped = not (member.is_written or each.is_running)
+            if may_be_skipped:
+                member = watch.skip_if_unsafe(each) or member
+            begun[each.number] = member
         self._begun_at_ms = now_ms
         return begun
 
@@ -244,31 +270,40 @@ class Runner:
         if pause_reason:  # no request is written now, so a member without one has not begun
             unwritten = filter(_is_unwritten, [changed.get(each.number, each) for each in self._members])
             changed |= {m.number: replace(m, status=MemberStatus.READY, note="", results=()) for m in unwritten}
-        turns = self._find_turns(changed) if pause_reason or not self._turns else self._turns
+        turns = self._turns
+        if pause_reason or turns is None:
+            turns = self._find_turns(changed)
         now_ms = self._clock()
         members = [changed.get(each.number, each) for each in self._members] if changed else self._members
         rewind = progress.with_results(seen, members) if changed else seen
         if any(each.is_covered for each in changed.values()):
-            rewind = controls.without_covered(rewind, members)
-        rewind = progress.with_message(progress.with_status(rewind, turns, pause_reason, now_ms))
-        rewind = replace(rewind, message=problem if problem and not rewind.is_idle else rewind.message, problem=problem)
-        has_work = rewind.status is RewindStatus.RUNNING or any(each in rewind.states for each in progress.IN_PROGRESS)
-        has_work |= not pause_reason and bool(_list_to_stop(rewind, turns.free))
-        if changed or rewind != seen or not has_work:
+            rewind = without_covered(rewind, members)
+        rewind = with_message(progress.with_status(rewind, turns, pause_reason, now_ms))
+        rewind = replace(rewind, problem=problem)
+        if problem and not rewind.is_idle:
+            rewind = replace(rewind, message=problem)
+        # The rollbacks that have begun are followed to their end, even after a pause or a stop.
+        is_active = rewind.status is RewindStatus.RUNNING or any(each in rewind.states for each in progress.IN_PROGRESS)
+        has_agents_to_stop = not pause_reason and bool(_list_to_stop(rewind, turns.free))
+        has_work = is_active or has_agents_to_stop
+        has_news = changed or rewind != seen
+        if has_news or not has_work:
             with self._rewinds.changing(seen.id, now_ms) as row:
                 if row.holder != self.lease.holder or row.rewind != seen:
                     self._forget()
                     return None
                 row.members = list(changed.values())
                 row.rewind = rewind
-                row.holder = row.holder if has_work else ""
+                if not has_work:
+                    row.holder = ""  # gives up the lease, without offering it to another runner
                 if self._runs.store is not None and _has_finished_short(rewind, members):
                     row.activity = "amends", Activity.STOP_REWIND, "the rest was skipped or rolled back elsewhere"
         self._ended_at_ms += [now_ms] * self._count_ended(changed)
         self._members = members
         self.is_over = not has_work
-        self._changed_at_ms = now_ms if changed else self._changed_at_ms
-        if has_work and now_ms - self._renewed_at_ms >= LEASE_MS // 5:
+        if changed:
+            self._changed_at_ms = now_ms
+        if has_work and now_ms - self._renewed_at_ms >= _RENEW_EVERY_MS:
             self.is_over = not self._rewinds.renew(self.lease, now_ms)
             self._renewed_at_ms = now_ms
         return None if self.is_over else rewind
@@ -283,8 +318,11 @@ class Runner:
             return {}
         context = Context(self._state, run.by, self._clock())
         request = OperatorRequest(run.by, run.reason)
-        marks = {BULK_ID: rewind.id, **({CONFIRMED_BY: rewind.confirmed_by} if rewind.confirmed_by else {})}
-        marks |= {STARTED_BY: rewind.started_by} if rewind.started_by != run.by else {}
+        marks = {BULK_ID: rewind.id}
+        if rewind.confirmed_by:
+            marks[CONFIRMED_BY] = rewind.confirmed_by
+        if rewind.started_by != run.by:  # another operator has continued it
+            marks[STARTED_BY] = rewind.started_by
         awaited = progress.find_awaited(self._members)
         events = []
         accepted = list[Resolution]()
@@ -293,8 +331,8 @@ class Runner:
             event = build_rollback_event(target, request, context.now_ms)
             if not each.is_running:
                 event = with_child_skips(with_skips(event, context), each.children, context)
-            if rewind.accepts_irreversible and each.impact.cannot_undo.calls and not each.is_running:
-                accepted += list_acceptances(list_runs(each), request, context)
+                if rewind.accepts_irreversible and each.impact.cannot_undo.calls:
+                    accepted += list_acceptances(list_runs(each), request, context)
             order = {EARLIER_WRITERS: "true"} if each.number in awaited else {}
             events.append(replace(event, attributes={**event.attributes, **marks, **order}))
         if accepted:  # first, so that no incident opens. If one of them is lost, its call gets an incident.
@@ -302,10 +340,13 @@ class Runner:
         deliveries = self._ledger.write(events)
         for member, event, delivery in zip(unwritten, events, deliveries, strict=True):
             if delivery.error is None:  # saved with its next change; until then, a takeover finds it in the ledger
-                shown = replace(member, written=delivery.positions, request=replace(event, reason=""))
-                self._members[member.number] = replace(shown if self._is_urgent else member, is_written=True)
-        if error := next((each.error for each in deliveries if each.error is not None), None):
-            raise error
+                if self._is_urgent:  # the result of a bulk action shows each request
+                    member = replace(member, written=delivery.positions, request=replace(event, reason=""))
+                self._members[member.number] = replace(member, is_written=True)
+        # Raise only now, so that the next step does not repeat the requests that were delivered.
+        for delivery in deliveries:
+            if delivery.error is not None:
+                raise delivery.error
         return {each.number: self._members[each.number] for each in unwritten}
 
 
@@ -319,7 +360,8 @@ def _has_finished_short(rewind: Rewind, members: Sequence[Member]) -> bool:
     """Return whether a rewind has finished with so few requests that the audit trail would show it as interrupted."""
     if rewind.status is not RewindStatus.FINISHED:
         return False
-    return sum(each.is_written and not (each.is_elsewhere or each.is_covered) for each in members) < rewind.count
+    own = (each for each in members if not (each.is_elsewhere or each.is_covered))
+    return sum(each.is_written for each in own) < rewind.count
 
 
 def _is_unwritten(member: Member) -> bool:
@@ -328,5 +370,8 @@ def _is_unwritten(member: Member) -> bool:
 
 def _may_be_half_read(member: Member, tree: RunTree) -> bool:
     """Return whether the parent's rollback has ended, but the console may not have read that far in a child's."""
-    footprints = [each.has_finished_rollback for each in tree.values()]
-    return footprints[0] and not (all(footprints) and all(child in tree for child in member.children))
+    root, *descendants = tree.values()
+    if not root.has_finished_rollback:
+        return False
+    has_unfinished_child = any(not each.has_finished_rollback for each in descendants)
+    return has_unfinished_child or any(child not in tree for child in member.children)

@@ -52,10 +52,11 @@ class Runs:
             for other in read_calls(runs, [row for row in rows if row.id not in tree]):
                 kept = [each for each in other.reversals if each.superseded]
                 rollbacks.add(other.use.workflow_id, kept, is_awaited=False)
-        failed = rollbacks.found.get(0)
+        failed = rollbacks.found.get(0)  # by position, and this run is the only one
         return f"{WARNING_PREFIX}they may again hold a value of the failed workflow {failed}." if failed else ""
 
     def read_changes(self, names: Collection[str]) -> Changes:
+        """Return the marks and the open incidents of the workflows with these ids."""
         self.state.poll()
         incidents = defaultdict[RunId, list[OpenIncident]](list)
         for each in self.state.open_incidents():
@@ -65,6 +66,8 @@ class Runs:
 
 
 class StoredRuns(Runs):
+    """Reads the runs from the console's read model, without a replay."""
+
     store: Store
 
     def __init__(self, store: Store) -> None:

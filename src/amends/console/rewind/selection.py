@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
+from math import inf
 
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.planning.dispatch import require_text
@@ -29,6 +30,8 @@ RUNS_MAX = 10 * MEMBERS_MAX
 EARLIER_MAX = 1_000
 SCANNED_MAX = 100_000
 """How many other runs are compared with the members in full. Beyond that, only declared resources are compared."""
+_NAME_LENGTH_MAX = 1_000
+_UNKNOWN_TIME_MS = 1  # the earliest `Retention.complete_since_ms` that still says that records have been deleted
 _READ_AT_ONCE = 2_000
 _TOO_MANY = f"more than {MEMBERS_MAX:,} workflows match: shorten the period, and rewind its newest part first"
 
@@ -64,16 +67,19 @@ class Retention:
 
 def read_retention(store: Store, *, with_time: bool = True) -> Retention:
     """Ask Kafka where each partition of the ledger begins. Raises KafkaFault."""
-    if (source := store.ledger) is None:
+    source = store.ledger
+    if source is None:
         return Retention()
     with store.reading_runs() as runs:
         ends = runs.ledger_ends()
     oldest = {partition: source.oldest(partition) for partition in ends}
-    cut = [(partition, at) for partition, at in oldest.items() if at and with_time]
-    times = [source.read(p, [at])[0].appended_at_ms if at < ends[p] else None for p, at in cut]
-    # An emptied partition has lost only records that are older than the retention, like the others.
+    truncated = {partition: offset for partition, offset in oldest.items() if offset}
+    if not with_time or not truncated:
+        return Retention(oldest)
+    # An emptied partition has no record to read. It has lost only what is older than the retention, like the others.
+    times = [source.read(p, [offset])[0].appended_at_ms for p, offset in truncated.items() if offset < ends[p]]
     known = [at_ms for at_ms in times if at_ms is not None]
-    return Retention(oldest, max(known, default=(store.freshness().as_of_ms or 1) if cut else 0))
+    return Retention(oldest, max(known, default=store.freshness().as_of_ms or _UNKNOWN_TIME_MS))
 
 
 def read_ends(runs: RunReader) -> dict[str, int]:
@@ -96,7 +102,7 @@ def require_valid(selection: Selection) -> None:
             f"{len(selection.ids):,} ids are more than {MEMBERS_MAX:,}: split them, and begin with the newest"
         )
     for text in (*selection.ids, *terms.values()):
-        if "\0" in text or len(text) > 1_000:
+        if "\0" in text or len(text) > _NAME_LENGTH_MAX:
             raise Refused(f"{text[:100]!r} is too long for an id or a name, or contains a null character")
         require_text(id=text)
 
@@ -118,7 +124,9 @@ def find_candidates(runs: RunReader, selection: Selection, retention: Retention)
     found = []
     for row, cause in sorted(causes.items(), key=lambda item: item[0].sort):
         tree = trees.get(row.id, {})
-        if row.id in below or (cause is SkipCause.STARTED_EARLIER and not _has_called_since(tree, row, selection)):
+        if row.id in below:
+            continue
+        if cause is SkipCause.STARTED_EARLIER and not _has_called_since(tree, row, selection):
             continue
         is_whole = all(retention.has(rows.get(run, row)) for run in tree)
         if row.started_at_ms < retention.complete_since_ms:  # a missing child may have expired, or never started
@@ -135,6 +143,7 @@ def _match_period(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCau
     rows = runs.select(terms, since_ms, selection.before_ms, RUNS_MAX + 1)
     if len(rows) > RUNS_MAX:
         raise Refused(_TOO_MANY)
+    # An operator would expect the workflows that reach into the period, so the preview lists them as skipped.
     earlier = runs.select(terms, 0, since_ms, EARLIER_MAX, changed_since_ms=since_ms)
     return {**dict.fromkeys(rows), **dict.fromkeys(earlier, SkipCause.STARTED_EARLIER)}
 
@@ -150,14 +159,15 @@ def _match_ids(runs: RunReader, selection: Selection) -> dict[RunRow, SkipCause 
         latest.setdefault(row.workflow_id, row)
         is_within = (since_ms or 0) <= row.started_at_ms and (before_ms is None or row.started_at_ms < before_ms)
         if is_within and runs.has_terms(row, terms):
-            causes[row] = SkipCause.EARLIER_RUN if since_ms is None and row.workflow_id in matched else None
+            is_superseded = since_ms is None and row.workflow_id in matched  # the newest run comes first
+            causes[row] = SkipCause.EARLIER_RUN if is_superseded else None
             matched.add(row.workflow_id)
     return causes | {row: SkipCause.NOT_MATCHED for name, row in latest.items() if name not in matched}
 
 
 def _has_called_since(tree: RunTree, row: RunRow, selection: Selection) -> bool:
     since_ms = selection.since_ms or 0
-    before_ms = selection.before_ms or 2**63
+    before_ms = selection.before_ms or inf
     return row.id in tree and any(since_ms <= call.at_ms < before_ms for call in list_unsettled(tree))
 
 
@@ -193,6 +203,7 @@ def scan_others(
             f"Too many other workflows have run since then to compare them all. Those that started before "
             f"{format_timestamp(rows[-1].started_at_ms)} UTC were compared only by the `resources` of their tools."
         )
+        # A claim is one character for its role, followed by the resource's name.
         names = {claim[1:] for call in calls for claim in call.claims if claim[0] != READS}
         older = (row for row, at_ms in runs.by_touches(names) if at_ms >= since_ms and row.sort < rows[-1].sort)
         rows = [*rows, *set(islice((row for row in older if row.id not in own), limit))]

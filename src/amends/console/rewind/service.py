@@ -13,6 +13,7 @@ from amends.console.decisions.model import Activity
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.rewind import controls
 from amends.console.rewind.control import Rollbacks, require_name
+from amends.console.rewind.limits import AloneLimits
 from amends.console.rewind.model import Member, MemberStatus, Rewind, RewindStatus, Selection
 from amends.console.rewind.preview import build_members, leave_out_members
 from amends.console.rewind.records import NAMED_MAX, with_record_names
@@ -41,7 +42,7 @@ class RewindService(Rollbacks):
         clock: Callable[[], int] = wall_ms,
         secret: bytes = b"",
     ) -> None:
-        limits = controls.AloneLimits(
+        limits = AloneLimits(
             settings.rewind_alone_workflows_max, settings.rewind_alone_amounts_max, settings.limit_all_rollbacks
         )
         super().__init__(StoredRuns(store), ledger, limits, clock, store.database, secret)
@@ -59,6 +60,7 @@ class RewindService(Rollbacks):
             candidates, unknown = find_candidates(runs, selection, retention)
             members = build_members(candidates, unknown, scan_others(runs, candidates, notices), now_ms)
             read_to = read_ends(runs)
+        # Naming a member's records takes a replay, so only the first members get names.
         for each in islice((each for each in members if each.later), NAMED_MAX):
             members[each.number] = with_record_names(self._store, each)
         rewind = Rewind("", replace(selection, ids=()), by, now_ms, len(set(selection.ids)), notices=tuple(notices))
@@ -88,19 +90,19 @@ class RewindService(Rollbacks):
         members = self._rewinds.all_members(rewind_id)
         _require_members(members, leave | back)
         open_to_choice = [each for each in members if each.status is not MemberStatus.SKIPPED]
-        left_out = [
-            each.number
-            for each in open_to_choice
-            if each.workflow_id in leave
-            or (cannot_undo and each.impact.cannot_undo.calls)
-            or (each.status is MemberStatus.LEFT_OUT and each.workflow_id not in back)
-        ]
+        left_out = []
+        for each in open_to_choice:
+            is_chosen = each.workflow_id in leave or (cannot_undo and each.impact.cannot_undo.calls)
+            stays_out = each.status is MemberStatus.LEFT_OUT and each.workflow_id not in back
+            if is_chosen or stays_out:
+                left_out.append(each.number)
         self.runs.state.refresh()
         trees = self.runs.read_trees((each.workflow_id, each.workflow_offset) for each in open_to_choice)
         calls = [list_uses(trees.get((each.workflow_id, each.workflow_offset), {})) for each in members]
         after = leave_out_members(members, calls, left_out, with_later=with_later)
         if all(new.status is old.status for new, old in zip(after, members, strict=True)):
             return self._with_obstacles(seen)
+        # An operator who has already started it agreed to other members, so that start no longer counts.
         preview = replace(
             seen,
             version=seen.version + 1,

@@ -41,7 +41,15 @@ CREATE TABLE IF NOT EXISTS shared_rewind_members (
     PRIMARY KEY (bulk_id, number)
 )
 """
+_LIMITS_ONLY = -1
+"""In the column `members`, marks a row that only counts against an operator's limits, and is never shown or run."""
+_IS_SHOWN = f"members > {_LIMITS_ONLY}"
+_PLACEHOLDER_RUN = "-"
+"""The column `run` of single rollbacks. An empty one would mark a preview, which `add` may delete to make room."""
+_BEFORE_FIRST_MEMBER = -1
+_CURSOR_DIGITS_MAX = 9  # so that a cursor fits the column `number`
 _STARTING = "starting a rewind"
+"""The lock that keeps two rollbacks from each passing the limits without counting the other."""
 _REPLACE_MEMBER = replacing("bulk_id, number", "status, cause, with_later, value")
 
 
@@ -58,8 +66,12 @@ class Change:
 
 
 def _upgrade(member: Member) -> Member:
-    """Release 0.4.0 said this only in the note."""
+    """Set `is_elsewhere` for a member that release 0.4.0 stored, which said so only in the note."""
     return replace(member, is_elsewhere=True) if member.note.startswith(ELSEWHERE) else member
+
+
+def _is_cursor(text: str) -> bool:
+    return text.isascii() and text.isdecimal() and len(text) <= _CURSOR_DIGITS_MAX
 
 
 class RewindStore(LeasedActions):
@@ -77,7 +89,7 @@ class RewindStore(LeasedActions):
         with self._database.writing() as db:
             total = len(rows)
             others = db.all("SELECT id, members FROM shared_rewinds WHERE run = '' ORDER BY created_at_ms DESC")
-            for count, (other, size) in enumerate(others, 2):
+            for count, (other, size) in enumerate(others, 2):  # the new preview is the first
                 total += size
                 if count > BULKS_MAX or total > MEMBERS_KEPT_MAX:
                     self._delete(db, other, "")
@@ -100,8 +112,10 @@ class RewindStore(LeasedActions):
             return self._read(db, rewind_id, now_ms)
 
     def _read(self, db: Reader, rewind_id: str, now_ms: int) -> Change:
-        sql = "SELECT value, run, holder FROM shared_rewinds WHERE id = ? AND members >= 0 AND expires_at_ms > ?"
-        if not rewind_id.isprintable() or not (found := db.all(sql, rewind_id, now_ms)):
+        sql = f"SELECT value, run, holder FROM shared_rewinds WHERE id = ? AND {_IS_SHOWN} AND expires_at_ms > ?"
+        # The id is a client's input, and PostgreSQL rejects text with a null character.
+        found = db.all(sql, rewind_id, now_ms) if rewind_id.isprintable() else []
+        if not found:
             raise UnknownBulk(
                 f"there is no rewind {rewind_id[:100]!r}. A preview is kept for a day, and a report for 90 days. "
                 "Preview the selection again: whatever has already been rolled back is left out"
@@ -114,7 +128,7 @@ class RewindStore(LeasedActions):
         """Return the newest rewinds. Those that an operator has started come before mere previews in the limit."""
         with self._database.reading() as db:
             order = f"ORDER BY holder != '' DESC, run != '' DESC, created_at_ms DESC LIMIT {BULKS_MAX}"
-            found = self._list(db, f"members >= 0 AND expires_at_ms > ? {order}", now_ms)
+            found = self._list(db, f"{_IS_SHOWN} AND expires_at_ms > ? {order}", now_ms)
         return sorted(found, key=lambda each: each.created_at_ms, reverse=True)
 
     def started_since(self, at_ms: int) -> list[Rewind]:
@@ -125,14 +139,16 @@ class RewindStore(LeasedActions):
     def count_single(self, single: Rewind, since_ms: int, explain: Callable[[list[Rewind]], str]) -> str:
         """Store single rollbacks, or return why `explain` refuses them, given what has started since a time.
 
-        They are stored as a rewind with -1 members, which only the limits for one person read.
+        They are stored as one rewind that is marked `_LIMITS_ONLY`.
         """
         at_ms = single.started_at_ms
         text = self._json.encode(single, "rewind", single.id)
         with self._database.writing() as db:
             db.lock(_STARTING)
-            if not (why := explain(self._list(db, "started_at_ms > ?", max(since_ms, 0)))):
-                row = single.id, text, -1, "-", "", 0, at_ms + KEPT_MS, at_ms, at_ms
+            recent = self._list(db, "started_at_ms > ?", max(since_ms, 0))
+            why = explain(recent)
+            if not why:
+                row = single.id, text, _LIMITS_ONLY, _PLACEHOLDER_RUN, "", 0, at_ms + KEPT_MS, at_ms, at_ms
                 db.insert("shared_rewinds", [row], replacing("id", "value, expires_at_ms, started_at_ms"))
         return why
 
@@ -141,10 +157,11 @@ class RewindStore(LeasedActions):
         columns = f"{', '.join(AuditRow._fields)} FROM audit WHERE outcome != '{IGNORED}' AND at_ms > ?"
         with self._database.writing() as db:
             db.lock(_STARTING)
-            is_lost = "bulk_id LIKE ? AND bulk_id NOT IN (SELECT id FROM shared_rewinds WHERE members >= 0)"
+            is_lost = f"bulk_id LIKE ? AND bulk_id NOT IN (SELECT id FROM shared_rewinds WHERE {_IS_SHOWN})"
             sql = f"SELECT bulk_id, {columns} AND {is_lost} ORDER BY at_ms, run"
             rows = db.all(sql, now_ms - REPORT_KEPT_MS, f"{ROLLBACK_PREFIX}%")
             if with_singles:
+                # From its first rollback on, this database has counted the single ones itself.
                 known_from_ms = db.one("SELECT min(created_at_ms) FROM shared_rewinds WHERE run != ''") or now_ms
                 sql = f"SELECT identity, {columns} AND at_ms < ? AND bulk_id = '' AND action = 'undo'"
                 rows += db.all(sql, now_ms - KEPT_MS, known_from_ms)
@@ -155,7 +172,8 @@ class RewindStore(LeasedActions):
                 rewind = recover(name, entries)
                 text = self._json.encode(rewind, "rewind", name)
                 run = self._json.encode(Run(rewind.started_by, ""), "run", name)
-                members, kept_ms = (0, REPORT_KEPT_MS) if rewind.is_interrupted else (-1, KEPT_MS)
+                members = 0 if rewind.is_interrupted else _LIMITS_ONLY
+                kept_ms = REPORT_KEPT_MS if rewind.is_interrupted else KEPT_MS
                 at_ms = rewind.started_at_ms
                 row = name, text, members, run, "", 0, at_ms + kept_ms, rewind.created_at_ms, at_ms
                 db.insert("shared_rewinds", [row], replacing("id", "value, members, expires_at_ms"))
@@ -168,7 +186,8 @@ class RewindStore(LeasedActions):
 
     def _list(self, db: Reader, condition: str, at_ms: int) -> list[Rewind]:
         rows = db.all(f"SELECT id, value FROM shared_rewinds WHERE {condition}", at_ms)
-        return [each for name, text in rows if (each := self._json.decode(text, Rewind, "rewind", name)) is not None]
+        decoded = (self._json.decode(text, Rewind, "rewind", name) for name, text in rows)
+        return [each for each in decoded if each is not None]  # None: the row was not written with our secret
 
     def expire_reasons(self, now_ms: int) -> None:
         """Remove the reason of each rewind once the audit trail has dropped that of one of its decisions."""
@@ -180,22 +199,24 @@ class RewindStore(LeasedActions):
         for rewind in (each for each in found if each.reason != EXPIRED_REASON):
             with self.changing(rewind.id, now_ms) as row:
                 row.rewind = replace(row.rewind, reason=EXPIRED_REASON)
-                row.run = row.run and replace(row.run, reason=EXPIRED_REASON)
+                if row.run is not None:
+                    row.run = replace(row.run, reason=EXPIRED_REASON)
 
     def members(self, rewind_id: str, query: MemberQuery, after: str | None, limit: int | None) -> Page[Member]:
         where = Where(bulk_id=rewind_id, status=query.status and query.status.value)
+        # Every value is at least false, so a flag that is not set matches all members.
         where.add("t.with_later >= ? AND t.cannot_undo >= ?", query.with_later, query.cannot_undo)
         if query.cause is not None:
             where.add("t.cause = ?", query.cause.value)
         if query.text:
             where.add("t.workflow_id BETWEEN ? AND ?", *prefix_range(query.text))
-        if after and not (after.isascii() and after.isdecimal() and len(after) < 10):
+        if after and not _is_cursor(after):
             raise InvalidCursorError(f"{after[:100]!r} is not a position in this list: start again from the first page")
         source = f"FROM shared_rewind_members t WHERE {where}"
         with self._database.reading() as db:
             total = db.one(f"SELECT count(*) {source}", *where.parameters)
             sql = f"SELECT number, value {source} AND number > ? ORDER BY number LIMIT ?"
-            rows = db.all(sql, *where.parameters, int(after or -1), rows_wanted(limit))
+            rows = db.all(sql, *where.parameters, int(after or _BEFORE_FIRST_MEMBER), rows_wanted(limit))
         return build_page(
             rows,
             limit,
@@ -218,7 +239,10 @@ class RewindStore(LeasedActions):
         With `started_since_ms`, also read `recent`, and keep other rewinds from starting meanwhile.
         """
         with self._database.writing() as db:
-            db.lock(f"bulk {rewind_id}", *(() if started_since_ms is None else (_STARTING,)))
+            locks = [f"bulk {rewind_id}"]
+            if started_since_ms is not None:
+                locks.append(_STARTING)
+            db.lock(*locks)
             change = self._read(db, rewind_id, now_ms)
             if started_since_ms is not None:
                 change.recent = self._list(db, "started_at_ms > ?", max(started_since_ms, 0))

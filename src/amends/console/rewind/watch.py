@@ -26,7 +26,7 @@ from dataclasses import replace
 from msgspec import structs
 
 from amends.console.rewind import progress
-from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, list_runs
+from amends.console.rewind.model import LaterUse, Member, MemberStatus, Rewind, list_runs, root_run
 from amends.console.rewind.preview import explain_rollback
 from amends.console.rewind.records import with_record_names
 from amends.console.rewind.selection import read_calls
@@ -57,14 +57,15 @@ class UseWatch:
         self._own = {run: each.number for each in members if each.status not in kept for run in list_runs(each)}
         unfinished = (each for each in members if each.status in (MemberStatus.READY, *progress.IN_PROGRESS))
         with store.reading_runs() as runs:
-            trees = runs.trees(runs.footprints([list_runs(each)[0] for each in unfinished]))
-        calls = [list_unsettled(with_undone_claims(trees.get(list_runs(m)[0], {})), m.settled) for m in members]
+            trees = runs.trees(runs.footprints([root_run(each) for each in unfinished]))
+        calls = [list_unsettled(with_undone_claims(trees.get(root_run(m), {})), m.settled) for m in members]
         watched = [_list_watched(own, each) for own, each in zip(calls, members, strict=True)]
         compared = {name for own in calls for call in own for name in call.compared}
         self.is_needed = any(watched) or bool(compared)
         self._later = LaterUses[LaterUse](watched)
         self._rollbacks = OtherRollbacks(calls)
         self._claims = [{claim for call in own for claim in call.claims} for own in watched]
+        # A claim is one character for its role, followed by the resource's name.
         self._names = {claim[1:] for claims in self._claims for claim in claims} | compared
         self._overlaps = Overlaps(self._names)
         self._awaited = {*self._own, *(run for m in members if progress.is_followed(m) for run in list_runs(m))}
@@ -75,7 +76,9 @@ class UseWatch:
             return
         with self._store.reading_runs() as runs:
             rows = runs.changed_after(self._read_to)
-            for other in read_calls(runs, [r for r in rows if self._rollbacks.is_needed or r.id not in self._own]):
+            if not self._rollbacks.is_needed:  # the members matter only for their rollbacks
+                rows = [row for row in rows if row.id not in self._own]
+            for other in read_calls(runs, rows):
                 run = other.use.workflow_id, other.use.workflow_offset
                 self._rollbacks.add(run[0], other.reversals, is_awaited=run in self._awaited, owner=self._own.get(run))
                 new = [] if run in self._own else [call for call in other.calls if call.at_ms >= self._since_ms]
@@ -98,13 +101,15 @@ class UseWatch:
         undos = [each for each in undos if each.undone_at_ms is None or each.undone_at_ms >= self._since_ms]
         # A rollback that began while this rewind's was running may have raced it, whatever the order of their ends.
         racing = None if member.is_elsewhere else self._rollbacks.found.get(member.number)
-        if other_id := next((name for name, _ in self._overlaps.find_crossed(undos, tree)), racing):
+        crossed = (name for name, _ in self._overlaps.find_crossed(undos, tree))
+        if other_id := next(crossed, racing):
             return (
                 f"The rollback of {other_id} changed the same record out of order, so the record may now "
                 "have a wrong value. Check it in the service."
             )
         users = self._overlaps.find_users(undos, self._claims[member.number])
-        if self._later.find(member.number) and (user := next(users, None)):
+        user = next(users, None) if self._later.find(member.number) else None
+        if user:
             return (
                 f"Since the preview, {user[0]} used the same resource before the undo, which may have taken back "
                 "that work. Check the resource in the service."
@@ -131,15 +136,13 @@ class UseWatch:
                 later.add(run, [call for call in found.calls + found.found if call.at_ms >= since_ms], ())
         users = {*later.find_users(undos, self._claims[member.number]), *later.find_rewriters(undos, undone)}
         named = with_record_names(self._store, member).later if users else ()
-        use = next((each for each in named if (each.workflow_id, each.workflow_offset) in users), None)
-        return (
-            ""
-            if use is None
-            else (
-                f"The later workflow {use.workflow_id} also used {use.resource}, and the undo may have taken back its "
-                "work. Check that in the service."
-            )
-        )
+        for use in named:
+            if (use.workflow_id, use.workflow_offset) in users:
+                return (
+                    f"The later workflow {use.workflow_id} also used {use.resource}, and the undo may have taken back "
+                    "its work. Check that in the service."
+                )
+        return ""
 
 
 def _list_watched(calls: Sequence[Call], member: Member) -> list[Call]:

@@ -1,6 +1,6 @@
 from decimal import Decimal
 
-from amends.console.rewind.controls import AloneLimits
+from amends.console.rewind.limits import AloneLimits
 from amends.console.rewind.model import Impact, Rewind, Selection, Totals
 
 

@@ -8,7 +8,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, BulkFilter
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.rewind import selection
-from amends.console.rewind.controls import ALONE_WITHIN_MS
+from amends.console.rewind.limits import ALONE_WITHIN_MS
 from amends.console.rewind.model import MemberQuery, Selection
 from amends.console.server.app import create_app
 from amends.console.store import AuditQuery, WorkflowQuery
