@@ -87,14 +87,16 @@ def attribute(known: Evidence) -> Attribution:
     found = Attribution()
     seen_at_once = [] if known.read_back is None else read
     expected = asked or read or known.survivors  # a call that sends nothing new may still clear what it leaves out
-    if known.read_back is not None and expected and all(is_same(before, known.read_back, path) for path in expected):
+    can_show_lag = known.read_back is not None and bool(expected)
+    if can_show_lag and all(is_same(before, known.read_back, path) for path in expected):
         # Such a read says nothing of the call, so the present one stands in for it.
         found.has_lagged = True
         known = replace(known, read_back=None)
         read = list_differences(before, known.now)
     for path in dict.fromkeys((*asked, *answered, *read, *seen_at_once)):
         values = _find_own_values(known, path)
-        if values is None and path not in seen_at_once and not _may_be_side_effect(known, path):
+        is_unrelated = values is None and path not in seen_at_once and not _may_be_side_effect(known, path)
+        if is_unrelated:
             continue
         if is_secret([value_at(before, path), values]):
             found.unreadable.add(path)
@@ -103,7 +105,8 @@ def attribute(known: Evidence) -> Attribution:
         else:
             found.own[path] = values
             is_declined = mentions(known.answer, path) and is_same(before, known.answer, path)
-            if values and (path in seen_at_once or not is_declined):
+            is_reported = path in seen_at_once or not is_declined
+            if values and is_reported:
                 found.claimed.add(path)
     found.unreadable.update(path for path in list_leaves(known.sent) if _is_unreadable(known, path))
     return found
@@ -134,7 +137,8 @@ def _find_own_values(known: Evidence, path: Path) -> list[Any] | None:
     read = [] if known.read_back is None else [value_at(known.read_back, path)]
     has_appeared = shows(value_at(known.now, path), given)
     is_ignored = any(is_same(old, each) for each in read) and not has_appeared
-    if not answered and (is_ignored or is_same(old, given)):
+    had_no_effect = not answered and (is_ignored or is_same(old, given))
+    if had_no_effect:
         return None
     if isinstance(given, Unstated):
         return [each for each in answered or read if given.explains(old, each)]
@@ -153,12 +157,15 @@ def _has_cleared(known: Evidence, path: Path) -> bool:
     is_answer_whole = bool(known.answer) and all(mentions(known.answer, each) for each in known.survivors)
     if known.may_replace and is_answer_whole:  # fields such as `created_at` survive any PUT
         return True
+    # If the call left out another leaf under the same parent and that has survived, the service merges there.
     merges = any(each[: len(path) - 1] == path[:-1] for each in known.survivors)
-    return not merges and (is_answer_whole or known.read_back is not None)
+    was_seen_in_time = is_answer_whole or known.read_back is not None
+    return not merges and was_seen_in_time
 
 
 def _may_have_cleared(known: Evidence, path: Path) -> bool:
-    return (known.may_replace or path[0] in known.sent) and is_empty(value_at(known.after, path))
+    may_replace_parent = known.may_replace or path[0] in known.sent
+    return may_replace_parent and is_empty(value_at(known.after, path))
 
 
 def _may_be_side_effect(known: Evidence, path: Path) -> bool:
@@ -172,10 +179,12 @@ def _may_be_side_effect(known: Evidence, path: Path) -> bool:
 
 
 def _is_unreadable(known: Evidence, path: Path) -> bool:
+    """Whether the call sent a leaf whose previous value no read can show, such as a password."""
     given = value_at(known.sent, path)
     images = [known.before, known.after, known.answer if known.read_back is None else {}]
     if is_empty(given):
         return not any(mentions(image, path) for image in images)
     # A write-only field may read as empty, rather than missing.
     is_blank = all(is_empty(value_at(image, path)) for image in images)
-    return is_secret(given) or (is_blank and not isinstance(given, Unstated))
+    is_write_only = is_blank and not isinstance(given, Unstated)
+    return is_secret(given) or is_write_only

@@ -16,6 +16,9 @@ from amends.tools.step import Step
 if TYPE_CHECKING:
     from amends.compensators.declarative.responses import Reply
 
+_ANY_ETAG = "*"
+_SUCCESSES = (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)
+
 
 class ObjectClient:
     """The requests of one handler. Its methods raise NoEffectError and NeedsOperatorError.
@@ -33,9 +36,11 @@ class ObjectClient:
         self._address = address
         self._headers, self.unknown_headers = split_headers(of, find_recorded(of, step))
         self.media_type = self._headers.pop("content-type", "")
-        self._was_conditional = self._headers.pop("if-match", "*") != "*"
+        # The call's own ETag is out of date, so a write sends that of the latest read instead.
+        self._was_conditional = self._headers.pop("if-match", _ANY_ETAG) != _ANY_ETAG
         self._etag = ""
-        if names := find_tenant_names([*self.unknown_headers, *of.list_unknown_query(step.input["query"])]):
+        unknown_query = of.list_unknown_query(step.input["query"])
+        if names := find_tenant_names([*self.unknown_headers, *unknown_query]):
             raise NeedsOperatorError(describe_unknown(names))
 
     def read(self) -> Json | None:
@@ -59,7 +64,7 @@ class ObjectClient:
         """Return a response with a JSON body, which no cache has supplied."""
         try:
             reply = self._send("GET", target, {"cache-control": "no-cache"}, None)
-        except UnclearError as error:
+        except UnclearError as error:  # a read changes nothing, however it ends
             raise NoEffectError(str(error)) from None
         if reply.is_unread or reply.status == HTTPStatus.ACCEPTED:
             raise NoEffectError(f"GET {target.partition('?')[0]} got status {reply.status} without a JSON result")
@@ -90,8 +95,8 @@ class ObjectClient:
             message += ". If the service's ETags never match, add If-Match to the resource's `ignore`"
         if is_refusal(status):
             raise NoEffectError(message, status)
-        if status not in (200, 201, 202, 204):
+        if status not in _SUCCESSES:
             raise UnclearError(message, status)
-        if reply.is_page:
+        if reply.is_page:  # a proxy's login page can have status 200 too
             raise UnclearError(f"{message} with a body that is not JSON")
         return reply

@@ -36,11 +36,14 @@ def record_headers(of: Resource, headers: Mapping[str, str]) -> Json:
     recorded: Json = {}
     for name, value in headers.items():
         if name in (*_ALWAYS_RECORDED, *of.headers):
-            recorded[name] = value if of.hide_secrets({name: value})[name] == value else None
-        elif _TENANT.fullmatch(name) or not (
-            _HARMLESS.fullmatch(name) or is_secret_name(name) or name == of.key_header
-        ):
+            holds_secret = of.hide_secrets({name: value})[name] != value
+            recorded[name] = None if holds_secret else value
+        elif _TENANT.fullmatch(name):  # even if it also looks like a credential, as `X-Tenant-Token` does
             recorded[name] = None
+        else:
+            is_irrelevant = _HARMLESS.fullmatch(name) or is_secret_name(name) or name == of.key_header
+            if not is_irrelevant:
+                recorded[name] = None
     return recorded
 
 

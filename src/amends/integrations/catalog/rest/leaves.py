@@ -49,7 +49,10 @@ def list_leaves(value: Json, parent: Path = ()) -> dict[Path, Any]:
     found: dict[Path, Any] = {}
     for name, part in value.items():
         path = (*parent, name)
-        found |= list_leaves(part, path) if isinstance(part, dict) and part else {path: part}
+        if isinstance(part, dict) and part:
+            found |= list_leaves(part, path)
+        else:  # an empty object is a leaf too, because a request can send it to clear a field
+            found[path] = part
     return found
 
 
@@ -68,7 +71,8 @@ def list_differences(one: Any, other: Any, path: Path = ()) -> list[Path]:
         names = sorted(one.keys() | other.keys())
         return [each for name in names for each in list_differences(one.get(name), other.get(name), (*path, name))]
     is_equal = one == other and canonical(one) == canonical(other)  # in Python, True equals 1
-    return [] if is_equal or (is_empty(one) and is_empty(other)) else [path]
+    is_equivalent = is_equal or (is_empty(one) and is_empty(other))
+    return [] if is_equivalent else [path]
 
 
 def is_empty(value: Any) -> bool:

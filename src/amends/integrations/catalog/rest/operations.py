@@ -26,9 +26,13 @@ def as_fields(operations: list[Json], before: Json) -> Json:
         path = _parse_path(target)
         parents = (path[: length + 1] for length in range(len(path)))
         array = next((each for each in parents if isinstance(value_at(before, each), list)), None)
+        # A move or a copy does not state its value, and a SCIM filter in brackets does not state its target.
         is_stated = kind in ("add", "replace", "remove") and "[" not in target
-        replaces_array = is_stated and array == path and (kind == "replace" or target.startswith("/"))
+        # On a whole array, an `add` of JSON Patch, whose paths begin with a slash, replaces it. One of SCIM appends.
+        targets_whole_array = is_stated and array == path
+        replaces_array = targets_whole_array and (kind == "replace" or target.startswith("/"))
         if array and not replaces_array:
+            # An array is one leaf, so all that is known is how many of its items the call can have changed.
             earlier = value_at(sent, array)
             items = earlier.items_max if isinstance(earlier, Unstated) else 0
             items += len(value) if isinstance(value, list) else 1
@@ -59,12 +63,14 @@ def _list_targets(operations: list[Json]) -> Iterator[tuple[str, str, Any]]:
         if kind == "move":
             yield "remove", str(each.get("from")), None
         if not each.get("path") and isinstance(value, dict):
+            # Without a path, the value holds the fields to write.
             yield from ((kind, name, part) for name, part in value.items())
         elif kind != "test":
             yield kind, str(each.get("path")), value
 
 
 def _parse_path(text: str) -> Path:
+    """Parse a JSON Pointer, or a SCIM path, which may begin with the URN of a schema extension."""
     if text.startswith("/"):
         return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split("/")[1:])
     plain = text.partition("[")[0]  # the filter in `emails[type eq "work"]` selects within one leaf

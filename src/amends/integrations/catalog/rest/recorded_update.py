@@ -27,6 +27,8 @@ from amends.tools.step import Step
 
 _IDENTITY = re.compile(r"(date)?creat(ed|ion)(at|on|date|time|timestamp)?|[gu]?uid|(tenant|workspace|realm)(id)?")
 """The fields that an object keeps for life, in lowercase and without separators."""
+_IDENTITY_PARENTS = ((), ("meta",), ("metadata",))
+"""Where such a field describes the object itself. Elsewhere, it may belong to a linked object."""
 
 
 class RecordedUpdate:
@@ -54,6 +56,7 @@ class RecordedUpdate:
         read_back = step.written if of.is_object(step.written) else None
         self._around_call = [self._old, *(of.flatten(body, self._beside) for body in (step.output, read_back))]
         answer = of.flatten(step.output, self._beside)
+        # A response with neither the id nor a sent field, such as {"status": "ok"}, does not show the object.
         answered = answer if answer.keys() & {of.id_field, *self._named} else {}
         self.evidence = Evidence(
             before=self.view(step.captured),
@@ -65,6 +68,7 @@ class RecordedUpdate:
             id_field=of.id_field,
         )
         self.leaves = attribute(self.evidence)
+        # An undeclared query parameter may have had an effect that no read shows.
         self.leaves.unreadable.update((name,) for name in of.list_unknown_query(step.input["query"]))
 
     def view(self, body: Any) -> Json:
@@ -73,16 +77,17 @@ class RecordedUpdate:
     def list_signs_of_another_object(self) -> list[Path]:
         """Return the fields which show that the URL leads to another object now, as another tenant's token can."""
         known = self.evidence
-        return [
-            path
-            for path in list_differences(known.before, known.now)
-            if path[:-1] in ((), ("meta",), ("metadata",))  # a deeper one may belong to a linked object
-            and _IDENTITY.fullmatch(re.sub("[-_]", "", path[-1].lower()))
-            and not (is_empty(value_at(known.before, path)) or is_empty(value_at(known.now, path)))
-            and not _is_below(
-                path, [*self.leaves.own, *list_differences(known.before, known.read_back or known.before)]
-            )
-        ]
+        signs = []
+        for path in list_differences(known.before, known.now):
+            if not _is_identity(path):
+                continue
+            if is_empty(value_at(known.before, path)) or is_empty(value_at(known.now, path)):
+                continue
+            # A field that changed with the call is evidently not one that this service keeps for life.
+            changed_with_call = [*self.leaves.own, *list_differences(known.before, known.read_back or known.before)]
+            if not _is_below(path, changed_with_call):
+                signs.append(path)
+        return signs
 
     def list_unrestored(self, paths: Iterable[Path], present: Json) -> list[Path]:
         """Return those of some leaves that do not have their previous values."""
@@ -101,10 +106,12 @@ class RecordedUpdate:
             return as_operations(self._body, paths, self._wrap(self._old), self._wrap(current))
         body = with_leaves({}, self._find_leaves_to_keep(paths, present, current, media_type))
         for path in paths:
-            merges = sends_nulls or "merge-patch" in media_type or (len(path) == 1 and not self._is_put)
+            is_top_level_patch = len(path) == 1 and not self._is_put
+            merges = sends_nulls or "merge-patch" in media_type or is_top_level_patch
             if merges or mentions(self._old, path):
                 body = with_leaves(body, {path: value_at(self._old, path)})
             elif not mentions(body, path[:-1]):
+                # The parent must be sent, even if it is empty, for the service to replace it.
                 body = with_leaves(body, {path[:-1]: {}})
         return self._wrap(body)
 
@@ -134,7 +141,8 @@ class RecordedUpdate:
             was_changed = _is_below(path, [*self.leaves.own, *self.leaves.unclear])
             has_survived = is_same(known.before, now, path) and not (was_changed or is_new)
             is_set_by_service = _is_below(path, self.leaves.unclear) and is_same(known.answer, now, path)
-            if mentions(self._named, path) or not (is_like_call and (has_survived or is_set_by_service)):
+            is_safe_to_omit = is_like_call and (has_survived or is_set_by_service)
+            if mentions(self._named, path) or not is_safe_to_omit:
                 kept[path] = value
         return kept
 
@@ -142,7 +150,9 @@ class RecordedUpdate:
         """Return where a leaf is in a request's body."""
         if not self._is_wrapped:
             return path
-        return (path[0].removeprefix(BESIDE), *path[1:]) if path[0].startswith(BESIDE) else (self._of.envelope, *path)
+        if path[0].startswith(BESIDE):
+            return (path[0].removeprefix(BESIDE), *path[1:])
+        return (self._of.envelope, *path)
 
     def _wrap(self, fields: Json) -> Json:
         envelope: Json = {self._of.envelope: {}} if self._is_wrapped else {}
@@ -153,16 +163,30 @@ def _read_request(of: Resource, step: Step, sets: Json, operations: list[Json]) 
     """Return the fields that a call has sent, in their envelope if the service expects one."""
     body = step.input.get("body")
     if sets:
-        return {of.envelope: sets} if of.envelope and (not body or of.is_wrapped(body)) else sets
+        expects_envelope = of.envelope and (not body or of.is_wrapped(body))
+        return {of.envelope: sets} if expects_envelope else sets
     if operations:
         body = as_fields(operations, of.unwrap(step.captured) | step.captured)
     if not isinstance(body, dict):
         raise NeedsOperatorError("the request's body was not recorded, or is not a JSON object")
-    is_all_beside = body.keys() <= step.captured.keys() - of.unwrap(step.captured).keys()
-    return {of.envelope: {}} | body if of.envelope and body and is_all_beside else body
+    # A call may send only fields beside the envelope, such as `permissions`. An empty envelope keeps them from being
+    # read as the object's own fields.
+    beside = step.captured.keys() - of.unwrap(step.captured).keys()
+    is_all_beside = bool(body) and body.keys() <= beside
+    if of.envelope and is_all_beside:
+        return {of.envelope: {}} | body
+    return body
+
+
+def _is_identity(path: Path) -> bool:
+    if path[:-1] not in _IDENTITY_PARENTS:
+        return False
+    name = re.sub("[-_]", "", path[-1].lower())
+    return _IDENTITY.fullmatch(name) is not None
 
 
 def _hide_secrets(of: Resource, sent: Json) -> Json:
+    """Hide the secrets of a request, but keep its `Unstated` values, which would otherwise be hidden too."""
     unstated = {path: value for path, value in list_leaves(sent).items() if isinstance(value, Unstated)}
     return with_leaves(of.hide_secrets(sent), unstated)
 
