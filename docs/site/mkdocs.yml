@@ -54,6 +54,9 @@ nav:
       - recipes/rewind.md
   - Guides:
       - Agents:
+          - guide/langgraph.md
+          - guide/openai-agents.md
+          - guide/pydantic-ai.md
           - guide/agents.md
           - guide/tool-loops.md
           - guide/other-languages.md
@@ -99,11 +102,14 @@ nav:
       - reference/settings.md
       - reference/contract-files.md
       - reference/frameworks.md
+      - reference/tool-calls.md
       - reference/ready-made-contracts.md
       - reference/incidents.md
       - reference/metrics.md
       - reference/states.md
       - reference/wire-format.md
+      - compatibility.md
+      - Security policy: repository/SECURITY.md
       - Changelog: repository/CHANGELOG.md
   - Internals:
       - internals/architecture.md

@@ -29,7 +29,7 @@ from amends.console.commands.config import sections
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.rules.incident_decisions import DECISION_NAMES
 
-TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md")
+TOP_PAGES = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "tests/README.md")
 DOCUMENTS = sorted([*(ROOT / name for name in TOP_PAGES), *(ROOT / "docs").rglob("*.md")])
 INTERNALS = ROOT / "docs" / "internals"
 FENCE = re.compile(r"^```(?P<info>[^\n`]*)\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -80,6 +80,14 @@ def run_block(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunBlock]:
 def test_code_in_the_documents_that_says_it_runs_does(text: str, run_block: RunBlock) -> None:
     status, output = run_block(text)
     assert status == 0, output
+    for shown in find_shown_output(text):
+        assert shown in output
+
+
+def find_shown_output(program: str) -> list[str]:
+    """Return the text blocks that directly follow this program in the manual."""
+    pattern = re.compile(re.escape(program) + r"```\n\n```text\n(.*?)```", re.DOTALL)
+    return [shown for path in DOCUMENTS for shown in pattern.findall(path.read_text("utf-8"))]
 
 
 @pytest.mark.parametrize("text", blocks("python"))
@@ -288,6 +296,14 @@ def test_every_dependency_has_a_reason() -> None:
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     names = {re.split(r"[\[;<>=! ~]", item)[0].lower() for group in groups for item in group} - {"amends"}
     assert names - listed == set()
+
+
+def test_the_supported_framework_versions_are_those_of_the_extras() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
+    rows = re.findall(r"\| `amends\[([\w-]+)\]` \| (.+?) \|", prose(ROOT / "docs" / "reference" / "frameworks.md"))
+    assert len(rows) == 8
+    for extra, versions in rows:
+        assert re.findall(r"`(.+?)`", versions) == [item for item in extras[extra] if not item.startswith("amends")]
 
 
 def test_the_terms_are_defined_once_each_and_in_order() -> None:

@@ -19,6 +19,8 @@ SEARCHES = {
     "refund twice": "guide/tools.html",
     "migration": "guide/postgres.html",
     "approval": "recipes/chat-approval.html",
+    "human in the loop": "guide/agents.html#a-streaming-chat-with-a-human-in-the-loop",
+    "tool returns error string": "guide/agents.html#when-a-tool-returns-an-error-string",
 }
 
 
@@ -37,21 +39,40 @@ def test_llms_txt_lists_the_markdown_of_every_page(site):
     assert all((site / name).read_text("utf-8").startswith("# ") for name in listed)
 
 
-@pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
-def test_the_search_works_without_a_network(site):
+@pytest.fixture
+def tab():
+    if not shutil.which("chromium"):
+        pytest.skip("needs chromium")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
-        page, requested = browser.new_page(offline=True), []
-        page.set_default_timeout(180_000)
-        page.on("request", lambda request: requested.append(request.url))
-        page.goto((site / "index.html").as_uri())
-        for words, target in SEARCHES.items():
-            (box := page.get_by_role("textbox", name="Search")).clear()
-            box.press_sequentially(words)
-            first_three = page.locator(".md-search-result__item:nth-child(-n+3)")
-            expect(first_three.locator(f'a[href*="{target}"]').first).to_be_attached(timeout=180_000)
+        tab = browser.new_page(offline=True)
+        tab.set_default_timeout(180_000)
+        yield tab
         browser.close()
+
+
+def test_the_search_works_without_a_network(site, tab):
+    requested = []
+    tab.on("request", lambda request: requested.append(request.url))
+    tab.goto((site / "index.html").as_uri())
+    box = tab.get_by_role("textbox", name="Search")
+    for words, target in SEARCHES.items():
+        box.clear()
+        box.press_sequentially(words)
+        path, _, section = target.partition("#")
+        link = f'a[href*="{path}"]'
+        if section:
+            link += f'[href$="#{section}"]'
+        first_three = tab.locator(".md-search-result__item:nth-child(-n+3)")
+        expect(first_three.locator(link).first).to_be_visible(timeout=180_000)
     assert [url for url in requested if url.startswith("http")] == []
+
+
+def test_the_copy_button_copies_commands_without_their_prompts_and_output(site, tab):
+    tab.goto((site / "index.html").as_uri())
+    tab.evaluate("document.addEventListener('copy', event => { window.copied = event.target.value })")
+    tab.locator(".highlight", has_text="python hotel.py --sandbox").get_by_title("Copy to clipboard").click()
+    assert tab.evaluate("window.copied") == "pip install /path/to/amends\npython hotel.py --sandbox"
 
 
 def find_pointers():
