@@ -1,0 +1,336 @@
+"""The core of amends as a program that you can run: `python docs/internals/specification.py`.
+
+An agent charges a card and is killed. The customer must get one refund, although no process knows whether the charge
+went through, and the process that sends the refund may be killed too.
+
+A process cannot both call a service and record the call in one atomic step. So it first writes "started" to an ordered
+log, the ledger, then calls, and then writes the outcome. A crash leaves a start without an outcome. Each start has a
+time limit, its lease, after which the outcome counts as unknown. Three parties share the ledger:
+
+1. The agent writes before it calls, so no effect is forgotten.
+2. The processor reads the ledger and decides what each call, or step, needs next. It never calls a service. It numbers
+   the attempts of an undo, and follows an unknown attempt with another only if that cannot pay twice.
+3. A compensator runs an attempt only if its own "started" is the first one in the ledger, so no attempt runs twice.
+
+This model has one workflow, in which each step depends on the one before. It has no clock, so an expired lease is just
+an event. "A tour of one killed call" in architecture.md shows the real code, and lists what both leave out.
+
+Each `if` and `case` above the story is a rule. tests/unit/test_specification.py checks that the real code decides
+alike, and that the two disagree when any one rule is removed.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+PROBES_MAX = 2
+RESENDS_MAX = 3
+UNDO_ATTEMPTS_MAX = 3
+
+
+@dataclass(frozen=True)
+class Contract:
+    """What a tool's author declares about its service.
+
+    A repeated request is recognised by its idempotency "key", is harmless by nature ("natural"), or is "neither".
+    """
+
+    call_idempotency: str = "neither"
+    undo_idempotency: str | None = None  # None: the call cannot be undone.
+    has_probe: bool = False  # The service can be asked whether the call took effect.
+    has_verify: bool = False  # The service can be asked whether the undo took effect.
+
+
+@dataclass(frozen=True)
+class Event:
+    subject: str  # "workflow", "call", "probe", "undo" or "operator"
+    status: str
+    step: str = ""
+    attempt: int = 0
+    contract: Contract = Contract()  # The start of a call carries it, so the processor needs none of the agent's code.
+
+
+@dataclass(frozen=True)
+class UndoCommand:
+    """The processor's permission for one attempt of an undo. It may be delivered late, and more than once."""
+
+    step: str
+    attempt: int
+    key: str  # The idempotency key, which all attempts share.
+    verify_first: bool
+    events_seen: int  # The length of the ledger when the processor decided.
+
+
+@dataclass
+class Process:
+    """An agent or a compensator, and the trouble that it may be in."""
+
+    ledger: list[Event]
+    is_acknowledged: bool = True  # False: its write gets no answer, so it cannot tell whether the ledger has it.
+    lease_used: float = 0.0  # The part of the lease that passes between writing "started" and calling.
+    has_seen_end: bool = False  # The agent has heard from the processor that its workflow has ended.
+
+
+# --- 1. The agent writes before it calls ------------------------------------------------------------------------------
+
+
+def make_call(agent: Process, step: str, contract: Contract, tool: Callable[[], str]) -> None:
+    """Record and make a call. `tool` returns "succeeded", "failed" (certainly without effect) or "unknown"."""
+    agent.ledger.append(Event("call", "started", step, contract=contract))
+    outcome = call_if_safe(agent, tool)
+    agent.ledger.append(Event("call", outcome, step))
+
+
+def call_if_safe(agent: Process, tool: Callable[[], str]) -> str:
+    if not agent.is_acknowledged:  # A crash could now leave an effect that the ledger does not show.
+        return "not executed"
+    if agent.has_seen_end:
+        return "not executed"
+    if agent.lease_used >= 0.5:  # The call could arrive after a probe has reported that it never happened.
+        return "not executed"
+    return tool()
+
+
+# --- 2. The processor decides from the ledger alone -------------------------------------------------------------------
+
+
+@dataclass
+class Step:
+    contract: Contract
+    effect: str = "open"  # "open" while a request is in flight, and then "present", "absent" or "unknown"
+    probes: int = 0
+    resends: int = 0
+    undo: str = "not running"  # or "running", "abandoned", "undone" or "accepted as a loss"
+    undo_attempt: int = 0  # The only attempt that may run.
+    undo_attempts_used: int = 0
+    may_be_undone: bool = False  # An attempt of the undo has ended without an answer.
+
+
+@dataclass
+class Workflow:
+    phase: str = "running"
+    steps: dict[str, Step] = field(default_factory=dict)
+    has_disproved_call: bool = False
+
+
+def apply_event(workflow: Workflow, event: Event) -> None:
+    step = Step(event.contract)
+    if event.step:
+        step = workflow.steps.setdefault(event.step, step)
+    match event.subject, event.status:
+        case "workflow", "succeeded":  # The report is believed only once every call's outcome is known.
+            workflow.phase = "finishing"
+        case "workflow", "failed" | "timed out" | "rollback requested":
+            workflow.phase = "rolling back"
+        case "call", "re-sent":
+            step.effect = "open"
+            step.resends += 1
+            step.probes = 0
+        case ("call", "succeeded") | ("probe", "present"):
+            step.effect = "present"
+        case "call", "failed" | "not executed" if not step.resends:
+            step.effect = "absent"
+        case "call", status if status != "started":  # Even a failed re-send says nothing about the first request.
+            step.effect = "unknown"
+        case "probe", "absent":
+            step.effect = "absent"
+            workflow.has_disproved_call = True
+        case "probe", "unknown":
+            step.probes += 1
+        case "operator", "accept loss":
+            step.undo = "accepted as a loss"
+        case "undo", _:
+            apply_undo_event(step, event)
+
+
+def apply_undo_event(step: Step, event: Event) -> None:
+    if event.status == "undone":  # A refund has been paid, however late the news comes.
+        step.undo = "undone"
+    if step.undo not in ("not running", "running"):
+        return
+    if event.attempt != step.undo_attempt:  # An old command was delivered again.
+        return
+    if event.status == "started":
+        step.undo = "running"
+        return
+    # The ledger now shows how this attempt ended. Nothing else allows the next one.
+    step.undo = "not running"
+    step.undo_attempt += 1
+    if event.status == "released":  # Nothing was sent, so the attempt does not count against the limit.
+        return
+    step.undo_attempts_used += 1
+    if event.status in ("unknown", "timed out"):
+        step.may_be_undone = True
+        is_safe_to_repeat = step.contract.undo_idempotency != "neither" or step.contract.has_verify
+        if not is_safe_to_repeat:  # Another attempt could pay twice, so an operator must look.
+            step.undo = "abandoned"
+    if event.status == "failed permanently":
+        step.undo = "abandoned"
+    if step.undo_attempts_used >= UNDO_ATTEMPTS_MAX:
+        step.undo = "abandoned"
+
+
+def decide(ledger: list[Event]) -> tuple[str, dict[str, str | UndoCommand]]:
+    """Return the workflow's phase, and what each step needs: "wait", "probe", "re-send", "operator" or an undo."""
+    workflow = Workflow()
+    for event in ledger:
+        apply_event(workflow, event)
+    if workflow.phase == "running":
+        return "running", {}
+    if workflow.phase == "finishing":
+        unsure = {name: step for name, step in workflow.steps.items() if step.effect in ("open", "unknown")}
+        if unsure:
+            return "finishing", {name: find_outcome(step) for name, step in unsure.items()}
+        if not workflow.has_disproved_call:  # Otherwise the success relies on a call that never happened.
+            return "succeeded", {}
+    needs = plan_rollback(workflow, len(ledger))
+    if needs:
+        return "rolling back", needs
+    if any(step.undo == "accepted as a loss" for step in workflow.steps.values()):
+        return "closed with loss", {}
+    return "compensated", {}
+
+
+def plan_rollback(workflow: Workflow, events_seen: int) -> dict[str, str | UndoCommand]:
+    needs: dict[str, str | UndoCommand] = {}
+    for name, step in reversed(workflow.steps.items()):
+        if step.effect == "absent" or step.undo in ("undone", "accepted as a loss"):
+            continue
+        # Later steps are undone first, but the rollback continues past one that waits for an operator.
+        is_blocked = any(need != "operator" for need in needs.values())
+        needs[name] = find_need(step)
+        if is_blocked and needs[name] in ("undo", "re-send"):  # A probe changes nothing, so it need not wait.
+            needs[name] = "wait"
+        if needs[name] == "undo":
+            verify_first = step.may_be_undone and step.contract.has_verify
+            needs[name] = UndoCommand(name, step.undo_attempt, f"undo-{name}", verify_first, events_seen)
+    return needs
+
+
+def find_outcome(step: Step) -> str:
+    """Return how to learn whether a call took effect, without changing anything at its service."""
+    if step.effect == "open":
+        return "wait"
+    if step.contract.has_probe and step.probes < PROBES_MAX:
+        return "probe"
+    return "operator"
+
+
+def find_need(step: Step) -> str:
+    if step.undo == "running":
+        return "wait"
+    if step.undo == "abandoned":
+        return "operator"
+    if step.effect != "present" and find_outcome(step) != "operator":
+        return find_outcome(step)
+    if step.contract.undo_idempotency is None:
+        return "operator"
+    if step.effect == "present":
+        return "undo"
+    # The outcome is still unknown. A successful re-send leaves exactly one effect, which can then be undone.
+    if step.contract.call_idempotency != "neither" and step.resends < RESENDS_MAX:
+        return "re-send"
+    if step.contract.undo_idempotency == "natural":  # Deleting what was never created does no harm.
+        return "undo"
+    return "operator"
+
+
+# --- 3. A compensator runs only an attempt that it owns ---------------------------------------------------------------
+
+
+def run_undo(
+    compensator: Process, command: UndoCommand, undo: Callable[[str], str], verify: Callable[[], bool]
+) -> None:
+    """Handle one delivery of a command. `undo` takes the key, and `verify` tells whether the undo has happened."""
+    ledger = compensator.ledger
+    own_offset = len(ledger)  # Kafka gives each write an offset of its own, even if two compensators race.
+    ledger.append(Event("undo", "started", command.step, command.attempt))
+    if not compensator.is_acknowledged:
+        return
+    ownership = check_ownership(command, ledger[command.events_seen : own_offset])
+    if ownership == "lost":  # It writes no outcome, which would allow the next attempt while this one may be running.
+        return
+    if ownership == "stale" or compensator.lease_used >= 0.5:
+        outcome = "released"
+    elif command.verify_first and verify():
+        outcome = "undone"
+    else:
+        outcome = undo(command.key)
+    ledger.append(Event("undo", outcome, command.step, command.attempt))
+
+
+def check_ownership(command: UndoCommand, between: list[Event]) -> str:
+    """Judge the events between the processor's decision and this compensator's own "started"."""
+    of_step = [event for event in between if event.step == command.step]
+    of_undo = [event for event in of_step if event.subject == "undo"]
+    if any(event.attempt >= command.attempt for event in of_undo):  # Another compensator came first.
+        return "lost"
+    if any(event.status == "undone" for event in of_undo):  # An earlier attempt succeeded after all.
+        return "lost"
+    # The attempt is ours, but the processor might decide differently now.
+    if any(event.status in ("failed", "failed permanently") for event in of_undo):
+        return "stale"
+    if any(event.subject == "operator" for event in of_step):
+        return "stale"
+    calls = [event for event in between if event.subject == "call"]
+    if any(event.status in ("started", "re-sent") for event in calls):  # That call may have to be undone first.
+        return "stale"
+    return "owned"
+
+
+# --- The story of one killed call -------------------------------------------------------------------------------------
+
+
+def tell_story() -> None:
+    ledger: list[Event] = []
+    requests: list[str] = []  # The keys of the refund requests. The service pays once for each distinct key.
+    printed = 0
+
+    def tell(text: str) -> None:
+        nonlocal printed
+        print(text)
+        for offset, event in enumerate(ledger[printed:], printed):
+            attempt = f" (attempt {event.attempt})" if event.subject == "undo" else ""
+            print(f"    ledger[{offset}]: {event.subject} {event.status}{attempt}")
+        printed = len(ledger)
+        phase, needs = decide(ledger)
+        print(f"    processor: {phase}; next: {needs.get('charge', 'nothing')}\n")
+
+    def charge_and_die() -> str:
+        raise SystemExit
+
+    def refund(key: str) -> str:
+        requests.append(key)
+        return "undone"
+
+    def refund_and_die(key: str) -> str:
+        refund(key)
+        raise SystemExit
+
+    def deliver(command: str | UndoCommand, undo: Callable[[str], str]) -> None:
+        assert isinstance(command, UndoCommand)
+        with suppress(SystemExit):
+            run_undo(Process(ledger), command, undo, verify=lambda: False)
+
+    with suppress(SystemExit):
+        make_call(Process(ledger), "charge", Contract("key", "key", has_probe=True), charge_and_die)
+    tell("The agent charges a card, and is killed before it can record the answer.")
+    ledger.extend([Event("workflow", "timed out"), Event("call", "timed out", "charge")])
+    tell("The leases of the workflow and of the call expire. The outcome of the charge is unknown.")
+    ledger.append(Event("probe", "present", "charge"))
+    tell("A compensator asks the payment service, which has the charge.")
+    _, needs = decide(ledger)
+    deliver(needs["charge"], refund_and_die)
+    tell("Compensator A sends the refund, and is killed before it can record the answer.")
+    deliver(needs["charge"], refund)
+    tell("Compensator B gets the same command. It finds A's start before its own, and sends nothing.")
+    ledger.append(Event("undo", "timed out", "charge"))
+    tell("A's lease expires. The service takes an idempotency key, so another attempt is safe.")
+    _, needs = decide(ledger)
+    deliver(needs["charge"], refund)
+    tell("B sends the refund with the same key. The service recognises the key, and pays nothing more.")
+    print(f"Refund requests: {len(requests)}. Refunds paid: {len(set(requests))}.")
+
+
+if __name__ == "__main__":
+    tell_story()

@@ -1,0 +1,364 @@
+"""The real agent, processor and compensator decide as docs/internals/specification.py does.
+
+The real code plays seeded cases once. Its decisions are compared with the specification, and then with each copy of the
+specification that lacks one rule. Every such copy must disagree, which shows that the cases reach every rule.
+"""
+
+from __future__ import annotations
+
+import ast
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from itertools import product, takewhile
+from pathlib import Path
+from random import Random
+from types import FunctionType
+from typing import NamedTuple
+
+import pytest
+from docs.internals import specification as spec
+from tests.support.compensator_harness import LEASE_MS, CompensatorHarness, entry, run_of
+from tests.support.flow_driver import RUNNING, TERMS, FlowDriver, call
+from tests.support.partition_ledger import Ledger, contract_of
+
+from amends.compensators.core import effects as compensator
+from amends.compensators.core.execute_command import decide
+from amends.processors.planning.compensation_plan import plan
+from amends.producers.flows.tool_call import call_flow
+from amends.producers.model import effects as agent
+from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand
+from amends.schemas.contract import Contract, Effect, Idempotency
+from amends.schemas.facts import (
+    Decision,
+    Failure,
+    Party,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    Timeout,
+    TimeoutKind,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
+from amends.schemas.serialization.codec import decode
+from amends.tools.errors import AmendsError
+
+SEEDS = range(300)
+SOURCE = Path(spec.__file__).read_text()
+LEASE_PARTS = (0.0, 0.499, 0.5)
+
+
+class Case(NamedTuple):
+    """What the real code did in a situation, and a function that puts the specification in the same one."""
+
+    situation: object
+    real: object
+    specified: Callable[[], object]
+
+
+def spell(name: str) -> str:
+    return name.lower().replace("_", " ")
+
+
+def translate(event: object) -> spec.Event:
+    """Return a real event in the specification's terms."""
+    match event:
+        case WorkflowEvent():
+            return spec.Event("workflow", spell(event.status))
+        case StepEvent(status=StepStatus.STARTED, writer=Party.COMPENSATOR):
+            return spec.Event("call", "re-sent", event.step_id)
+        case StepEvent(contract=bytes(contract)):
+            return spec.Event("call", spell(event.status), event.step_id, contract=translate_contract(contract))
+        case StepEvent():
+            return spec.Event("call", spell(event.status), event.step_id)
+        case UndoEvent(status=UndoStatus.FAILED, retryable=False):
+            return spec.Event("undo", "failed permanently", event.step_id, event.attempt)
+        case UndoEvent():
+            return spec.Event("undo", spell(event.status), event.step_id, event.attempt)
+        case Resolution(step_id=str(step)):
+            return spec.Event("operator" if event.writer is Party.PERSON else "probe", spell(event.decision), step)
+        case Timeout(kind=TimeoutKind.HEARTBEAT):
+            return spec.Event("workflow", "timed out")
+        case Timeout(kind=TimeoutKind.STEP, step_id=str(step), attempt=str()):
+            return spec.Event("call", "timed out", step)
+        case Timeout(kind=TimeoutKind.UNDO, step_id=str(step), undo_attempt=int(attempt)):
+            return spec.Event("undo", "timed out", step, attempt)
+        case Timeout(kind=TimeoutKind.LADDER | TimeoutKind.STEP):  # the end of a delay, or an unserved lane
+            return spec.Event("not modelled", "")
+    raise AssertionError(f"the specification has no event for {event}")
+
+
+def translate_contract(encoded: bytes) -> spec.Contract:
+    contract = decode(encoded)
+    assert isinstance(contract, Contract)
+    undo = None
+    if contract.undo is not None and contract.effect is not Effect.IRREVERSIBLE:
+        undo = contract.undo.idempotency
+    return spec.Contract(contract.call.idempotency, undo, contract.probe is not None, contract.verify is not None)
+
+
+# --- the agent --------------------------------------------------------------------------------------------------------
+
+TOOL_RESULTS: dict[str, agent.Result] = {
+    "succeeded": agent.Returned({"id": "ch_1"}),
+    "failed": agent.Raised(PermissionError("the contract declares this refusal")),
+    "unknown": agent.Raised(TimeoutError()),
+}
+
+
+def play_agent(is_acknowledged: bool, has_seen_end: bool, lease_used: float, outcome: str) -> Case:
+    driver = FlowDriver(
+        writes=[agent.Acknowledged(8) if is_acknowledged else agent.Uncertain("no answer")],
+        echo=agent.StatusView(7, 1, Phase.TURNED) if has_seen_end else RUNNING,
+        clock_ms=[0, int(lease_used * TERMS.lease_ms)],
+        body=TOOL_RESULTS[outcome],
+    )
+    with suppress(AmendsError):
+        driver.drive(call_flow(call(), TERMS))
+    real = []
+    for effect in driver.effects:
+        if isinstance(effect, agent.WriteEvent | agent.QueueEvent):
+            real.append(translate(effect.fact).status)
+        elif isinstance(effect, agent.Invoke):
+            real.append("sent")
+
+    def specified() -> object:
+        process = spec.Process([], is_acknowledged, lease_used, has_seen_end)
+
+        def tool() -> str:
+            process.ledger.append(spec.Event("request", "sent"))  # shows its order among the writes
+            return outcome
+
+        spec.make_call(process, "s1", spec.Contract(), tool)
+        return [event.status for event in process.ledger]
+
+    return Case((is_acknowledged, has_seen_end, lease_used, outcome), real, specified)
+
+
+# --- the processor ----------------------------------------------------------------------------------------------------
+
+CALL_ENDS = [*[StepStatus.SUCCEEDED, StepStatus.UNKNOWN] * 3, StepStatus.FAILED, StepStatus.NOT_EXECUTED, None]
+UNDO_ENDS = [UndoStatus.UNDONE, UndoStatus.FAILED, UndoStatus.UNKNOWN, UndoStatus.RELEASED, None]
+
+
+def start_workflow(random: Random) -> Ledger:
+    """Play an agent that makes a few calls. An end of None stands for a kill."""
+    ledger = Ledger()
+    ledger.start()
+    for number in range(random.randint(1, 3)):
+        step = f"s{number}"
+        contract = contract_of(
+            step,
+            effect=random.choice([Effect.COMPENSABLE] * 6 + [Effect.IRREVERSIBLE]),
+            call=random.choice(list(Idempotency)),
+            undo=random.choice([*Idempotency, *Idempotency, None]),
+            probe=random.random() < 0.5,
+            verify=random.random() < 0.3,
+        )
+        ledger.started(step, contract)
+        if end := random.choice(CALL_ENDS):
+            ledger.ended(step, end)
+    if report := random.choice([WorkflowStatus.FAILED, WorkflowStatus.SUCCEEDED, None]):
+        ledger.report(report)
+    return ledger
+
+
+def answer_command(ledger: Ledger, command: Command, random: Random) -> None:
+    match command:
+        case ProbeCommand():
+            answer = random.choice([Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.UNKNOWN])
+            ledger.resolve(command.step_id, answer, *command.attempts, probe_number=command.number)
+        case ResendCommand():
+            attempt = f"c{len(ledger.entries)}"
+            for status in (
+                StepStatus.STARTED,
+                random.choice([StepStatus.SUCCEEDED, StepStatus.UNKNOWN, StepStatus.FAILED]),
+            ):
+                ledger.ended(command.step_id, status, attempt=attempt, writer=Party.COMPENSATOR)
+        case UndoCommand(entries=[undo, *_]):
+            if undo.attempt and random.random() < 0.3:  # an old command is delivered again, or is answered late
+                late = random.choice([UndoStatus.STARTED, UndoStatus.UNDONE])
+                ledger.undo(undo.step_id, late, attempt=undo.attempt - 1)
+                return
+            ledger.undo(undo.step_id, UndoStatus.STARTED, attempt=undo.attempt)
+            if end := random.choice(UNDO_ENDS):
+                ledger.undo(undo.step_id, end, attempt=undo.attempt, retryable=random.random() < 0.8)
+
+
+def observe_processor(ledger: Ledger, commands: list[Command], events: list[spec.Event]) -> Case:
+    needs: dict[str, object] = {step.step_id: "operator" for step, _ in ledger.workflow.list_open_incidents() if step}
+    for command in commands:
+        if isinstance(command, UndoCommand):
+            undo = command.entries[0]
+            sent = [each for earlier in ledger.of(UndoCommand) for each in earlier.entries]
+            has_one_key = all(each.key == undo.key for each in sent if each.step_id == undo.step_id)
+            key = f"undo-{undo.step_id}" if has_one_key else "a new key"
+            needs[undo.step_id] = spec.UndoCommand(
+                undo.step_id, undo.attempt, key, undo.verify_first, command.as_of + 1
+            )
+        else:
+            needs[command.step_id] = "probe" if isinstance(command, ProbeCommand) else "re-send"
+
+    def specified() -> object:
+        phase, wanted = spec.decide(events)
+        return phase, {step: need for step, need in wanted.items() if need != "wait"}
+
+    phase = "rolling back" if ledger.phase == Phase.TURNED else spell(ledger.phase)
+    return Case(events, (phase, needs), specified)
+
+
+def play_processor(seed: int) -> Iterator[Case]:
+    random = Random(seed)
+    ledger = start_workflow(random)
+    events: list[spec.Event] = []
+    for _ in range(100):
+        # The specification has no delays, so wait until no timeout has been written for longer than any of them.
+        while True:
+            events = events + [translate(decode(each.value)) for each in ledger.entries[len(events) :]]
+            ledger.wait(7_000, step_ms=7_000)
+            if len(events) == len(ledger.entries):
+                break
+        workflow = ledger.workflow
+        workflow.probes.invalidate_all()  # or the plan would omit the probes that have been sent
+        commands = plan(workflow, len(events) - 1, ledger.now_ms).commands
+        yield observe_processor(ledger, commands, events)
+        abandoned = [step for step, _ in workflow.list_open_incidents() if step and step.undo]
+        has_open_lease = ledger.phase == Phase.RUNNING or workflow.live or workflow.undoing
+        if commands:
+            answer_command(ledger, random.choice(commands), random)
+        elif has_open_lease:
+            ledger.wait(70_000, step_ms=7_000)  # on an idle partition, a dead agent is detected after two leases
+        elif abandoned:
+            step = random.choice(abandoned)
+            ledger.resolve(step.step_id, Decision.ACCEPT_LOSS, writer=Party.PERSON, version=step.undo.version)
+        elif ledger.phase == Phase.SUCCEEDED:
+            ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+        else:
+            return
+    raise AssertionError(f"the workflow of seed {seed} does not end")
+
+
+# --- the compensator --------------------------------------------------------------------------------------------------
+
+ERROR = Failure("RuntimeError", "no")
+UNDO_RESULTS: dict[str, compensator.CallAnswer] = {
+    "undone": compensator.Succeeded(),
+    "failed": compensator.Refused(ERROR, retryable=True),
+    "failed permanently": compensator.Refused(ERROR, retryable=False),
+    "unknown": compensator.Uncertain(ERROR),
+}
+
+
+def draw_event(random: Random) -> StepEvent | UndoEvent | Resolution | Timeout:
+    """Return an event that lands while the command for attempt 1 of step s1 is on its way."""
+    step = random.choice(["s1", "s1", "s2"])
+    attempt = random.choice([0, 0, 1, 2])
+    statuses = [UndoStatus.STARTED, *filter(None, UNDO_ENDS)]
+    return random.choice(
+        [
+            *(UndoEvent("w", step, 0, attempt, status, "another") for status in statuses),
+            Timeout("w", TimeoutKind.UNDO, 1, 0, 0, step_id=step, generation=0, undo_attempt=attempt),
+            StepEvent("w", step, "p1", 0, random.choice([StepStatus.STARTED, StepStatus.SUCCEEDED]), step),
+            Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "operator", step),
+            Resolution("w", Decision.PRESENT, Party.COMPENSATOR, "another", step),
+        ]
+    )
+
+
+def play_compensator(seed: int) -> Case:
+    random = Random(seed)
+    between = [draw_event(random) for _ in range(random.randint(0, 3))]
+    is_acknowledged = random.random() < 0.9
+    lease_used = random.choice(LEASE_PARTS)
+    verify_first = random.random() < 0.4
+    was_undone = random.random() < 0.5
+    outcome = random.choice(list(UNDO_RESULTS))
+
+    def read_slowly(events: tuple[compensator.LedgerEvent, ...]) -> tuple[compensator.LedgerEvent, ...]:
+        harness.now_ms += int(lease_used * LEASE_MS)
+        return events
+
+    # Its idempotency registry is empty, as after the loss of Redis, so only the ledger can stop the undo.
+    harness = CompensatorHarness(
+        before=between,
+        calls=lambda step: UNDO_RESULTS[outcome],
+        verifies=[compensator.IsUndone() if was_undone else compensator.IsStillThere(), compensator.IsUndone()],
+        unwritten={} if is_acknowledged else {1: compensator.Unwritten(certain=False)},
+        reads_back=read_slowly,
+    )
+    granted = entry("s1", attempt=1, verify="verify" if verify_first else None, verify_first=verify_first)
+    harness.play(decide(replace(run_of(granted), whole=True), "me", "c1"))
+    real = []
+    for effect in harness.effects:
+        if isinstance(effect, compensator.Write | compensator.Send):
+            real += [translate(event) for event in effect.facts]
+        elif isinstance(effect, compensator.CallUndo):
+            real.append(spec.Event("request", effect.entry.key))
+
+    def specified() -> object:
+        process = spec.Process([translate(event) for event in between], is_acknowledged, lease_used)
+
+        def undo(key: str) -> str:
+            process.ledger.append(spec.Event("request", key))
+            return outcome
+
+        spec.run_undo(process, spec.UndoCommand("s1", 1, granted.key, verify_first, 0), undo, lambda: was_undone)
+        return process.ledger[len(between) :]
+
+    return Case(f"seed {seed}", real, specified)
+
+
+# --- the comparison ---------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def cases() -> dict[str, list[Case]]:
+    situations = product((True, False), (True, False), LEASE_PARTS, TOOL_RESULTS)
+    return {
+        "agent": [play_agent(*situation) for situation in situations],
+        "compensator": [play_compensator(seed) for seed in SEEDS],
+        "processor": [case for seed in SEEDS for case in play_processor(seed)],
+    }
+
+
+def list_removals() -> Iterator[object]:
+    """For each `if` and `case` above the story, yield its function with that branch disabled."""
+    functions = [node for node in ast.parse(SOURCE).body if isinstance(node, ast.FunctionDef)]
+    for function in takewhile(lambda node: node.name != "tell_story", functions):
+        for rule in [node for node in ast.walk(function) if isinstance(node, ast.If | ast.match_case)]:
+            condition = "test" if isinstance(rule, ast.If) else "guard"
+            text = ast.unparse(rule).splitlines()[0]
+            original = getattr(rule, condition)
+            setattr(rule, condition, ast.Constant(False))
+            yield pytest.param(ast.unparse(function), id=f"{function.name}: {text}")
+            setattr(rule, condition, original)
+
+
+@pytest.mark.parametrize("party", ["agent", "processor", "compensator"])
+def test_the_real_code_decides_as_specified(party: str, cases: dict[str, list[Case]]) -> None:
+    for case in cases[party]:
+        assert case.real == case.specified(), case.situation
+
+
+@pytest.mark.parametrize("source", list(list_removals()))
+def test_the_comparison_fails_without_a_rule(
+    source: str, cases: dict[str, list[Case]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    defined: dict[str, FunctionType] = {}
+    exec(source, vars(spec), defined)
+    with monkeypatch.context() as patch:
+        patch.setattr(spec, *defined.popitem())
+        differing = (case for of_party in cases.values() for case in of_party if case.real != case.specified())
+        witness = next(differing, None)
+    assert witness is not None, "no case depends on this rule"
+    assert witness.real == witness.specified(), "the case also differs with the rule in place"
+
+
+def test_the_story_needs_only_the_standard_library_and_ends_with_one_refund() -> None:
+    story = subprocess.check_output([sys.executable, "-I", "-S", spec.__file__], text=True)
+    assert story.endswith("processor: compensated; next: nothing\n\nRefund requests: 2. Refunds paid: 1.\n")
