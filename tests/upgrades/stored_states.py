@@ -134,7 +134,7 @@ def write_all(records_of=None):
 
 
 def _upgrading_ledger(records_of):
-    ledger, downgrade = Ledger(replace(CONFIG, is_upgrading=True)), downgrader(records_of)
+    ledger, downgrade = Ledger(replace(CONFIG, is_beside_0_3=True)), downgrader(records_of)
     append = ledger.append
     ledger.append = lambda fact, **more: append(decode(downgrade(encode(fact))), **more)
     return ledger

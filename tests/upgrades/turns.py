@@ -161,7 +161,7 @@ def take_turn(world, steps, records_of=None):
             kafka = KafkaSettings(records_of=records_of)
             config = replace(
                 config,
-                is_upgrading=kafka.is_beside_0_3,
+                is_beside_0_3=kafka.is_beside_0_3,
                 is_beside_0_4=kafka.is_beside_0_4,
                 is_beside_0_5=kafka.is_beside_0_5,
             )

@@ -15,7 +15,7 @@ from amends.schemas.contract import Idempotency
 
 
 class UndoEntry(Record):
-    """One undo in an `UndoCommand`."""
+    """One undo in an `UndoCommand`. With `polls`, it only asks whether an earlier attempt has finished."""
 
     step_id: str
     tool_name: str
@@ -64,7 +64,12 @@ class UndoCommand(Record):
 
 
 class ProbeCommand(Record):
-    """A command to probe whether the listed attempts of a step took effect. The `Resolution` lists them again."""
+    """A command to probe whether the listed attempts of a step took effect. The `Resolution` lists them again.
+
+    It also fetches the lost output of a call that is known to have taken effect. With the attribute `after_undo`, it
+    looks for a request that has landed after its undo. With `verify_arguments`, the tool's `verify` answers in place of
+    a probe, and `key` is the undo's. With `unchanged`, the tool's capture answers. See `rules.late_requests`.
+    """
 
     workflow_id: str
     workflow_offset: int
@@ -90,7 +95,8 @@ class ProbeCommand(Record):
 class ResendCommand(Record):
     """A command to re-send the call of a step that is marked for compensation.
 
-    The re-send uses the same key and is a new attempt, with its own STARTED, ownership check and outcome.
+    The re-send uses the same key and is a new attempt, with its own STARTED, ownership check and outcome. If the call
+    is known to have taken effect, the re-send only fetches the lost output that the undo needs.
     """
 
     workflow_id: str
@@ -118,7 +124,7 @@ class Phase(StrEnum):
     """The state of a workflow. FINISHING means that success was reported, and TURNED that it is rolling back."""
 
     NONE = "NONE"  # No STARTED was seen, only orphan events or unreadable records.
-    RUNNING = "RUNNING"
+    RUNNING = "RUNNING"  # Also while it is paused, or is rolling back to a savepoint.
     FINISHING = "FINISHING"
     SUCCEEDED = "SUCCEEDED"
     TURNED = "TURNED"
@@ -147,7 +153,7 @@ class ToldStep:
     step_id: str
     tool_name: str
     call_id: str
-    fate: str  # A readable description, such as "undone".
+    fate: str  # A readable description. It begins with "undone" if the call was undone, and readers rely on that.
     is_open: bool  # The step is not resolved yet.
     residue: str = ""  # What even a successful undo leaves behind.
 
@@ -171,7 +177,12 @@ class ToldApproval(Record):
 
 
 class WorkflowEcho(Record):
-    """A workflow's status record, for its agent and for operators. Readers drop one with an older `folded_to`."""
+    """A workflow's status record, for its agent and for operators. Readers drop one with an older `folded_to`.
+
+    It is also the processor's only way to reply, so a new record need not mean a change. It answers a start or resume,
+    a strict fence, a request for outcomes and a lookup. With the attribute `blocked`, it rejects the workflow of a
+    blocked agent. Under an archive key (`keys.archive_key`), it is the last status of an evicted workflow.
+    """
 
     workflow_id: str
     workflow_offset: int
@@ -209,7 +220,11 @@ class IncidentState(StrEnum):
 
 
 class Incident(Record):
-    """A problem that needs an operator's attention or decision."""
+    """A problem that needs an operator's attention or decision.
+
+    It also publishes states that are not faults: a call that awaits approval, a paused tool or lane, and a blocked
+    agent. Several partitions may report an incident of a tool or lane under the same `incident_id`.
+    """
 
     incident_id: str
     kind: str

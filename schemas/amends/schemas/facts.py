@@ -5,6 +5,9 @@ another. `workflow_offset` identifies the workflow run: it is the offset of the 
 does not know it. `timestamp_ms` is the writer's clock and is informational. Order comes from ledger offsets, and time
 from the broker's append timestamps.
 
+An older release cannot read a new kind of record, so several features reuse an existing one. Each class lists these
+second meanings. Code that reads the ledger must check for them before it takes an event at face value.
+
 The attributes of a step's STARTED hold the call's `amount` and `currency`, if declared. Those of a workflow's STARTED
 hold its `tenant` and `release`.
 """
@@ -101,7 +104,7 @@ class TimeoutKind(StrEnum):
 
     HEARTBEAT = "heartbeat"  # The workflow's lease.
     DEADLINE = "deadline"
-    STEP = "step"  # The lease of a step's open attempt.
+    STEP = "step"  # The lease of a step's open attempt. `Timeout` lists second meanings of this kind and those below.
     UNDO = "undo"  # The lease of an undo's open attempt.
     LADDER = "ladder"  # A step is still unknown after its visibility delay, and no reconciliation stage is left.
     WINDOW = "window"  # A step's undo window is about to close, or has closed.
@@ -169,7 +172,15 @@ CHANGED_SINCE = "amends.ChangedSince"
 
 
 class StepEvent(Record):
-    """The approval request, start, heartbeat or outcome of one attempt of a tool call."""
+    """The approval request, start, heartbeat or outcome of one attempt of a tool call.
+
+    An event whose writer is a compensator belongs to a re-send. A FAILED with the attribute `unchanged` follows an
+    error that the tool returned, and says that its capture shows no trace of the call (`rules.late_requests`).
+
+    Three forms of `call_id` mark a step that is not an ordinary call. One that begins with `sub-agent/` only counts a
+    sub-agent's call for its parent. One that ends in `#undone-by-sub-agent` is a copy of another workflow's call, and
+    has no effect. One that ends in `#ran` is an activity without a contract, which was recorded after it had run.
+    """
 
     workflow_id: str
     step_id: str
@@ -229,7 +240,20 @@ class RelativeCall(Record):
 
 
 class WorkflowEvent(Record):
-    """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request."""
+    """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request.
+
+    A HEARTBEAT renews the agent's lease, and also carries every message that has no status of its own. With the
+    attribute `paused` it begins a pause, and with an `error` it reports an interruption. With `resolve` it asks for the
+    outcomes of calls or, if that is empty, only for a status record. With `if_unanswered` it prepares a success for a
+    pause that gets no answer. With `joined_by` or `verdict` it concerns a shared child (`rules.shared_work`), and with
+    `relative_calls` it announces a related workflow's call. Other attributes, such as `kept`, `abandoned` and the notes
+    of `integrations.agents`, are for the agent that resumes the workflow. Other processes write some of these, so a
+    HEARTBEAT alone does not show that the agent is alive.
+
+    A second STARTED asks to resume the workflow or, if it names a closed run, keeps that run in the processor's memory.
+    A FAILED with the attribute `blocked` is the processor's rejection of a blocked agent (`rules.blocks`). CHILD_CLOSED
+    is any report of a child to its parent, even if the child has not closed or not started (`rules.parent_child`).
+    """
 
     workflow_id: str
     epoch: int
@@ -265,7 +289,14 @@ class WorkflowEvent(Record):
 
 
 class UndoEvent(Record):
-    """The start or outcome of one attempt of an undo. `generation` is the version of its idempotency key."""
+    """The start or outcome of one attempt of an undo. `generation` is the version of its idempotency key.
+
+    A STARTED is also a bid for the attempt. Several compensators may write one, and only the first may run the undo.
+
+    UNKNOWN does not always mean a lost answer. With the error type `amends.Accepted`, the service has accepted the undo
+    for later. With `evidence`, a check has not confirmed the undo. An outcome with the attribute `callback` comes from
+    the service's webhook, and may contradict an earlier one.
+    """
 
     workflow_id: str
     step_id: str
@@ -298,7 +329,16 @@ class ShownUndo(Record):
 
 
 class Resolution(Record):
-    """Evidence about a call, from a probe or callback, or an operator's decision."""
+    """Evidence about a call, from a probe or callback, or an operator's decision.
+
+    Attributes can override `decision`, so check them first. With `action`, a `retry` is another operator action, such
+    as a pause (`rules.operator_actions`). With `incident_kind`, the event acknowledges an incident. With `in_advance`,
+    an `accept_loss` applies only once a rollback reaches the call. With `after_undo`, a probe's answer describes the
+    service after the undo, and is no evidence about the call (`rules.late_requests`).
+
+    Some of these events belong to no workflow. With `report`, an `unknown` is a compensator's report on its lane
+    (`rules.lane_reports`). With `tool` and no `action`, the event resets that tool's circuit breaker.
+    """
 
     workflow_id: str
     decision: Decision
@@ -333,7 +373,15 @@ class Resolution(Record):
 
 
 class Timeout(Record):
-    """A proposal that a timer has expired. The processor accepts it if it is past due and was not renewed."""
+    """A proposal that a timer has expired. The processor accepts it if it is past due and was not renewed.
+
+    An UNDO for an attempt that has not started ends the time in which the undo may be retried.
+
+    Two forms stand for no timer and change no workflow (`rules.lane_reports`). A STEP with the attribute
+    `unserved_lane`, which has no `attempt`, proposes an incident for a lane that no compensator serves. A WINDOW or
+    LADDER with `withdrawn` makes a step's queued commands fail the ownership check, because an operator has paused
+    their tool or lane.
+    """
 
     workflow_id: str
     kind: TimeoutKind
@@ -350,7 +398,12 @@ class Timeout(Record):
 
 
 class Carry(Record):
-    """A state snapshot of an open workflow, written before retention deletes its start from the ledger."""
+    """A state snapshot of an open workflow, written before retention deletes its start from the ledger.
+
+    With an empty `workflow_id`, it has three other meanings. If it has a `state`, it is the snapshot of an operator's
+    pause or block. If it has only attributes, it asks the processor where a workflow's events are (`rules.lookups`). If
+    it has neither, it only advances the partition's time.
+    """
 
     workflow_id: str
     workflow_offset: int

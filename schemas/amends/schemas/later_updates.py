@@ -1,7 +1,8 @@
 """The sentences with which a PostgreSQL undo reports that its rows have been written again.
 
 The undo puts them in its evidence, or in its error if it restored only some rows, where an operator reads them. A
-workflow's report and a rewind read them there too, even if the text has been cut off.
+workflow's report and a rewind read them there too, even if the text has been cut off. No field of an `UndoEvent` holds
+the same information, so the sentences are a stored format and must not be reworded.
 """
 
 from __future__ import annotations

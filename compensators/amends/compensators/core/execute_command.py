@@ -127,6 +127,7 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
         # STARTED may be in the ledger anyway. If so, the processor notices when the unused attempt's lease expires.
         ends.extend((member.entry.tool_name, "not started") for member in members)
         return False
+    # Reading before writing would let two compensators both find nothing. After writing, the later sees the earlier.
     events = yield from read_back(command.as_of, own_offsets, members[0].owner)
     if isinstance(events, Unreadable):
         ends.extend((member.entry.tool_name, "not read back") for member in members)

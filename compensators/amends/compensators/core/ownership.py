@@ -1,5 +1,8 @@
 """The ownership check: decide from ledger order whether a compensator may run an attempt. No I/O.
 
+A command can reach two compensators, for example after a rebalance. Each writes STARTED before it does anything, and
+Kafka puts the two events in one order. The compensator whose event comes first runs the attempt.
+
 The check reads the workflow's events between the command's `as_of` and the compensator's own STARTED, so every reader
 reaches the same result.
 
@@ -103,10 +106,11 @@ def _closes(event: Fact | None, entry: UndoEntry) -> bool:
 def _preempts(event: Fact | None, entry: UndoEntry, owner: str) -> bool:
     own = (entry.generation, entry.attempt)
     match event:
-        case None:
+        case None:  # an unreadable record may be another compensator's STARTED
             return True
         case UndoEvent(step_id=entry.step_id):
             other = (event.generation, event.attempt)
+            # A retried write can put this compensator's own STARTED in the ledger twice.
             mine = event.status is UndoStatus.STARTED and event.owner == owner
             return other > own or (other == own and not mine)
         case Timeout(kind=TimeoutKind.UNDO, step_id=entry.step_id, generation=int(), undo_attempt=int()):
@@ -161,7 +165,8 @@ def _stopped(before: Sequence[Fact | None], command: UndoCommand, entry: UndoEnt
     for earlier in takewhile(lambda each: each.step_id != entry.step_id, command.entries):
         name = earlier.step_id, earlier.generation, earlier.attempt
         first_end = next((event for event in before if _ended(event) == name), None)
-        if first_end is not None and not (isinstance(first_end, UndoEvent) and first_end.status in CLOSING):
+        has_closed = isinstance(first_end, UndoEvent) and first_end.status in CLOSING
+        if first_end is not None and not has_closed:
             return f"its batch had stopped at the undo of step {earlier.step_id} ({earlier.tool_name})"
     return None
 

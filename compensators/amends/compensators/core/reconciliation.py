@@ -111,9 +111,9 @@ def _send(command: ResendCommand, started: StepEvent, own_offset: int, started_a
     events = yield from read_back(command.as_of, [own_offset], started.attempt)
     if isinstance(events, Unreadable):
         return _not_executed(started, events.reason)
-    void = find_resend_obstacle(command, started.attempt, own_offset, events)
-    if void is not None:
-        return _not_executed(started, void)
+    obstacle = find_resend_obstacle(command, started.attempt, own_offset, events)
+    if obstacle is not None:
+        return _not_executed(started, obstacle)
     now_ms: int = yield ReadClock()
     if half_lease_elapsed(started_at_ms, now_ms, command.lease_ms):
         return _not_executed(started, "half the lease had passed before the call could be sent")
@@ -145,7 +145,7 @@ def _as_event(started: StepEvent, answer: CallAnswer) -> StepEvent:
             )
         case Refused():
             return replace(started, status=StepStatus.FAILED, error=answer.error)
-        case Uncertain(taken=Succeeded() as taken):
+        case Uncertain(taken=Succeeded() as taken):  # accepted for later; a probe needs the ids in the response
             return replace(_as_event(started, taken), status=StepStatus.UNKNOWN, error=answer.error)
         case Uncertain():
             return replace(started, status=StepStatus.UNKNOWN, error=answer.error)

@@ -129,19 +129,24 @@ class ClaimedAttempt(Struct, frozen=True):
 def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEvent]:
     """Run the attempt, whose STARTED was written just after `started_at_ms`, and return its outcome event."""
     entry = member.entry
+    # When the lease expires, the processor may grant the next attempt. This one must not be sending then, so the clock
+    # is checked again after everything that can be slow.
     now_ms: int = yield ReadClock()
     if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
         return _late(member)
-    if entry.verify is not None and (entry.verify_first or entry.polls or entry.guarded):
+    must_check_first = entry.verify_first or entry.polls or entry.guarded
+    if entry.verify is not None and must_check_first:
         within_ms = started_at_ms + entry.lease_ms - now_ms
         answer: VerifyAnswer = yield AskVerify(member.command, entry, within_ms)
-        if (outcome := _outcome_before_handler(member, answer)) is not None:
+        outcome = _outcome_before_handler(member, answer)
+        if outcome is not None:
             return outcome
         now_ms = yield ReadClock()
         if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
             return _late(member)
     if entry.compares:
         shows: Comparison = yield Compare(member.command, entry, started_at_ms + entry.lease_ms - now_ms)
+        # An operator who forces the undo agrees to overwrite only the value that they saw.
         is_overruled = isinstance(shows, MatchesNeitherImage) and entry.overwrites == shows.current_digest != ""
         if not isinstance(shows, MatchesAfterImage) and not is_overruled:
             return _outcome_without_restore(member, shows)
@@ -150,16 +155,18 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
         now_ms = yield ReadClock()
         if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
             return _late(member)
-    if (yield from is_key_expired(entry.not_after_ms)):
+    if (yield from is_key_expired(entry.not_after_ms)):  # the service would take a repeat for a new request
         return member.event(UndoStatus.RELEASED, evidence="the idempotency key of an earlier attempt has expired")
     gone_ms = now_ms - started_at_ms
     begin_within_ms = (entry.lease_ms + 1) // 2 - gone_ms
     result: CallAnswer = yield CallUndo(member.command, entry, begin_within_ms, entry.lease_ms - gone_ms, member.owner)
     outcome = _as_event(member, result)
-    if outcome.status in CLOSING and (entry.verify is not None or entry.compares):
+    can_check = entry.verify is not None or entry.compares
+    if outcome.status in CLOSING and can_check:
         return (yield from _verify_after(member, outcome))
     can_confirm = entry.verify is not None and entry.verify_first and entry.idempotency is Idempotency.KEY
-    if can_confirm and isinstance(result, Refused | Uncertain) and result.key_refused:
+    is_key_refused = isinstance(result, Refused | Uncertain) and result.key_refused
+    if can_confirm and is_key_refused:
         return (yield from _confirm_no_effect(member, outcome))
     return outcome
 
@@ -217,9 +224,9 @@ def _outcome_without_restore(
 
 
 def _not_yet(member: ClaimedAttempt, evidence: str, retry_after_ms: int = 0) -> UndoEvent:
-    message = "the undo was sent earlier, and the service has not finished it yet" + (
-        f": {evidence}" if evidence else ""
-    )
+    message = "the undo was sent earlier, and the service has not finished it yet"
+    if evidence:
+        message += f": {evidence}"
     return member.event(
         UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), retry_after_ms=retry_after_ms
     )

@@ -54,7 +54,7 @@ class PartitionConfig:
     lane_undos_per_minute: int | None = None  # undos started per lane; None: unlimited
     tool_undos_per_minute: int | None = None  # undos started per tool; None: unlimited
     unserved_after_ms: int = 60_000  # how long a lane may pick up no command before it gets an incident
-    is_upgrading: bool = False  # the ledger is written in the format of 0.3.0 or older, which may take over
+    is_beside_0_3: bool = False  # the ledger is written in the format of 0.3.0 or older, which may take over
     is_beside_0_4: bool = False  # 0.4.0 may take over
     is_beside_0_5: bool = False  # 0.5.0 or older may take over
 

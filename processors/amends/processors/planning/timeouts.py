@@ -1,5 +1,8 @@
 """Compute which Timeouts a workflow needs, and when each is due.
 
+A killed process writes nothing, so only a clock can reveal its death. But a decision that depends on a clock could come
+out differently in a replay. The processor therefore writes each expiry to the ledger, as a Timeout.
+
 A Timeout is only a proposal. `transitions.timeout_events` accepts or ignores it when it is read from the ledger.
 """
 
@@ -93,9 +96,9 @@ def put_off(workflow: Workflow, timer: ArmedTimer, at_ms: int) -> bool:
     answered.
     """
     kind, armed_offset, step_id, *_ = timer.name
-    if step_id is None or (
-        kind is not TimeoutKind.LADDER and (kind is not TimeoutKind.UNDO or armed_offset != NOWHERE)
-    ):
+    ends_wait_for_retry = kind is TimeoutKind.UNDO and armed_offset == NOWHERE
+    is_scheduled = kind is TimeoutKind.LADDER or ends_wait_for_retry
+    if step_id is None or not is_scheduled:
         return False
     return workflow.reconciliations.put_off(workflow.by_id[step_id], at_ms)
 
@@ -126,7 +129,9 @@ def soonest_ms(
             repeats are what splits the gap when a dead agent is alone on its partition.
     """
     header = workflow.header
-    if proposed or header.incidents or header.deadline_ms is not None or header.finishing_since_ms:
+    has_deadline = header.deadline_ms is not None or header.finishing_since_ms
+    needs_all_timers = proposed or header.incidents or has_deadline
+    if needs_all_timers:
         timers = armed_timers(workflow, idle_gaps, now_ms)
         return min((proposed.get(timer.name, timer.due_ms) for timer in timers), default=None)
     # Fast path for most workflows, which builds no timer names: the heartbeat, the leases of calls and undos, the next
@@ -141,8 +146,8 @@ def soonest_ms(
     if workflow.reconciliations.known:
         _refresh_reconciliations(workflow, now_ms)
         first_ms = workflow.reconciliations.first_ms()
-        if first_ms is not None and (soonest is None or first_ms < soonest):
-            soonest = first_ms
+        if first_ms is not None:
+            soonest = first_ms if soonest is None or first_ms < soonest else soonest
     return soonest
 
 
@@ -217,13 +222,15 @@ def _reconciliation_timer(workflow: Workflow, step: Step, now_ms: int) -> ArmedT
         given_up_ms = abandoned_at_ms(undo, workflow.contract_of(step))
         waiting = (TimeoutKind.UNDO, NOWHERE, step.step_id, None, undo.generation, undo.attempt)
         return None if given_up_ms is None else ArmedTimer(given_up_ms, RECONCILIATION_LEASE_MS, waiting, header.epoch)
-    if has_open_attempt(step) or (marked and step.undo is not None and step.undo.state not in CLOSED_UNDO):
+    has_unfinished_undo = marked and step.undo is not None and step.undo.state not in CLOSED_UNDO
+    if has_open_attempt(step) or has_unfinished_undo:
         return None
     contract = _reconciliation_contract(workflow, step)
     what = outstanding_status(step, contract) if marked else call_status(step)
     if what in (CallStatus.ABSENT, CallStatus.OPEN):
         return None
     stage = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=now_ms)
+    # A probe or a re-send ends with a compensator's event, and so needs no timer.
     if stage.stage not in (ReconciliationStage.UNDO, ReconciliationStage.INCIDENT):
         return None
     name = (TimeoutKind.LADDER, last_end_offset(step), step.step_id, None, None, None)

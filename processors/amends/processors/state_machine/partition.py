@@ -365,7 +365,7 @@ class Partition:
         """
         if header.phase is Phase.NONE or header.superseded:
             return
-        if header.phase in TURNED_PHASES and not self._terms.is_upgrading:
+        if header.phase in TURNED_PHASES and not self._terms.is_beside_0_3:
             self._outbox.archive_status(self._slots.hot(slot), self._appended_at_ms)
             self._archive.add(header.workflow_id, self._appended_at_ms)
         elif header.workflow_id in self._archive:
@@ -539,7 +539,7 @@ class Partition:
 
 def _choose_layout(config: PartitionConfig) -> int:
     """Return the newest layout of the state that every release that may take over can read."""
-    if config.is_upgrading:
+    if config.is_beside_0_3:
         return changelog.UPGRADE_LAYOUT
     if config.is_beside_0_4:
         return changelog.LAYOUT_OF_0_4

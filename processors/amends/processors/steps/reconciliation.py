@@ -1,5 +1,8 @@
 """Choose how to resolve a step whose outcome is UNKNOWN.
 
+Suppose that an agent was killed while it charged a card. A refund could return money that was never taken, and doing
+nothing could leave the customer charged. The processor therefore looks for evidence first.
+
 Reconciliation begins `settle_ms` after the last attempt ended and uses the first stage that applies:
 
 1. Probe the service.
@@ -80,9 +83,11 @@ def next_reconciliation_stage(
         if step.notes.probe_at_once:
             return NextStage(ReconciliationStage.PROBE, 0)
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
-        if step.probes - step.probes_before < contract.probe.attempts_max or max(ask_at_ms, now_ms) < settled_ms:
+        has_probes_left = step.probes - step.probes_before < contract.probe.attempts_max
+        if has_probes_left or max(ask_at_ms, now_ms) < settled_ms:  # no limit applies while the call may still land
             return NextStage(ReconciliationStage.PROBE, ask_at_ms)
-    if marked and status is CallStatus.PRESENT and _can_ask_for_output(step, contract):
+    needs_undo = marked and status is CallStatus.PRESENT
+    if needs_undo and _can_ask_for_output(step, contract):
         visible_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
         return NextStage(ReconciliationStage.PROBE, max(visible_ms, _probe_again_ms(step, contract)))
     # After a success has gone on without the call, writing without evidence could revert the user's next request.
@@ -92,14 +97,12 @@ def next_reconciliation_stage(
         return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
     if status is CallStatus.UNKNOWN:
         settled_ms = max(settled_ms, may_be_done_until_ms(step, contract))
-    if (
-        may_write
-        and status is CallStatus.UNKNOWN
-        and undo_arguments_for(step) is not None
-        and contract.undo is not None
-        and (contract.undo.idempotency is Idempotency.NATURAL or contract.restores == COMPARE)
-        and contract.effect is not Effect.IRREVERSIBLE
-    ):
+    is_harmless_if_absent = contract.undo is not None and (
+        contract.undo.idempotency is Idempotency.NATURAL or contract.restores == COMPARE
+    )
+    may_undo = may_write and contract.effect is not Effect.IRREVERSIBLE
+    may_undo_anyway = may_undo and status is CallStatus.UNKNOWN and is_harmless_if_absent
+    if may_undo_anyway and undo_arguments_for(step) is not None:
         return NextStage(ReconciliationStage.UNDO, settled_ms)
     return NextStage(ReconciliationStage.INCIDENT, settled_ms)
 
@@ -110,7 +113,8 @@ def stage_validity_period(step: Step, contract: Contract | None, now_ms: int) ->
     The start is inclusive, or 0 if there is none. The end is exclusive, or None if there is none.
     """
     changes = [settles_at_ms(step, contract)]
-    if contract is not None and (until_ms := resent_until_ms(step, contract)) is not None:
+    until_ms = None if contract is None else resent_until_ms(step, contract)
+    if until_ms is not None:
         changes.append(until_ms)
     since = max((at_ms for at_ms in changes if at_ms <= now_ms), default=0)
     return since, min((at_ms for at_ms in changes if at_ms > now_ms), default=None)
@@ -123,23 +127,28 @@ def last_end_offset(step: Step) -> int:
 
 def is_permanent_refusal(event: StepEvent) -> bool:
     """Whether a compensator reports that it did not re-send a call, and that another try would end the same way."""
-    if event.status is not StepStatus.NOT_EXECUTED or event.writer is not Party.COMPENSATOR or event.error is None:
+    is_unsent_resend = event.status is StepStatus.NOT_EXECUTED and event.writer is Party.COMPENSATOR
+    if not is_unsent_resend or event.error is None:
         return False
     return event.error.type.rpartition(".")[2] in _PERMANENT_REFUSALS
 
 
 def _can_ask_for_output(step: Step, contract: Contract) -> bool:
     """Whether a probe may still supply the undo's arguments. It cannot once it has found the effect, or denied it."""
-    if contract.probe is None or contract.undo is None or step.present or undo_arguments_for(step) is not None:
+    if contract.probe is None or contract.undo is None:
+        return False
+    if step.present or undo_arguments_for(step) is not None:
         return False
     is_denied = any(incident.kind == "contradiction" for incident in step.incidents)
     return not is_denied and step.probes - step.probes_before < contract.probe.attempts_max
 
 
 def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
-    if contract.effect is Effect.IRREVERSIBLE or contract.undo is None or step.resends >= RESENDS_MAX:
+    if contract.effect is Effect.IRREVERSIBLE or contract.undo is None:  # it could cause an effect that must stay
         return False
-    if NO_RESEND in contract.attributes or contract.restores == COMPARE or len(step.attempts) >= ATTEMPTS_MAX:
+    if NO_RESEND in contract.attributes or contract.restores == COMPARE:
+        return False
+    if step.resends >= RESENDS_MAX or len(step.attempts) >= ATTEMPTS_MAX:
         return False
     until_ms = resent_until_ms(step, contract)
     return contract.call.idempotency is not Idempotency.NEITHER and (until_ms is None or now_ms < until_ms)

@@ -1,5 +1,8 @@
 """Apply an undo's events to a step, and decide whether and when to retry it.
 
+An undo has numbered attempts, of which only one may run at a time. It is DUE while attempt n waits for a compensator,
+OPEN while that attempt runs, and DEAD while it waits for an operator. The table shows the state after each event.
+
 | undo   | STARTED(n) | UNDONE, NOTHING | FAILED retryable | FAILED permanent | UNKNOWN, Timeout | RELEASED, DEFERRED |
 |--------|------------|-----------------|------------------|------------------|------------------|--------------------|
 | DUE n  | OPEN n     | closed          | DUE n+1          | DEAD             | as OPEN          | DUE n+1            |
@@ -93,7 +96,8 @@ _STARTED_KEPT_MAX = 32
 
 def apply_undo_event(step: Step, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after applying an UndoEvent, or the same object if nothing changes."""
-    if CALLBACK in event.attributes and event.status is UndoStatus.FAILED and step.undo is not None:
+    is_failure_callback = CALLBACK in event.attributes and event.status is UndoStatus.FAILED
+    if is_failure_callback and step.undo is not None:
         step = _apply_failure_callback(step, step.undo, event, offset, at_ms)
     undo = step.undo or BLANK_UNDO
     if event.status is _STARTED:
@@ -133,7 +137,8 @@ def undo_timed_out(
     if undo is None or (undo.generation, undo.attempt) != (generation, attempt):
         return step
     forgotten_ms = safe_retry_ends_ms(undo, contract)
-    if undo.state is UndoState.DUE and forgotten_ms is not None and at_ms >= forgotten_ms:
+    is_retry_unsafe = forgotten_ms is not None and at_ms >= forgotten_ms
+    if undo.state is UndoState.DUE and is_retry_unsafe:
         forgotten = "the service no longer remembers its key and cannot be queried"
         silent = "the service accepted it for later but never confirmed it"
         reason = f"the undo may have taken effect; {silent if undo.accepted_until_ms else forgotten}"
@@ -179,7 +184,7 @@ def _first_undo(step: Step) -> Undo:
 def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) -> Step:
     """Return the step with its undo handed to an operator as an incident, without a further attempt."""
     undo = step.undo or Undo()
-    # otherwise a decision in flight stays valid
+    # An `unknown` incident that is already open keeps its version, so that a decision in flight stays valid.
     is_news = kind != "unknown" or find_open_incident(step.incidents, kind) is None
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
     # The incident keeps the version that operators see, because the undo may be dropped. See `_first_undo`.
@@ -192,12 +197,10 @@ def undo_for_decision(step: Step) -> Undo | None:
 
     If no undo is due yet, a window warning or an `unknown` incident yields a blank undo with that incident's version.
     """
-    warned = (
-        (warning(step) or find_open_incident(step.incidents, "unknown"))
-        if step.undo is None and step.incidents
-        else None
-    )
-    return step.undo if warned is None else replace(BLANK_UNDO, version=warned.version)
+    if step.undo is not None or not step.incidents:
+        return step.undo
+    warned = warning(step) or find_open_incident(step.incidents, "unknown")
+    return None if warned is None else replace(BLANK_UNDO, version=warned.version)
 
 
 def can_be_tried_again(terms: UndoTerms, contract: Contract, first_at_ms: int, now_ms: int) -> bool:
@@ -221,7 +224,9 @@ def safe_retry_ends_ms(undo: Undo, contract: Contract | None) -> int | None:
     """
     if not undo.doubt or not undo.first_opened_at_ms:
         return None
-    if contract is None or contract.undo is None or shows_whether_undone(contract):
+    if contract is None or contract.undo is None:
+        return None
+    if shows_whether_undone(contract):  # the next attempt checks first, so it does not rely on the key
         return None
     terms = contract.undo
     if terms.idempotency is Idempotency.NEITHER and undo.accepted_until_ms:
@@ -253,7 +258,8 @@ def _apply_started(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms:
         changes["first_opened_at_ms"] = at_ms
     if undo.first_started_offset == NOWHERE:
         changes["first_started_offset"] = offset
-    if undo.state is UNDO_DEAD and event.attempt == undo.attempt and find_open_incident(step.incidents, UNDO_WITHHELD):
+    starts_abandoned_attempt = undo.state is UNDO_DEAD and event.attempt == undo.attempt
+    if starts_abandoned_attempt and find_open_incident(step.incidents, UNDO_WITHHELD):
         step = without_incident(step, UNDO_WITHHELD, at_ms, "an attempt was already on its way")
         undo = replace(undo, state=UNDO_DUE, withheld="", version=undo.version + 1)
     if undo.state is UNDO_DUE and event.attempt == undo.attempt:
@@ -269,7 +275,8 @@ def _apply_closing_outcome(
         return step
     current = (event.generation, event.attempt) == (undo.generation, undo.attempt)
     undone = event.status is _UNDONE
-    if undo.state in CLOSED_UNDO and not (undone and undo.state is UndoState.LOSS):
+    replaces_loss = undone and undo.state is UndoState.LOSS
+    if undo.state in CLOSED_UNDO and not replaces_loss:
         return step
     if not undone and not current:  # an earlier attempt's "nothing to undo" may be out of date
         return step
@@ -279,7 +286,8 @@ def _apply_closing_outcome(
     if since == NOWHERE:  # its STARTED was unreadable, but it can only have been granted after the first call ended
         ends = (a.ended_offset for a in step.attempts if a.ended_offset >= undo.covered_before)
         since = 1 + min(ends, default=undo.covered_before - 1)
-    if undo.doubt and not event.verified and _replays_stored_response(contract):
+    may_answer_earlier_attempt = undo.doubt and not event.verified
+    if may_answer_earlier_attempt and _replays_stored_response(contract):
         since = first_attempt_offset(undo, since)
     closed = replace(
         undo,
@@ -329,6 +337,7 @@ def _apply_failure(
     step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int
 ) -> Step:
     undo = _count_attempt(replace(undo, last_error=_error_text(event)), contract, at_ms)
+    # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
     if find_later_update(undo.last_error) or find_recount(undo.last_error):
         undo = replace(undo, partial=undo.last_error)
     if not event.retryable:
@@ -339,6 +348,7 @@ def _apply_failure(
     if undo.spent >= _attempts_max(contract):
         return _abandon(step, undo, f"{_all_used(undo)}; last error: {_error_text(event)}", offset, at_ms)
     not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.spent), requested_delay_ms(event.attributes))
+    # A new key makes the service act again, so no request with the old key may have taken effect.
     new_key = event.key_refused and (not undo.doubt or _confirms_no_effect(event, undo, contract))
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
 
@@ -349,7 +359,8 @@ def _all_used(undo: Undo) -> str:
 
 def _confirms_no_effect(event: UndoEvent, undo: Undo, contract: Contract | None) -> bool:
     """Whether the event shows that no request with the current key took effect, or still can."""
-    if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.KEY:
+    terms = None if contract is None else contract.undo
+    if terms is None or terms.idempotency is not Idempotency.KEY:
         return False
     return CALLBACK in event.attributes or (NO_EFFECT in event.attributes and not undo.accepted_until_ms)
 
@@ -375,24 +386,20 @@ def _apply_unknown_outcome(
         undo = replace(undo, accepted_attempt=undo.attempt, accepted_until_ms=at_ms + LANDS_WITHIN_MS)
     if not awaited and undo.accepted_attempt != NOWHERE:  # sent again, so reports on older attempts do not apply
         undo = replace(undo, accepted_attempt=undo.attempt)
-    if awaited and contract is not None and undo.spent <= _attempts_max(contract):  # a service might answer 202 forever
+    may_poll = awaited and undo.spent <= _attempts_max(contract)  # a service might answer 202 forever
+    if may_poll and contract is not None:
         polled_ms = max(asked_ms, _polled_at_ms(undo, contract, at_ms))
         return _after_end(step, _grant_next_attempt(undo, polled_ms), offset, at_ms)
-    if (
-        contract is None
-        or terms is None
-        or not can_be_tried_again(terms, contract, undo.first_opened_at_ms or at_ms, at_ms)
-    ):
+    first_at_ms = undo.first_opened_at_ms or at_ms
+    is_safe_to_repeat = (
+        contract is not None and terms is not None and can_be_tried_again(terms, contract, first_at_ms, at_ms)
+    )
+    if not is_safe_to_repeat:  # another attempt could pay a refund twice
         reason = "the undo may have taken effect, and the service can neither be queried nor safely called again"
         return _abandon(step, undo, f"{reason} ({message})", offset, at_ms)
     if undo.spent >= _attempts_max(contract):
-        return _abandon(
-            step,
-            undo,
-            f"{_all_used(undo)}; {'it' if undo.spent == 1 else 'the last'} may have taken effect: {message}",
-            offset,
-            at_ms,
-        )
+        which = "it" if undo.spent == 1 else "the last"
+        return _abandon(step, undo, f"{_all_used(undo)}; {which} may have taken effect: {message}", offset, at_ms)
     not_before_ms = max(settled_ms, asked_ms, at_ms + retry_backoff_ms(contract, undo.spent))
     new_key = event is not None and _confirms_no_effect(event, undo, contract)
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
@@ -412,7 +419,9 @@ def _with_acceptance(undo: Undo, event: UndoEvent, contract: Contract | None, at
     starts again after that deadline.
     """
     taken = event.error is not None and event.error.type == ACCEPTED
-    if not taken or contract is None or contract.undo is None:
+    if not taken:
+        return undo
+    if contract is None or contract.undo is None:
         return undo
     is_another = contract.undo.idempotency is Idempotency.NEITHER and event.attempt > undo.accepted_attempt
     if at_ms < undo.accepted_until_ms and not is_another:
@@ -423,7 +432,9 @@ def _with_acceptance(undo: Undo, event: UndoEvent, contract: Contract | None, at
 def _unanswered(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
     """Treat a lost response as a 202 if the service sends those and a second request would be a second undo."""
     terms = None if contract is None else contract.undo
-    if terms is None or not terms.answers_later or terms.idempotency is not Idempotency.NEITHER:
+    if terms is None or not terms.answers_later:
+        return undo
+    if terms.idempotency is not Idempotency.NEITHER:
         return undo
     return undo if at_ms < undo.accepted_until_ms else _start_acceptance(undo, undo.attempt, terms, at_ms)
 
@@ -450,7 +461,8 @@ def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contrac
     service has since reported a failure, and the 202 is ignored.
     """
     is_news = event.generation == undo.generation and undo.accepted_attempt < event.attempt < undo.attempt
-    if not (is_news and undo.doubt) or undo.state not in (UndoState.DUE, UndoState.OPEN):
+    is_undecided = undo.doubt and undo.state in (UndoState.DUE, UndoState.OPEN)
+    if not is_news or not is_undecided:
         return step
     return replace(step, undo=_with_acceptance(undo, event, contract, at_ms))
 
@@ -458,13 +470,14 @@ def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contrac
 def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Handle the failure of an accepted attempt, which ends the wait if the next attempt has not started."""
     named = (event.generation, event.attempt) == (undo.generation, undo.accepted_attempt)
-    if not named or event.status is not UndoStatus.FAILED or undo.state is not UndoState.DUE:
+    has_accepted_attempt_failed = named and event.status is UndoStatus.FAILED
+    if not has_accepted_attempt_failed or undo.state is not UndoState.DUE:
         return step
     terms = contract.undo if contract is not None else None
     sent_once = terms is not None and terms.idempotency is Idempotency.NEITHER
     ended = replace(
         undo,
-        attempt=undo.attempt - 1,
+        attempt=undo.attempt - 1,  # `_apply_failure` grants the waiting attempt again
         doubt=undo.doubt and not sent_once,
         accepted_attempt=NOWHERE,
         accepted_until_ms=0,
@@ -473,7 +486,7 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
 
 
 def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind: str = UNDO_FAILED) -> Step:
-    if undo.pending:
+    if undo.pending:  # an operator has already decided, while the attempt was running
         return close_by_operator(step, undo, offset, at_ms)
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, owner="")
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms)
@@ -560,9 +573,6 @@ def retry_backoff_ms(contract: Contract | None, spent: int) -> int:
 
 
 def _error_text(event: UndoEvent) -> str:
-    message = (
-        f"{event.error.type}: {event.error.message}"
-        if event.error is not None
-        else event.evidence or event.status.value
-    )
-    return truncate_text(message)
+    if event.error is not None:
+        return truncate_text(f"{event.error.type}: {event.error.message}")
+    return truncate_text(event.evidence or event.status.value)

@@ -61,7 +61,9 @@ def _closing_phase(workflow: Workflow) -> Phase:
     losses.
     """
     header = workflow.header
-    if header.unread or (workflow.live if header.observe else workflow.outstanding or workflow.undoing):
+    # Observe mode runs no undo, so it waits only for calls that are in flight.
+    unfinished = workflow.live if header.observe else (workflow.outstanding or workflow.undoing)
+    if header.unread or unfinished:  # an unreadable record may hide an effect
         return _TURNED
     lost = (
         workflow.outstanding
@@ -78,7 +80,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     released = abandoned_steps.find_released(workflow) if header.rollbacks else set[int]()
     unsure = {number for number in unsure - released if not workflow.steps[number].handled}
     undoing = workflow.outstanding | (workflow.undoing & workflow.marked)
-    if header.unread or (undoing - released and not header.observe):
+    awaits_undos = undoing - released and not header.observe
+    if header.unread or awaits_undos:
         return
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
         return
@@ -150,15 +153,20 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
         return False
     absent = {a.state for a in step.attempts if a.absent}
     is_late_refusal = absent == {AttemptState.FAILED}  # harmless if the agent tried again and saw that call fail
-    if not absent or (is_late_refusal and _was_refused(step)):
+    if not absent:
         return False
-    return not any(
-        other.tool_name == step.tool_name
-        and (other.call_digest == step.call_digest or not (other.call_digest and step.call_digest))
-        and other.first_offset > step.first_offset
-        and (call_status(other) is CallStatus.PRESENT or (is_late_refusal and _was_refused(other)))
-        for other in workflow.steps
-    )
+    if is_late_refusal and _was_refused(step):
+        return False
+    for other in workflow.steps:
+        if other.tool_name != step.tool_name or other.first_offset <= step.first_offset:
+            continue
+        have_digests = other.call_digest and step.call_digest
+        if have_digests and other.call_digest != step.call_digest:
+            continue
+        is_superseded = call_status(other) is CallStatus.PRESENT or (is_late_refusal and _was_refused(other))
+        if is_superseded:
+            return False
+    return True
 
 
 def _was_refused(step: Step) -> bool:

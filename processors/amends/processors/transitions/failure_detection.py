@@ -66,9 +66,8 @@ def classify_event(header: Header, event: WorkflowEvent) -> tuple[Signal, str] |
         if event.savepoint is not None and event.epoch != header.epoch:
             return None  # a duplicate would undo the work done since
         who = event.by or event.writer.value
-        return Signal.REQUEST, truncate_text(
-            f"rollback requested by {who}" + (f": {event.reason}" if event.reason else "")
-        )
+        detail = f": {event.reason}" if event.reason else ""
+        return Signal.REQUEST, truncate_text(f"rollback requested by {who}{detail}")
     if event.epoch != header.epoch or _is_not_the_owner(header, event):
         return None
     match event.status:
@@ -76,13 +75,11 @@ def classify_event(header: Header, event: WorkflowEvent) -> tuple[Signal, str] |
             return Signal.CLAIM, "the agent says that it has finished"
         case WorkflowStatus.FAILED:
             error = f": {event.error.type}: {event.error.message}" if event.error is not None else ""
-            return Signal.FAILURE, truncate_text(
-                f"the agent failed{error}" + (f" ({event.reason})" if event.reason else "")
-            )
+            detail = f" ({event.reason})" if event.reason else ""
+            return Signal.FAILURE, truncate_text(f"the agent failed{error}{detail}")
         case WorkflowStatus.ROLLBACK_REQUESTED:
-            return Signal.FAILURE, truncate_text(
-                "rollback requested by the agent" + (f": {event.reason}" if event.reason else "")
-            )
+            detail = f": {event.reason}" if event.reason else ""
+            return Signal.FAILURE, truncate_text(f"rollback requested by the agent{detail}")
         case _:
             return None
 
@@ -106,28 +103,31 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
     if event.epoch != header.epoch:
         return None
     if event.kind is TimeoutKind.HEARTBEAT:
-        if header.phase is not Phase.RUNNING or event.armed_offset != header.armed_offset:
+        was_renewed = event.armed_offset != header.armed_offset  # the agent wrote after the Timeout was proposed
+        if header.phase is not Phase.RUNNING or was_renewed:
             return None
         if header.is_vacant:
             return _finish_overdue_reason(header, at_ms)
-        due_ms = lease_due_ms(header, idle_gaps, at_ms)
+        if at_ms < lease_due_ms(header, idle_gaps, at_ms):
+            return None
         lease = spell_duration(header.lease_ms)
-        silent_ms = at_ms - header.armed_at_ms
-        if at_ms >= due_ms and (pause := header.pause) is not None:
+        pause = header.pause
+        if pause is not None:
             return truncate_text(f"the pause ({pause.detail}) expired after {lease}")
-        if at_ms >= due_ms and header.stop is not None:
+        if header.stop is not None:
             return truncate_text(f"{header.stop.text}, and was not resumed within {lease}")
+        silent_ms = at_ms - header.armed_at_ms
         silence = f"{silent_ms / 1000:.1f} s" if silent_ms < 120_000 else spell_duration(silent_ms)
-        return f"the agent went silent for {silence} (lease {lease})" if at_ms >= due_ms else None
+        return f"the agent went silent for {silence} (lease {lease})"
     if header.phase not in (Phase.RUNNING, Phase.FINISHING):
         return None  # the workflow ended between the proposal and its append
     if is_being_finished(header):
         return _finish_overdue_reason(header, at_ms)
-    if header.finishing_since_ms or header.deadline_ms is None or at_ms < header.started_at_ms + header.deadline_ms:
+    if header.finishing_since_ms or header.deadline_ms is None:  # no deadline applies after a failure past the pivot
         return None
-    return (
-        f"the deadline of {spell_duration(header.deadline_ms)} passed" if event.kind is TimeoutKind.DEADLINE else None
-    )
+    if event.kind is not TimeoutKind.DEADLINE or at_ms < header.started_at_ms + header.deadline_ms:
+        return None
+    return f"the deadline of {spell_duration(header.deadline_ms)} passed"
 
 
 def _finish_overdue_reason(header: Header, at_ms: int) -> str | None:

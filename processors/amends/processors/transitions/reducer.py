@@ -95,8 +95,10 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
     if offset <= header.folded_to:
         return
     if offset - header.folded_to > SKIP_MIN and header.folded_to != NOWHERE:
+        # A later reader of this workflow can seek past the records in between (`schemas.rules.lookups`).
         header = replace(header, skips=with_skip(header.skips, header.folded_to, offset))
-    if is_from_its_agent := _renews(workflow, event, at_ms):  # which shows that the event belongs to this run
+    is_from_its_agent = _renews(workflow, event, at_ms)  # which also shows that the event belongs to this run
+    if is_from_its_agent:
         workflow.put_progress(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
         if header.is_vacant and failure_policy.is_agent_active(header, event):
             failure_policy.take_over(workflow, header.instance, at_ms)
@@ -116,7 +118,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         if IF_OPEN in event.attributes and not _is_undecided(workflow, event):
             return
         decision = two_person_rule.confirmed(workflow, event, offset, at_ms)
-        if decision is None:
+        if decision is None:  # the two-person rule is not satisfied yet
             return
         event = decision
         if event.unread_offset is not None:
@@ -138,7 +140,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         _apply_resolution(workflow, event, offset, at_ms)
     elif isinstance(event, Timeout):
         apply_timeout(workflow, event, offset, at_ms, idle_gaps)
-    elif is_last_part(event):
+    elif is_last_part(event):  # only a snapshot is left
         workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
     if workflow.header.phase is not RUNNING:
         completion.close(workflow, offset, at_ms)
@@ -257,7 +259,9 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
     # The agent of a late call needs a new status even if the rollback has ended or may wait for an operator.
     has_rollback_stopped = workflow.header.phase in TURNED_PHASES and (workflow.abandoned or not workflow.outstanding)
-    if (status is _STARTED and FENCE in event.attributes) or (status is not _HEARTBEAT and has_rollback_stopped):
+    is_late_call = status is not _HEARTBEAT and has_rollback_stopped
+    awaits_strict_fence = status is _STARTED and FENCE in event.attributes
+    if awaits_strict_fence or is_late_call:
         workflow.put_header(replace(workflow.header, fenced_offset=offset))
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     may_be_retry = event.may_repeat or (
@@ -287,7 +291,8 @@ def _after_success(before: Step, after: Step, offset: int, at_ms: int) -> Step:
     A new send is an incident until it is known to have had no effect. It is neither awaited nor reconciled.
     """
     attempt = after.attempts[-1] if len(after.attempts) > len(before.attempts) else None
-    if attempt is not None and not attempt.repeats and call_status(after) is not ABSENT:
+    is_new_send = attempt is not None and not attempt.repeats
+    if is_new_send and call_status(after) is not ABSENT:
         reason = f"{after.tool_name} was started after the workflow had succeeded"
         return call_attempts.with_incident(after, EFFECT_AFTER_SUCCESS, reason, offset, at_ms)
     return _unless_absent(after, at_ms)
@@ -316,7 +321,9 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
 def _is_undecided(workflow: Workflow, event: Resolution) -> bool:
     """Whether the incident that a decision names in `IF_OPEN` is open, and no other decision waits to close it."""
     step = workflow.find(event.step_id or "")
-    if step is None or (step.undo is not None and step.undo.pending):
+    if step is None:
+        return False
+    if step.undo is not None and step.undo.pending:
         return False
     return find_open_incident(step.incidents, event.attributes[IF_OPEN]) is not None
 
@@ -334,6 +341,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     step = workflow.find(event.step_id) if event.step_id is not None else None
     if step is None:
         return
+    is_ready_for_undo = step.number in workflow.marked and step.number not in workflow.live
     if AFTER_UNDO in event.attributes:
         after = undo_rechecks.apply_answer(workflow, step, event, offset, at_ms)
     elif event.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
@@ -344,8 +352,10 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         else:
             after = call_attempts.apply_evidence(step, event, offset, at_ms)
         after = unanswered_calls.after_probe(_unless_absent(after, at_ms), event)
-        if event.error is not None and event.error.type == REQUEST_NOT_ALLOWED and after.notes.probe_refusal is None:
-            after = with_notes(after, probe_refusal=truncate_text(event.error.message))
+        if event.error is not None:
+            is_first_refusal = event.error.type == REQUEST_NOT_ALLOWED and after.notes.probe_refusal is None
+            if is_first_refusal:
+                after = with_notes(after, probe_refusal=truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone
             after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
     elif event.decision in (Decision.APPROVE, Decision.REJECT):
@@ -357,7 +367,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     elif IN_ADVANCE in event.attributes and step.undo is None:
         is_valid = event.decision is Decision.ACCEPT_LOSS and step.effect is Effect.IRREVERSIBLE
         after = replace(step, loss_accepted_by=truncate_text(event.by)) if is_valid else step
-    elif step.undo is None and (step.number not in workflow.marked or step.number in workflow.live):
+    elif step.undo is None and not is_ready_for_undo:
         return  # there is nothing to undo, or a send is in flight that the operator has not seen
     else:
         after = operator_decisions.apply_undo_decision(step, event, workflow.contract_of(step), offset, at_ms)

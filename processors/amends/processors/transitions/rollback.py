@@ -49,7 +49,8 @@ def start_rollback(
     Do nothing if a final rollback already reaches that far back.
     """
     header = workflow.header
-    if target is not None and len(header.rollbacks) >= PARTIAL_ROLLBACKS_MAX and not workflow.is_rolled_back:
+    is_over_limit = target is not None and len(header.rollbacks) >= PARTIAL_ROLLBACKS_MAX
+    if is_over_limit and not workflow.is_rolled_back:
         reason = f"{reason}; it had been undone to savepoints {len(header.rollbacks)} times"
         target = None
     at = NOWHERE if target is None else target.offset
@@ -77,7 +78,7 @@ def start_rollback(
     renew_probes(workflow)
     workflow.put_header(changed)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it was rolled back")
-    workflow.reindex()
+    workflow.reindex()  # which steps are marked follows from the header's rollbacks
     if not header.observe:
         close_opposite_calls(workflow, offset, at_ms)
     advance_all_steps(workflow, offset, at_ms)
@@ -93,11 +94,14 @@ def take_savepoint(workflow: Workflow, name: str, epoch: int, offset: int, behin
         behind: The last offset that had been acknowledged to the agent, or NOWHERE if the event does not say.
     """
     header = workflow.header
-    if header.phase is not Phase.RUNNING or epoch != header.epoch or not name:
+    is_current = header.phase is Phase.RUNNING and epoch == header.epoch
+    if not is_current or not name:
         return
     before = next((s for s in header.savepoints if s.name == truncate_text(name)), None)
-    if before is not None and NOWHERE < behind < before.offset and _was_called_since(workflow, before.offset):
-        return
+    if before is not None:
+        is_duplicate = NOWHERE < behind < before.offset  # the agent had not seen the earlier event acknowledged
+        if is_duplicate and _was_called_since(workflow, before.offset):
+            return
     void = bool(workflow.expected() or header.unread)
     made = Savepoint(truncate_text(name), offset, epoch, void)
     kept = tuple(s for s in header.savepoints if s.name != made.name or (void and not s.void))

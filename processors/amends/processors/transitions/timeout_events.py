@@ -38,13 +38,16 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
                 return
             if event.kind is TimeoutKind.HEARTBEAT and _succeed_at_expiry(workflow, offset, at_ms):
                 return
-            if workflow.header.is_vacant or (workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE):
+            is_finish_overdue = workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
+            if workflow.header.is_vacant or is_finish_overdue:  # past its pivot, a workflow is not rolled back
                 workflow.with_incident("unfinished", reason, offset, at_ms)
                 return
             by = FailedBy.SILENCE if event.kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE
             failure_policy.fail(workflow, by, reason, offset, at_ms)
         case TimeoutKind.STEP:
-            if step is not None and event.attempt is not None and _is_step_due(step, event, at_ms):
+            if event.attempt is None:  # it reports an unserved lane, which changes no workflow
+                return
+            if step is not None and _is_step_due(step, event, at_ms):
                 after = call_attempts.time_out(step, event.attempt, workflow.contract_of(step), offset, at_ms)
                 put(workflow, after, offset, at_ms)
         case TimeoutKind.UNDO:
@@ -58,7 +61,9 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
             if step is not None and event.armed_offset == last_end_offset(step):
                 end_reconciliation(workflow, step, offset, at_ms)
         case TimeoutKind.WINDOW:
-            if step is not None and step.number in workflow.outstanding and event.armed_offset == armed_offset(step):
+            if step is None or step.number not in workflow.outstanding:
+                return
+            if event.armed_offset == armed_offset(step):
                 window_ran_out(workflow, step, offset, at_ms)
 
 

@@ -58,7 +58,7 @@ class Runtime:
             else ContractSources(read_overlay(overlay_file), str(overlay_file))
         )
         self.beside_older_agents = False
-        self.is_upgrading = False
+        self.is_upgrading = False  # the value of `KafkaSettings.is_beside_0_3`; false in upgrades from later releases
         self.is_beside_0_5 = False
         self.can_acquire = True  # no processor of 0.4.0 or older reads the ledger (`schemas.rules.ownership`)
         self.on_scope: Callable[[Scope], None] | None = None  # is shown each scope before it is opened

@@ -128,11 +128,13 @@ def fenced(
     status: StatusView | None = yield ReadStatus()
     now: Instant = yield ReadClock()
     took_ms = now.elapsed_ms - asked.elapsed_ms
-    if status is not None and (status.epoch != started.epoch or status.phase is not Phase.RUNNING):
+    may_continue = status is None or (status.epoch == started.epoch and status.phase is Phase.RUNNING)
+    if status is not None and not may_continue:
         yield QueueEvent(not_executed(started, f"the workflow is {status.phase}, epoch {status.epoch}", now.wall_ms))
         if status.epoch == started.epoch and status.phase not in error_messages.TURNED_PHASES:
             raise error_messages.finished(workflow_id, status)
         raise error_messages.workflow_rolled_back(workflow_id, status, f"{started.tool_name} was not called.")
+    # The other half is for the request to arrive. A later one could land after a probe has found nothing.
     if took_ms * 2 >= lease_ms:
         yield QueueEvent(not_executed(started, f"{took_ms} ms of a lease of {lease_ms} ms had passed", now.wall_ms))
         raise error_messages.lease_half_elapsed(subject, took_ms, lease_ms)

@@ -49,7 +49,7 @@ class ScopeConfig(Record):
     limits: Limits = field(default_factory=Limits)
     traceparent: str | None = None
     beside_older_agents: bool = False  # release 0.2.0 or an older one may resume the workflow (`RECORDS_OF`)
-    is_upgrading: bool = False  # records have the format of 0.3.0 or older, which has no handled requests
+    is_upgrading: bool = False  # the value of `KafkaSettings.is_beside_0_3`; that format has no handled requests
     is_beside_0_5: bool = False  # a processor of 0.5.0 or older may read the ledger
     requested_by: str = ""  # the user on whose behalf the agent acts, who cannot approve its calls
     approval_within_ms: int = 60_000

@@ -1,5 +1,8 @@
 """The flow of one tool call. No I/O. See "The producer" in docs/internals/protocol.md.
 
+The agent may be killed at any moment, so it records a call before it makes it. The ledger then shows every call that
+may have had an effect. The flow yields these I/O requests, of which a plain call skips those in parentheses:
+
     AwaitStatus -> AwaitPendingWrites -> ReadClock -> Admit
         -> (AskPreflight)                                               see `preflight`
         -> (WriteEvent(REQUESTED) -> AwaitApproval)                     see `approval`
@@ -100,7 +103,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         raise error_messages.workflow_rolled_back(config.workflow_id, status, "the tool was not called.")
     if not status.known:
         raise error_messages.epoch_ended(config.workflow_id, status, "the tool was not called.")
-    if not (yield AwaitPendingWrites()):
+    if not (yield AwaitPendingWrites()):  # the outcomes of earlier calls must precede this call in the ledger
         raise error_messages.writes_pending(config.workflow_id, config.owed_within_ms)
     asked: Instant = yield ReadClock()
     canonical = yield from identify_call(call, config)
@@ -109,9 +112,10 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         _require_approvable(call, subject)
     admit = build_admit(call, canonical, status, approval=approval_ms is not None)
     admission: Admission = yield admit
-    if not isinstance(admission, Admitted):
+    if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
-    if admission.key and config.beside_older_agents and call.contract.probe is not None:
+    probe_needs_own_key = admission.key and call.contract.probe is not None
+    if probe_needs_own_key and config.beside_older_agents:
         yield Withdraw(admission)
         raise Rejected(
             f"{subject}: the request has an idempotency key of its own, which the probes of release 0.2.0 would not "
@@ -136,7 +140,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
                 return _result_without_call(made, call, subject, config, status)
         if config.signed_approvals:
             yield from confirm_approval(started, call.contract, admission, subject)
-        asked = yield ReadClock()
+        asked = yield ReadClock()  # the wait for an operator must not count against the half lease
         started = replace(started, timestamp_ms=asked.wall_ms)
     captured = admission.captured or call.captured
     if captured is None and call.capture is not None:
@@ -153,7 +157,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
     if call.contract.destroys_data or call.contract.existed_when:
         started = with_conditions(started, call)
     cleared = yield from _write_intent(started, asked, admit, admission, config, subject)
-    if not isinstance(cleared, int):
+    if not isinstance(cleared, int):  # not the offset of STARTED, because another process makes this call
         return _result_without_call(cleared, call, subject, config, status)
     result: Result = yield Invoke(
         admission.key or forward_key(started.step_id),
@@ -215,7 +219,8 @@ def _result_without_call(
     admission: NotMade, call: Call, subject: str, config: ScopeConfig, status: StatusView
 ) -> Result:
     if isinstance(admission, Recorded):
-        if (result := call.result(admission.payload)) is MISSING:
+        result = call.result(admission.payload)
+        if result is MISSING:
             raise error_messages.result_not_kept(subject, admission.step_id)
         return Returned(result)
     if isinstance(admission, Repeated):
@@ -235,10 +240,12 @@ def _write_intent(
 
     Returns the offset of STARTED if the call may proceed, or what is known about the call if another process makes it.
     """
+    # The processor may give up on the call or on the whole workflow, so the shorter lease counts.
     lease_ms = min(started.lease_ms or config.lease_ms, config.lease_ms)
     try:
         write: Write = yield WriteEvent(started)
         if not isinstance(write, Acknowledged):
+            # STARTED may be in the ledger anyway, where it would look like a call that was killed.
             yield QueueEvent(not_executed(started, write.reason, asked.wall_ms))
             if isinstance(write, Unwritten) and write.too_large:
                 raise error_messages.record_too_large(subject, write)
@@ -252,16 +259,16 @@ def _write_intent(
         if admission.may_undo and not (yield AwaitPendingWrites()):
             yield QueueEvent(not_executed(started, "it could not be announced to related workflows", asked.wall_ms))
             raise error_messages.writes_pending(config.workflow_id, config.owed_within_ms)
-        why = ""
+        approval_problem = ""
         taken = False
         if FENCE in started.attributes:
-            why, taken = yield from _await_strict_fence(started, asked, lease_ms, write.offset, subject)
+            approval_problem, taken = yield from _await_strict_fence(started, asked, lease_ms, write.offset, subject)
         known = None
         if taken or may_collide(admit):
             known = yield from check_other_writers(started, admit, admission, write.offset, asked, surely=taken)
-        if known is None and why:
-            yield QueueEvent(not_executed(started, why, asked.wall_ms))
-            raise error_messages.approval_not_accepted(subject, started.step_id, why)
+        if known is None and approval_problem:
+            yield QueueEvent(not_executed(started, approval_problem, asked.wall_ms))
+            raise error_messages.approval_not_accepted(subject, started.step_id, approval_problem)
         if known is None:
             yield from fenced(started, asked, lease_ms, config.workflow_id, subject)
         return write.offset if known is None else known

@@ -97,7 +97,7 @@ def test_a_long_run_keeps_only_its_longest_skips():
 
 
 def test_events_that_were_stored_in_an_older_layout_are_not_skipped():
-    ledger = Ledger(replace(SHARDED, is_upgrading=True))
+    ledger = Ledger(replace(SHARDED, is_beside_0_3=True))
     ledger.start()
     others(ledger)
     ledger.did("a", PAY)

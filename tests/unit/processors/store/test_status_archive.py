@@ -62,7 +62,7 @@ def test_a_success_is_not_archived():
 
 
 def test_nothing_is_archived_during_an_upgrade():
-    ledger = roll_back(Ledger(replace(TERMS, is_upgrading=True)))
+    ledger = roll_back(Ledger(replace(TERMS, is_beside_0_3=True)))
     pass_time(ledger)
     assert (ledger.partition.workflow("w"), archived(ledger)) == (None, {})
 
