@@ -21,8 +21,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.evidence import told
-from tests.chaos.runner import Verdict, chaos
+from tests.chaos.evidence import read_evidence
+from tests.chaos.runner import RunResult, chaos
 from tests.chaos.schedule import EVERY_S
 from tests.support.termination import interrupted_when_told_to_end
 
@@ -30,7 +30,7 @@ from amends.local.errors import ServerUnavailable
 from amends.local.supervision.child_process import keep_folder, make_folder, remove_folder
 from amends.schemas.topics import FAUST, TRANSACTIONS
 
-STORIES_SHOWN = 3
+WORKFLOWS_SHOWN = 3
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -41,29 +41,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
     again += " --no-faults" if options.no_faults else ""
     again += "" if options.engine == TRANSACTIONS else f" --engine {options.engine}"
     print(f"seed {seed}; to repeat: {again}", flush=True)
-    logging.getLogger("amends.kafka").setLevel(logging.CRITICAL)  # brokers that are down are no news here
+    logging.getLogger("amends.kafka").setLevel(logging.CRITICAL)  # broker outages are expected
     folder = make_folder("chaos")
     begun_s = time.monotonic()
-    keep_folder(folder)  # until nothing is found
+    keep_folder(folder)  # removed below if the run passes
     with chaos(seed, options.brokers, folder, lambda line: print(line, flush=True), options.engine) as played:
-        verdict = played.play(options.minutes * 60, None if options.no_faults else options.every)
-    print(f"\n{verdict}\nin {time.monotonic() - begun_s:.0f} s, seed {seed}")
-    if not verdict.wrong and not options.keep:
+        result = played.play(options.minutes * 60, None if options.no_faults else options.every)
+    print(f"\n{result}\nin {time.monotonic() - begun_s:.0f} s, seed {seed}")
+    if not result.violations and not options.keep:
         remove_folder(folder)
         print("no guarantee was violated")
         return 0
-    if not verdict.wrong:
+    if not result.violations:
         print(f"no guarantee was violated; logs: {folder}")
         return 0
-    _print_wrong(verdict, folder, again)
+    _print_violations(result, folder, again)
     return 1
 
 
-def _print_wrong(verdict: Verdict, folder: Path, again: str) -> None:
-    names = list(dict.fromkeys(line.partition(": ")[0] for line in verdict.wrong))
-    print("\n".join(told(names[:STORIES_SHOWN], folder)))
-    print(f"{len(verdict.wrong)} VIOLATIONS:")
-    print("\n".join(f"  {line}" for line in verdict.wrong))
+def _print_violations(result: RunResult, folder: Path, again: str) -> None:
+    names = list(dict.fromkeys(line.partition(": ")[0] for line in result.violations))
+    print("\n".join(read_evidence(names[:WORKFLOWS_SHOWN], folder)))
+    print(f"{len(result.violations)} VIOLATIONS:")
+    print("\n".join(f"  {line}" for line in result.violations))
     print(f"to repeat: {again}\nevidence: {folder}")
 
 

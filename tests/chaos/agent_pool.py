@@ -15,8 +15,8 @@ from amends.processors.runtime.watchdog import COMMIT_HANGS, EXIT_CODE
 
 PROCESSES_OF_AGENTS, AGENTS_EACH = 6, 5
 AGENTS_END_MS = 90_000
-NO_ANSWER = 75
-"""How a part ends that finds no brokers when it starts: whoever looks after it starts it again."""
+NO_BROKER = 75
+"""The exit code of a component that finds no broker at startup. Its supervisor restarts it."""
 
 
 @dataclass
@@ -27,10 +27,10 @@ class AgentPool(Components):
     module: str = "tests.chaos.tools"
     lanes: tuple[str, ...] = LANES
     compensators_wanted: int = 3
-    excused: frozenset[int] = frozenset({NO_ANSWER})
+    excused: frozenset[int] = frozenset({NO_BROKER})
     agents: list[ManagedProcess] = field(default_factory=list)
     agent_reports: dict[str, str] = field(default_factory=dict)
-    _heard: threading.Lock = field(default_factory=threading.Lock)
+    _reports_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def start(self) -> None:
         super().start()
@@ -41,46 +41,46 @@ class AgentPool(Components):
         return (*super().groups(), self.agents)
 
     def dismiss_agents(self) -> list[str]:
-        """Tell all agents to end what they do and begin nothing; return who did not end in time, killed."""
+        """Ask all agents to finish. Kill those that do not exit cleanly in time, and return a message for each."""
         with self._lock:
             agents, self.agents = self.agents, []
-        for part in agents:
-            part.child.process.send_signal(signal.SIGTERM)
+        for component in agents:
+            component.child.process.send_signal(signal.SIGTERM)
         late = []
-        for part in agents:
+        for component in agents:
             try:
-                code = part.child.wait(AGENTS_END_MS)
+                code = component.child.wait(AGENTS_END_MS)
             except subprocess.TimeoutExpired:
                 code = None
             if code != 0:
-                late.append(f"{part.name} ended with {code}:\n{part.log_tail()}")
-                part.kill()
+                late.append(f"{component.name} ended with {code}:\n{component.log_tail()}")
+                component.kill()
         return late
 
-    def heard(self) -> dict[str, str]:
-        """Return what each workflow's agent said last."""
-        with self._heard:
+    def last_reports(self) -> dict[str, str]:
+        """Return the last report of each workflow's agent."""
+        with self._reports_lock:
             return dict(self.agent_reports)
 
-    def _may_end(self, part: ManagedProcess, code: int | None) -> bool:
+    def _may_end(self, component: ManagedProcess, code: int | None) -> bool:
         # After a broker fault, the Kafka client can hang in a commit. The watchdog's exit is the remedy for that.
-        return super()._may_end(part, code) or (code == EXIT_CODE and COMMIT_HANGS in part.log_tail())
+        return super()._may_end(component, code) or (code == EXIT_CODE and COMMIT_HANGS in component.log_tail())
 
-    def _replace(self, part: ManagedProcess) -> None:
-        if part.name.startswith("agents"):
+    def _replace(self, component: ManagedProcess) -> None:
+        if component.name.startswith("agents"):
             self._start_agents()
         else:
-            super()._replace(part)
+            super()._replace(component)
 
     def _start_agents(self) -> None:
         self._count += 1
         name = f"agents-{self._count}"
         arguments = (str(self.seed), f"s{self.seed}-a{self._count}", str(AGENTS_EACH))
-        part = self.parts.python(name, "tests.chaos.agents", *arguments, on_line=self._hear)
-        self.agents.append(part)
-        self.told(f"started {name} (pid {part.pid})")
+        component = self.parts.python(name, "tests.chaos.agents", *arguments, on_line=self._record_report)
+        self.agents.append(component)
+        self.log(f"started {name} (pid {component.pid})")
 
-    def _hear(self, line: str) -> None:
+    def _record_report(self, line: str) -> None:
         workflow, _, word = line.partition(" ")
-        with self._heard:
+        with self._reports_lock:
             self.agent_reports[workflow] = word

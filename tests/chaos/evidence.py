@@ -6,29 +6,29 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from tests.chaos.external_services import ExternalServices
-from tests.killing.evidence import write_story
+from tests.killing.evidence import write_workflow
 
-STORIES_MAX = 20
+WORKFLOWS_MAX = 20
 
 
 def write_evidence(
-    wrong: Iterable[str], outside: ExternalServices, folder: Path, environment: Mapping[str, str]
+    violations: Iterable[str], services: ExternalServices, folder: Path, environment: Mapping[str, str]
 ) -> None:
-    """Put the violations into `folder`, and of the workflows they name the ledger's story and the remotes' record."""
-    found = list(wrong)
+    """Save the violations in `folder`, with the events and service records of the workflows that they name."""
+    found = list(violations)
     (folder / "violations").write_text("\n".join(found) + "\n")
     names = dict.fromkeys(line.partition(": ")[0] for line in found)
-    for name in [name for name in names if name in outside.record or name.startswith("s")][:STORIES_MAX]:
-        record = [str(entry) for entry in outside.record.get(name, [])]
+    for name in [name for name in names if name in services.record or name.startswith("s")][:WORKFLOWS_MAX]:
+        record = [str(entry) for entry in services.record.get(name, [])]
         (folder / f"{name}.world").write_text("\n".join(record) + "\n")
-        write_story(name, folder, environment)
+        write_workflow(name, folder, environment)
 
 
-def told(names: Iterable[str], folder: Path) -> Iterable[str]:
-    """Return in words what was kept of these workflows."""
+def read_evidence(names: Iterable[str], folder: Path) -> Iterable[str]:
+    """Yield the saved evidence of these workflows."""
     for name in names:
         for kind in ("facts", "world"):
             path = folder / f"{name}.{kind}"
             if path.exists():
-                yield f"--- {name}: {'the ledger' if kind == 'facts' else 'the record of the remotes'}"
+                yield f"--- {name}: {'the ledger' if kind == 'facts' else 'the external services'}"
                 yield path.read_text().rstrip()

@@ -27,7 +27,7 @@ from tests.chaos.proxy import Loop
 
 LATEST_S = 0.8
 NATURAL = ("natural", "record")
-"""Kinds whose undo does nothing where nothing is."""
+"""The services whose undo is harmless if there is no effect."""
 ANSWERS_LATE_S = 5.0  # later than every short lease
 
 
@@ -51,7 +51,7 @@ class Behaviour(StrEnum):
     ERROR = "answers that it did nothing"
 
 
-MOODS: Mapping[Behaviour, int] = {
+BEHAVIOUR_WEIGHTS: Mapping[Behaviour, int] = {
     Behaviour.WELL: 86,
     Behaviour.SLOW: 4,
     Behaviour.LATE: 2,
@@ -74,7 +74,7 @@ class Effect:
     undo_keys: set[str] = field(default_factory=set[str])
 
     @property
-    def stands(self) -> bool:
+    def remains(self) -> bool:
         return not self.undone_serials
 
 
@@ -88,12 +88,14 @@ class Entry:
     kind: str
     act: Act
     key: str
-    mood: Behaviour
+    behaviour: Behaviour
     what: str
 
     def __str__(self) -> str:
-        mood = "" if self.mood is Behaviour.WELL else f" ({self.mood})"
-        return f"{self.serial:6} {self.at_s:8.2f} s  {self.act} {self.kind} key={self.key or '-'}: {self.what}{mood}"
+        behaviour = "" if self.behaviour is Behaviour.WELL else f" ({self.behaviour})"
+        return (
+            f"{self.serial:6} {self.at_s:8.2f} s  {self.act} {self.kind} key={self.key or '-'}: {self.what}{behaviour}"
+        )
 
 
 class ExternalServices:
@@ -128,7 +130,7 @@ class ExternalServices:
             writer.write(json.dumps(answer).encode() + b"\n")
             await writer.drain()
         except ConnectionError:
-            pass  # the caller is gone; what it asked for was done all the same
+            pass  # the caller has gone, but its request was still executed
         finally:
             writer.close()
 
@@ -136,64 +138,64 @@ class ExternalServices:
         workflow, kind, act, key = request["workflow"], request["kind"], Act(request["act"]), request["key"]
         self.asked += 1
         self._counts[workflow, kind, act] += 1
-        chance = random.Random(f"{self._seed} {workflow} {kind} {act} {self._counts[workflow, kind, act]}")
-        mood = chance.choices(tuple(MOODS), tuple(MOODS.values()))[0]
-        if self.slow and mood is Behaviour.WELL:
-            mood = Behaviour.SLOW
-        slow = mood is Behaviour.SLOW
-        await asyncio.sleep(chance.uniform(LATEST_S / 2, LATEST_S) if slow else chance.uniform(0, 0.03))
-        if mood is Behaviour.ERROR:
-            self._note(workflow, kind, act, key, mood, "refused")
+        rng = random.Random(f"{self._seed} {workflow} {kind} {act} {self._counts[workflow, kind, act]}")
+        behaviour = rng.choices(tuple(BEHAVIOUR_WEIGHTS), tuple(BEHAVIOUR_WEIGHTS.values()))[0]
+        if self.slow and behaviour is Behaviour.WELL:
+            behaviour = Behaviour.SLOW
+        slow = behaviour is Behaviour.SLOW
+        await asyncio.sleep(rng.uniform(LATEST_S / 2, LATEST_S) if slow else rng.uniform(0, 0.03))
+        if behaviour is Behaviour.ERROR:
+            self._note(workflow, kind, act, key, behaviour, "refused")
             return {"error": "unavailable"}
-        if mood is Behaviour.GONE:
-            self._note(workflow, kind, act, key, mood, "nothing")
+        if behaviour is Behaviour.GONE:
+            self._note(workflow, kind, act, key, behaviour, "nothing")
             return None
-        answer = self._carry_out(workflow, kind, act, key, mood)
-        if mood is Behaviour.LATE:
+        answer = self._carry_out(workflow, kind, act, key, behaviour)
+        if behaviour is Behaviour.LATE:
             await asyncio.sleep(ANSWERS_LATE_S)
-        return None if mood is Behaviour.SILENT else answer
+        return None if behaviour is Behaviour.SILENT else answer
 
-    def _carry_out(self, workflow: str, kind: str, act: Act, key: str, mood: Behaviour) -> dict[str, Any]:
+    def _carry_out(self, workflow: str, kind: str, act: Act, key: str, behaviour: Behaviour) -> dict[str, Any]:
         known = [effect for effect in self.effects[workflow] if effect.kind == kind]
         match act:
             case Act.DO:
-                return self._do(workflow, kind, key, mood, known)
+                return self._do(workflow, kind, key, behaviour, known)
             case Act.UNDO:
-                return self._undo(workflow, kind, key, mood, known)
+                return self._undo(workflow, kind, key, behaviour, known)
             case Act.IS_DONE:
-                # `key` is of the call that is asked about: a remote that takes none has it as a customer's reference.
+                # A service without idempotency keys still stores the call's key as a customer reference.
                 found = next((effect.identity for effect in known if effect.key == key), None)
                 return {"effect": found}
             case Act.IS_UNDONE:
-                return {"undone": all(not effect.stands for effect in known), "any": bool(known)}
+                return {"undone": all(not effect.remains for effect in known), "any": bool(known)}
 
-    def _do(self, workflow: str, kind: str, key: str, mood: Behaviour, known: list[Effect]) -> dict[str, Any]:
+    def _do(self, workflow: str, kind: str, key: str, behaviour: Behaviour, known: list[Effect]) -> dict[str, Any]:
         repeated = next((effect for effect in known if kind in ("keyed", *NATURAL) and effect.key == key), None)
         if repeated is not None:
-            self._note(workflow, kind, Act.DO, key, mood, f"{repeated.identity} was made before")
+            self._note(workflow, kind, Act.DO, key, behaviour, f"{repeated.identity} was made before")
             return {"effect": repeated.identity}
-        serial = self._note(workflow, kind, Act.DO, key, mood, f"makes {kind}-{len(known)}")
+        serial = self._note(workflow, kind, Act.DO, key, behaviour, f"makes {kind}-{len(known)}")
         self.effects[workflow].append(Effect(f"{kind}-{len(known)}", kind, key, serial))
         return {"effect": f"{kind}-{len(known)}"}
 
-    def _undo(self, workflow: str, kind: str, key: str, mood: Behaviour, known: list[Effect]) -> dict[str, Any]:
-        in_effect = [effect for effect in known if effect.stands]
+    def _undo(self, workflow: str, kind: str, key: str, behaviour: Behaviour, known: list[Effect]) -> dict[str, Any]:
+        in_effect = [effect for effect in known if effect.remains]
         if kind == "keyed" and any(key in effect.undo_keys for effect in known):
-            self._note(workflow, kind, Act.UNDO, key, mood, "was undone with this key before")
+            self._note(workflow, kind, Act.UNDO, key, behaviour, "was undone with this key before")
             return {"undone": True}
         if not known or (kind in NATURAL and not in_effect):
-            self._note(workflow, kind, Act.UNDO, key, mood, "nothing is there")
+            self._note(workflow, kind, Act.UNDO, key, behaviour, "nothing is there")
             return {"undone": False}
         effect = (in_effect or known)[-1]
         again = "" if in_effect else " AGAIN"
         effect.undone_serials.append(
-            self._note(workflow, kind, Act.UNDO, key, mood, f"undoes {effect.identity}{again}")
+            self._note(workflow, kind, Act.UNDO, key, behaviour, f"undoes {effect.identity}{again}")
         )
         effect.undo_keys.add(key)
         return {"undone": True}
 
-    def _note(self, workflow: str, kind: str, act: Act, key: str, mood: Behaviour, what: str) -> int:
+    def _note(self, workflow: str, kind: str, act: Act, key: str, behaviour: Behaviour, what: str) -> int:
         self._serial += 1
         at_s = time.monotonic() - self._begun_s
-        self.record[workflow].append(Entry(self._serial, at_s, workflow, kind, act, key, mood, what))
+        self.record[workflow].append(Entry(self._serial, at_s, workflow, kind, act, key, behaviour, what))
         return self._serial

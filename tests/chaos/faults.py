@@ -43,26 +43,26 @@ class Faults:
     registry: RedisServer
     brokers: Sequence[Link]
     redis: Link
-    outside: ExternalServices
-    told: Callable[[str], None]
+    services: ExternalServices
+    log: Callable[[str], None]
     done: Counter[Kind] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     _brokers_busy: threading.Lock = field(default_factory=threading.Lock)
     _redis_busy: threading.Lock = field(default_factory=threading.Lock)
     _links_busy: threading.Lock = field(default_factory=threading.Lock)
     _redis_link_busy: threading.Lock = field(default_factory=threading.Lock)
-    _remotes_busy: threading.Lock = field(default_factory=threading.Lock)
+    _services_busy: threading.Lock = field(default_factory=threading.Lock)
     _ending: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
 
     def begin(self, fault: Fault) -> None:
-        """Let a fault happen, from a thread."""
+        """Inject a fault in a new thread."""
         thread = threading.Thread(target=self._perform, args=(fault,), name=f"fault-{fault.number}", daemon=True)
         self._threads.append(thread)
         thread.start()
 
     def end(self) -> None:
-        """End every fault now, and wait until all is healed."""
+        """End every fault, and wait until the brokers and paused processes are back."""
         self._ending.set()
         for thread in self._threads:
             thread.join(180)
@@ -73,21 +73,21 @@ class Faults:
         self.cluster.await_all()
 
     def abandon(self) -> None:
-        """Let every fault end as soon as it can, and start nothing again."""
+        """Ask every fault to end, without waiting for a full recovery."""
         self._ending.set()
         for thread in self._threads:
             thread.join(10)
 
     def _perform(self, fault: Fault) -> None:
-        self.told(f"FAULT   {fault}")
+        self.log(f"FAULT   {fault}")
         try:
             if self._do(fault):
                 self.done[fault.kind] += 1
             else:
-                self.told(f"        fault {fault.number} left out: another of its kind is under way")
+                self.log(f"        fault {fault.number} skipped: another of its kind is in progress")
         except Exception as failed:
             self.failures.append(f"{fault}: {type(failed).__name__}: {failed}")
-            self.told(f"        fault {fault.number} failed: {failed}")
+            self.log(f"        fault {fault.number} failed: {failed}")
 
     def _do(self, fault: Fault) -> bool:
         pool, lasting = self.pool, fault.lasting_s
@@ -110,21 +110,21 @@ class Faults:
                 pool.freeze(_one(pool.agents, fault), int(FROZEN_S * 1000))
             case Kind.RETIRE_AGENTS:
                 pool.retire(_one(pool.agents, fault))
-            case Kind.CUT_PART | Kind.STALL_PART:
-                mode = Mode.REFUSED if fault.kind is Kind.CUT_PART else Mode.STALLED
-                everybody = pool.everybody()
-                return self._alone(self._links_busy, lambda: self._isolate(_one(everybody, fault), mode, lasting))
+            case Kind.CUT_COMPONENT | Kind.STALL_COMPONENT:
+                mode = Mode.REFUSED if fault.kind is Kind.CUT_COMPONENT else Mode.STALLED
+                running = pool.running()
+                return self._alone(self._links_busy, lambda: self._isolate(_one(running, fault), mode, lasting))
             case Kind.CUT_ALL | Kind.CUT_BROKER | Kind.STALL_BROKER:
                 return self._alone(self._links_busy, lambda: self._cut(fault))
-            case Kind.REMOTES_DOWN | Kind.REMOTES_SLOW:
-                return self._alone(self._remotes_busy, lambda: self._trouble_remotes(fault))
+            case Kind.SERVICES_DOWN | Kind.SERVICES_SLOW:
+                return self._alone(self._services_busy, lambda: self._disrupt_services(fault))
             case Kind.CUT_REDIS | Kind.STALL_REDIS:
                 mode = Mode.REFUSED if fault.kind is Kind.CUT_REDIS else Mode.STALLED
                 return self._alone(self._redis_link_busy, lambda: self._close(self.redis, mode, lasting))
             case Kind.FLUSH_REDIS | Kind.KILL_REDIS | Kind.FREEZE_REDIS | Kind.FILL_REDIS:
-                return self._alone(self._redis_busy, lambda: self._hurt_redis(fault))
+                return self._alone(self._redis_busy, lambda: self._disrupt_redis(fault))
             case _:
-                return self._alone(self._brokers_busy, lambda: self._hurt_brokers(fault))
+                return self._alone(self._brokers_busy, lambda: self._disrupt_brokers(fault))
         return True
 
     def _alone(self, lock: threading.Lock, work: Callable[[], None]) -> bool:
@@ -141,10 +141,10 @@ class Faults:
 
     # --- the network --------------------------------------------------------------------------------------------------
 
-    def _isolate(self, part: ManagedProcess, mode: Mode, lasting_s: float) -> None:
-        self.told(f"        it is {part.name}")
+    def _isolate(self, component: ManagedProcess, mode: Mode, lasting_s: float) -> None:
+        self.log(f"        target: {component.name}")
         for link in self.brokers:
-            link.isolate(lambda: _ports_of(part), mode)
+            link.isolate(lambda: _ports_of(component), mode)
         self._lasts(lasting_s)
         for link in self.brokers:
             link.isolate(None)
@@ -158,20 +158,20 @@ class Faults:
         self._close(_one(self.brokers, fault), mode, fault.lasting_s)
 
     def _close(self, link: Link, mode: Mode, lasting_s: float) -> None:
-        self.told(f"        {link.name}: {mode}")
+        self.log(f"        {link.name}: {mode}")
         link.treat_all(mode)
         self._lasts(lasting_s)
         link.treat_all(Mode.OPEN)
 
-    def _trouble_remotes(self, fault: Fault) -> None:
-        name = "down" if fault.kind is Kind.REMOTES_DOWN else "slow"
-        setattr(self.outside, name, True)
+    def _disrupt_services(self, fault: Fault) -> None:
+        name = "down" if fault.kind is Kind.SERVICES_DOWN else "slow"
+        setattr(self.services, name, True)
         self._lasts(fault.lasting_s)
-        setattr(self.outside, name, False)
+        setattr(self.services, name, False)
 
     # --- Redis --------------------------------------------------------------------------------------------------------
 
-    def _hurt_redis(self, fault: Fault) -> None:
+    def _disrupt_redis(self, fault: Fault) -> None:
         match fault.kind:
             case Kind.KILL_REDIS:
                 self.registry.kill()
@@ -191,7 +191,7 @@ class Faults:
 
     # --- the brokers --------------------------------------------------------------------------------------------------
 
-    def _hurt_brokers(self, fault: Fault) -> None:
+    def _disrupt_brokers(self, fault: Fault) -> None:
         brokers = self.cluster.brokers
         broker = _one(brokers, fault)
         match fault.kind:
@@ -199,7 +199,7 @@ class Faults:
                 for each in brokers:
                     if self._ending.is_set():
                         break
-                    self.told(f"        {each.name} is stopped")
+                    self.log(f"        {each.name} is stopped")
                     each.stop()
                     self._link_of(each).upstream_is(gone=True)
                     self._bring_back(each)
@@ -213,34 +213,34 @@ class Faults:
                 self.cluster.await_all()
                 for each in brokers:
                     self._link_of(each).upstream_is(gone=False)
-                self.told("        all brokers are back")
+                self.log("        all brokers are back")
             case Kind.FREEZE_BROKER:
-                self.told(f"        it is {broker.name}")
+                self.log(f"        target: {broker.name}")
                 with _frozen(broker.pid):
                     self._lasts(fault.lasting_s)
             case Kind.FILL_DISK:
                 self._fill_disk(broker, fault.lasting_s)
             case Kind.STOP_BROKER | Kind.KILL_BROKER:
-                self.told(f"        it is {broker.name}")
+                self.log(f"        target: {broker.name}")
                 broker.stop() if fault.kind is Kind.STOP_BROKER else broker.kill()
                 self._link_of(broker).upstream_is(gone=True)
                 self._lasts(fault.lasting_s)
                 self._bring_back(broker)
             case _:
-                raise AssertionError(f"nobody does {fault.kind}")
+                raise AssertionError(f"this fault is not implemented: {fault.kind}")
 
     def _fill_disk(self, broker: Broker, lasting_s: float) -> None:
-        """Let every write of a broker to a file fail: it closes its folder, and so itself. Then there is room again.
+        """Simulate a full disk until the broker shuts down, and then restart it.
 
-        The limit on the size of its files does it: nothing outside of the process is touched.
+        A limit on the process's file size makes its writes fail, so nothing else on the machine is affected.
         """
-        self.told(f"        it is {broker.name}")
+        self.log(f"        target: {broker.name}")
         _, hard = resource.prlimit(broker.pid, resource.RLIMIT_FSIZE)
         resource.prlimit(broker.pid, resource.RLIMIT_FSIZE, (DISK_BYTES, hard))
         end = time.monotonic() + DIES_OF_ITS_DISK_S
         while broker.alive and time.monotonic() < end and not self._ending.wait(0.2):
             pass
-        self.told(f"        {broker.name} {'lives on' if broker.alive else 'has closed itself'}")
+        self.log(f"        {broker.name} {'is still running' if broker.alive else 'has shut down'}")
         broker.kill()
         self._link_of(broker).upstream_is(gone=True)
         self._lasts(lasting_s)
@@ -254,7 +254,7 @@ class Faults:
         if not self.cluster.await_broker(broker, among=_quorum(self.cluster)):
             self.failures.append(f"{broker.name} did not come back:\n{broker.log_tail()}")
         self._link_of(broker).upstream_is(gone=False)
-        self.told(f"        {broker.name} is back")
+        self.log(f"        {broker.name} is back")
 
 
 def _quorum(cluster: KafkaCluster) -> int:
@@ -266,11 +266,11 @@ def _one(among: Sequence[Victim], fault: Fault) -> Victim:
     return found[int(fault.pick * len(found))]
 
 
-def _ports_of(part: ManagedProcess) -> set[int]:
-    """Return the local TCP ports of a part's processes."""
+def _ports_of(component: ManagedProcess) -> set[int]:
+    """Return the local TCP ports of a component's processes."""
     ports: set[int] = set()
     with contextlib.suppress(psutil.Error):
-        for process in [psutil.Process(part.pid), *psutil.Process(part.pid).children(recursive=True)]:
+        for process in [psutil.Process(component.pid), *psutil.Process(component.pid).children(recursive=True)]:
             ports |= {c.laddr.port for c in process.net_connections("tcp") if c.laddr}
     return ports
 

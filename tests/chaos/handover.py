@@ -13,9 +13,9 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
-FOLDER = "CHAOS_DOORS"
+FOLDER = "CHAOS_SOCKETS"
 CHILD = ".child"
-"""What the id of a child's workflow ends with; its parent's is what stands before."""
+"""A child's workflow id is its parent's id with this suffix."""
 
 
 def parent_of(name: str) -> str | None:
@@ -23,15 +23,15 @@ def parent_of(name: str) -> str | None:
     return name.removesuffix(CHILD) if name.endswith(CHILD) else None
 
 
-class HandoverFailed(OSError):  # noqa: N818 - what is there
+class HandoverFailed(OSError):  # noqa: N818
     """No other process accepted the child, or the one that did has died, so the child's outcome is unknown here."""
 
 
 @contextlib.asynccontextmanager
-async def open_door(name: str, run: Callable[[str, str], Awaitable[str]]) -> AsyncIterator[None]:
-    """Run what others hand over, for the length of a block, as `run(child's id, reference)`; answer what it returns.
+async def serve_handovers(name: str, run: Callable[[str, str], Awaitable[str]]) -> AsyncIterator[None]:
+    """Serve handovers during the block, answering each with the result of `run(child_id, reference)`.
 
-    At the end nothing more is taken, and what was is brought to its end.
+    On exit, stop listening and wait for the running children.
     """
     begun: set[asyncio.Task[None]] = set()
 
@@ -44,12 +44,12 @@ async def open_door(name: str, run: Callable[[str, str], Awaitable[str]]) -> Asy
             writer.write(json.dumps(await run(asked["child"], asked["reference"])).encode() + b"\n")
             await writer.drain()
         except (ConnectionError, ValueError):
-            pass  # whoever asked is gone
+            pass  # the parent's process has gone
         finally:
             writer.close()
             begun.discard(task)
 
-    path = Path(os.environ[FOLDER]) / f"{name}.door"
+    path = Path(os.environ[FOLDER]) / f"{name}.sock"
     server = await asyncio.start_unix_server(answer, path)
     try:
         yield
@@ -59,11 +59,11 @@ async def open_door(name: str, run: Callable[[str, str], Awaitable[str]]) -> Asy
         await asyncio.gather(*begun)
 
 
-async def hand_over(child: str, reference: str, own: str, chance: random.Random) -> str:
-    """Have another process run a child; return how it ended there. Raises NobodyThere."""
-    doors = _doors(own)
-    for path in chance.sample(doors, len(doors)):
-        with contextlib.suppress(ConnectionRefusedError, FileNotFoundError):  # of one that was killed the door is left
+async def hand_over(child: str, reference: str, own: str, rng: random.Random) -> str:
+    """Run a child in another process, and return its outcome. Raises HandoverFailed."""
+    sockets = _other_sockets(own)
+    for path in rng.sample(sockets, len(sockets)):
+        with contextlib.suppress(ConnectionRefusedError, FileNotFoundError):  # a killed process leaves its socket
             reader, writer = await asyncio.open_unix_connection(path)
             try:
                 writer.write(json.dumps({"child": child, "reference": reference}).encode() + b"\n")
@@ -78,6 +78,6 @@ async def hand_over(child: str, reference: str, own: str, chance: random.Random)
     raise HandoverFailed(child)
 
 
-def _doors(own: str) -> list[Path]:
-    """Return the doors of the other processes, in one order."""
-    return sorted(path for path in Path(os.environ[FOLDER]).glob("*.door") if path.stem != own)
+def _other_sockets(own: str) -> list[Path]:
+    """Return the sockets of the other processes, sorted."""
+    return sorted(path for path in Path(os.environ[FOLDER]).glob("*.sock") if path.stem != own)

@@ -25,106 +25,114 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 
-DOUBTFUL = ("chaos.blind", "chaos.final")
-"""Tools of the remotes that nobody can ask, or whose effects nothing takes back: a person has to be asked."""
-UNASKED = ("chaos.natural", "chaos.record")
+MAY_NEED_OPERATOR = ("chaos.blind", "chaos.final")
+"""The tools that may need an operator, because they are irreversible or cannot be queried."""
+WITHOUT_PROBE = ("chaos.natural", "chaos.record")
 """Tools without a probe."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Everything known about one workflow. `facts` holds its events in ledger order, with their offsets."""
+    """Everything known about one workflow. `events` holds its events in ledger order, with their offsets."""
 
     name: str
     effects: Sequence[Effect]
-    facts: Sequence[tuple[int, Fact]]
-    echo: WorkflowEcho | None
+    events: Sequence[tuple[int, Fact]]
+    status: WorkflowEcho | None
     incidents: Sequence[Incident]
     agent_report: str | None
     open_incidents: Sequence[Incident] = field(default=())
-    parent: Case | None = None  # of the workflow that had this one done, as a child of its own
+    parent: Case | None = None  # set for a child workflow
 
 
-def judge(case: Case) -> list[str]:
-    """Return what is wrong."""
-    if case.echo is None:
-        return _unknown_to_the_fold(case)
-    wrong = [*_left_or_twice(case), *_told_lies(case), *_needless(case), *_out_of_order(case), *_of_tree(case)]
-    if case.echo.phase is Phase.SUCCEEDED:
-        wrong += _missing_of_a_success(case)
-    return wrong
+def check_guarantees(case: Case) -> list[str]:
+    """Return the violations, each starting with its guarantee's number."""
+    if case.status is None:
+        return _check_without_status(case)
+    violations = [
+        *_check_undone_once(case),
+        *_check_agent_report(case),
+        *_check_incidents(case),
+        *_check_undo_order(case),
+        *_check_child(case),
+    ]
+    if case.status.phase is Phase.SUCCEEDED:
+        violations += _check_success(case)
+    return violations
 
 
-def _unknown_to_the_fold(case: Case) -> list[str]:
-    if any(not is_asked_by_parent(fact) for _, fact in case.facts):
-        return ["6: the ledger has facts of it, and no echo answers"]
-    return ["1: the ledger never knew it, and it has effects"] if case.effects else []
+def _check_without_status(case: Case) -> list[str]:
+    if any(not is_asked_by_parent(event) for _, event in case.events):
+        return ["6: the workflow has events, but no status record"]
+    return ["1: the workflow has effects, but no events"] if case.effects else []
 
 
-def is_asked_by_parent(fact: object) -> bool:
-    """Whether this is what a parent asks of a child; of one that was never begun it is all there is."""
-    return isinstance(fact, WorkflowEvent) and fact.writer is Party.PARENT
+def is_asked_by_parent(event: object) -> bool:
+    """Whether an event is a parent's request. A child that never started has no other events."""
+    return isinstance(event, WorkflowEvent) and event.writer is Party.PARENT
 
 
-def _left_or_twice(case: Case) -> Iterable[str]:
-    assert case.echo is not None
+def _check_undone_once(case: Case) -> Iterable[str]:
+    assert case.status is not None
     excused = {incident.tool_name.removeprefix("chaos.") for incident in case.open_incidents}
     for effect in case.effects:
         if len(effect.undone_serials) > 1:
             yield f"2: {effect.identity} was undone {len(effect.undone_serials)} times"
-        may_stand = _may_stand(case) and not _is_condemned(case, effect.kind)
-        if effect.stands and not may_stand and effect.kind not in excused:
-            yield f"1: {effect.identity} is left, {case.echo.phase}, and no open incident says so"
+        may_remain = _may_keep_effects(case) and not _is_rolled_back(case, effect.kind)
+        if effect.remains and not may_remain and effect.kind not in excused:
+            yield f"1: {effect.identity} remains without an open incident (workflow: {case.status.phase})"
 
 
-def _may_stand(case: Case) -> bool:
-    """Whether the workflow succeeded, or claims it and waits for a person: to say how an unknown call of it ended, or
-    to see to an undo, behind a savepoint, that was given up on."""
-    assert case.echo is not None
-    waits = case.echo.phase is Phase.FINISHING and bool(case.open_incidents)
-    return waits or case.echo.phase is Phase.SUCCEEDED
+def _may_keep_effects(case: Case) -> bool:
+    """Whether the workflow succeeded, or its success awaits a decision on an unknown call or failed undo."""
+    assert case.status is not None
+    waits = case.status.phase is Phase.FINISHING and bool(case.open_incidents)
+    return waits or case.status.phase is Phase.SUCCEEDED
 
 
-def _is_condemned(case: Case, kind: str) -> bool:
-    """Whether a call of this kind stands behind a savepoint that the workflow was undone to. None is made twice."""
+def _is_rolled_back(case: Case, kind: str) -> bool:
+    """Whether a rollback to a savepoint includes the call of this kind. A workflow calls each kind at most once."""
     calls = [
-        (fact.epoch, offset)
-        for offset, fact in case.facts
-        if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED and fact.tool_name == f"chaos.{kind}"
+        (event.epoch, offset)
+        for offset, event in case.events
+        if isinstance(event, StepEvent) and event.status is StepStatus.STARTED and event.tool_name == f"chaos.{kind}"
     ]
-    return _is_behind_a_turn(case, calls)
+    return _is_in_rollback(case, calls)
 
 
-def _is_behind_a_turn(case: Case, positions: Iterable[tuple[int, int]]) -> bool:
-    """Whether one of these (epoch, offset) is behind a savepoint that the workflow was undone to."""
-    assert case.echo is not None
-    return any(epoch <= turn.epoch and offset > turn.offset for epoch, offset in positions for turn in case.echo.turns)
+def _is_in_rollback(case: Case, positions: Iterable[tuple[int, int]]) -> bool:
+    """Whether a rollback to a savepoint includes one of these (epoch, offset) positions."""
+    assert case.status is not None
+    return any(
+        epoch <= rollback.epoch and offset > rollback.offset
+        for epoch, offset in positions
+        for rollback in case.status.turns
+    )
 
 
 def _undone_by_parent(case: Case) -> bool:
-    """Whether the parent undoes all that this child did, for it undoes itself, or what it did since a savepoint."""
+    """Whether a full or partial rollback of the parent includes this child."""
     parent = case.parent
-    if parent is None or parent.echo is None:
+    if parent is None or parent.status is None:
         return False
     begun = [
-        (fact.epoch, offset)
-        for offset, fact in parent.facts
-        if isinstance(fact, WorkflowEvent)
-        and fact.status is WorkflowStatus.CHILD_STARTED
-        and fact.child_workflow_id == case.name
+        (event.epoch, offset)
+        for offset, event in parent.events
+        if isinstance(event, WorkflowEvent)
+        and event.status is WorkflowStatus.CHILD_STARTED
+        and event.child_workflow_id == case.name
     ]
-    return bool(begun) and (not _may_stand(parent) or _is_behind_a_turn(parent, begun))
+    return bool(begun) and (not _may_keep_effects(parent) or _is_in_rollback(parent, begun))
 
 
-def _of_tree(case: Case) -> Iterable[str]:
-    """What a parent undoes has no child that succeeds; and where all of a child was done before its parent went on,
-    all of it is undone before what the parent did earlier."""
-    assert case.echo is not None
+def _check_child(case: Case) -> Iterable[str]:
+    """Check that a child is rolled back with its parent, and a finished child before the parent's earlier effects."""
+    assert case.status is not None
     if not _undone_by_parent(case):
         return
     assert case.parent is not None
-    if case.echo.phase is Phase.SUCCEEDED:
-        yield f"1: it succeeded, and its parent {case.parent.name} undoes what it did"
+    if case.status.phase is Phase.SUCCEEDED:
+        yield f"1: the child is SUCCEEDED, although its parent {case.parent.name} rolled it back"
     if case.agent_report != "Succeeded" or case.incidents or case.parent.incidents:
         return
     for mine in case.effects:
@@ -134,16 +142,16 @@ def _of_tree(case: Case) -> Iterable[str]:
 
 
 def _was_undone_before(first: Effect, second: Effect) -> bool:
-    if first.stands or second.stands:
-        return not first.stands
+    if first.remains or second.remains:
+        return not first.remains
     return first.undone_serials[0] < second.undone_serials[0]
 
 
-def _missing_of_a_success(case: Case) -> Iterable[str]:
-    kept = [effect for effect in case.effects if not _is_condemned(case, effect.kind)]
+def _check_success(case: Case) -> Iterable[str]:
+    kept = [effect for effect in case.effects if not _is_rolled_back(case, effect.kind)]
     for effect in kept:
-        if not effect.stands:
-            yield f"4: {effect.identity} was undone, and the workflow succeeded"
+        if not effect.remains:
+            yield f"4: {effect.identity} was undone, but the workflow succeeded"
     if case.agent_report is None or case.agent_report != "Succeeded":
         return
     kinds = [effect.kind for effect in kept]
@@ -152,44 +160,44 @@ def _missing_of_a_success(case: Case) -> Iterable[str]:
             yield f"5: {kind} was done {kinds.count(kind)} times in a workflow that succeeded"
 
 
-def _told_lies(case: Case) -> Iterable[str]:
-    assert case.echo is not None
-    phase, agent_report = case.echo.phase, case.agent_report or ""
+def _check_agent_report(case: Case) -> Iterable[str]:
+    assert case.status is not None
+    phase, agent_report = case.status.phase, case.agent_report or ""
     if agent_report == "Succeeded" and phase is not Phase.SUCCEEDED and not _undone_by_parent(case):
-        yield f"7: the agent was told of a success, and it is {phase}"
+        yield f"7: a success was reported to the agent, but the workflow is {phase}"
     if agent_report.startswith("failed") and phase is Phase.SUCCEEDED:
-        yield f"7: the agent failed ({agent_report}), and it is {phase}"
+        yield f"7: the agent failed ({agent_report}), but the workflow is {phase}"
     if "WorkflowTurned" in agent_report and phase is Phase.SUCCEEDED:
-        yield f"7: the agent was told that it turned, and it is {phase}"
+        yield f"7: a rollback was reported to the agent, but the workflow is {phase}"
     if "AlreadyRunning" in agent_report:
-        yield "7: the agent was told that its id is in use, and nobody else used it"
+        yield "7: the agent got AlreadyRunning, but no other agent used its id"
 
 
-def _needless(case: Case) -> Iterable[str]:
-    """Only a remote that nobody can ask leaves anything to a person; the others can be asked until they answer.
+def _check_incidents(case: Case) -> Iterable[str]:
+    """Check that no incident concerns a service that amends could have queried.
 
-    Over a claim of success nothing is sent again, so there a call that has no probe and is in doubt stays in doubt.
+    Nothing is resent after a reported success, so an unknown call without a probe does need an operator then.
     """
     for incident in case.incidents:
         if incident.kind == "child_waits":
-            continue  # with the child's own, of which each is looked at
-        of_a_claim = incident.tool_name in UNASKED and incident.kind == "unknown" and _claimed(case)
-        if incident.tool_name not in DOUBTFUL and not of_a_claim:
-            yield f"6: an incident that no one needs: {incident.kind}: {incident.summary}"
+            continue  # the child's own incidents are checked separately
+        is_excused = incident.tool_name in WITHOUT_PROBE and incident.kind == "unknown" and _reported_success(case)
+        if incident.tool_name not in MAY_NEED_OPERATOR and not is_excused:
+            yield f"6: unnecessary incident: {incident.kind}: {incident.summary}"
 
 
-def _out_of_order(case: Case) -> Iterable[str]:
-    """An effect is undone before what was made after it, as far as the ledger knew when the undo started.
+def _check_undo_order(case: Case) -> Iterable[str]:
+    """Check that effects are undone in reverse order, as far as the ledger showed them when the undo started.
 
-    A call that was sent again, to learn what became of it, stands in the order where it was first made.
+    A call that was resent to learn its outcome keeps its original position.
     """
     made = sorted(case.effects, key=lambda effect: effect.made_serial)
     for index, first in enumerate(made):
-        if first.stands:
+        if first.remains:
             continue
         began = _undo_began(case, first.kind)
         for later in made[index + 1 :]:
-            waits = later.stands or later.undone_serials[0] > first.undone_serials[0]
+            waits = later.remains or later.undone_serials[0] > first.undone_serials[0]
             if _called_at(case, later.kind) < _called_at(case, first.kind):
                 continue
             if waits and _was_outstanding(case, later.kind, began):
@@ -197,32 +205,31 @@ def _out_of_order(case: Case) -> Iterable[str]:
 
 
 def _called_at(case: Case, kind: str) -> int:
-    """Return the offset at which a call of a kind began first."""
+    """Return the offset of the first STARTED of this kind of call."""
     tool, began = f"chaos.{kind}", StepStatus.STARTED
-    calls = (o for o, f in case.facts if isinstance(f, StepEvent) and f.tool_name == tool and f.status is began)
+    calls = (o for o, f in case.events if isinstance(f, StepEvent) and f.tool_name == tool and f.status is began)
     return min(calls, default=-1)
 
 
-def _claimed(case: Case) -> bool:
-    return any(isinstance(f, WorkflowEvent) and f.status is WorkflowStatus.SUCCEEDED for _, f in case.facts)
+def _reported_success(case: Case) -> bool:
+    return any(isinstance(f, WorkflowEvent) and f.status is WorkflowStatus.SUCCEEDED for _, f in case.events)
 
 
 def _undo_began(case: Case, kind: str) -> int:
-    """Return the offset at which the undo of a kind that took started. Who starts behind its end has lost."""
-    undos = [(o, f.status) for o, f in case.facts if isinstance(f, UndoEvent) and f.tool_name == f"chaos.{kind}"]
+    """Return the offset at which the successful undo started. A STARTED after UNDONE has lost the ownership check."""
+    undos = [(o, f.status) for o, f in case.events if isinstance(f, UndoEvent) and f.tool_name == f"chaos.{kind}"]
     end = min((offset for offset, status in undos if status is UndoStatus.UNDONE), default=None)
     starts = [o for o, status in undos if status is UndoStatus.STARTED and (end is None or o < end)]
     return max(starts, default=-1)
 
 
 def _was_outstanding(case: Case, kind: str, before: int) -> bool:
-    """Whether the ledger knew, before an offset, of a call of this kind, and neither that it was absent nor that a
-    person must decide."""
+    """Whether, before an offset, this kind of call had started and still needed an automatic undo."""
     tool = f"chaos.{kind}"
     if any(incident.tool_name == tool for incident in case.incidents):
         return False
-    steps = {fact.step_id for _, fact in case.facts if isinstance(fact, StepEvent) and fact.tool_name == tool}
-    known = [fact for offset, fact in case.facts if offset < before]
+    steps = {event.step_id for _, event in case.events if isinstance(event, StepEvent) and event.tool_name == tool}
+    known = [event for offset, event in case.events if offset < before]
     started = any(isinstance(f, StepEvent) and f.step_id in steps and f.status is StepStatus.STARTED for f in known)
     absent = any(isinstance(f, Resolution) and f.step_id in steps and f.decision is Decision.ABSENT for f in known)
     ended = any(

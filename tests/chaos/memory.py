@@ -57,20 +57,19 @@ class Memory:
         return "\n".join(lines) + "\n"
 
     def growth(self, seconds: float) -> dict[str, float]:
-        """Return by how many MB a minute each part grew in the later half of a run of `seconds`, if it lived for long
-        enough."""
-        return {name: _slope(later) * 60 for name, later in self._judged(seconds)}
+        """Return the growth in MB a minute, over the run's second half, of each component that lived long enough."""
+        return {name: _slope(later) * 60 for name, later in self._usable_samples(seconds)}
 
     def unexplained(self, seconds: float, mb_a_minute: float, *, disturbed: bool) -> list[str]:
-        """Return the parts that grew by more than so much; in a run that was `disturbed`, and by more than a step."""
+        """Return the components that grew faster than the limit. A run with faults also allows each its `STEP_MB`."""
         found: list[str] = []
-        for name, later in self._judged(seconds):
+        for name, later in self._usable_samples(seconds):
             beyond_mb = (_slope(later) - mb_a_minute / 60) * (later[-1].at_s - later[0].at_s)
             if beyond_mb > (STEP_MB.get(name.partition("-")[0], 0) if disturbed else 0):
                 found.append(name)
         return found
 
-    def _judged(self, seconds: float) -> Iterator[tuple[str, list[Sample]]]:
+    def _usable_samples(self, seconds: float) -> Iterator[tuple[str, list[Sample]]]:
         for name, samples in self.samples.items():
             since_s = max(seconds / 2, samples[0].at_s + WARM_AFTER_S)
             later = [sample for sample in samples if sample.at_s >= since_s]
@@ -79,7 +78,7 @@ class Memory:
 
 
 def growth_max(workflows: int, seconds: float) -> float:
-    """Return by how many MB a minute a part may grow in a run that began so many workflows."""
+    """Return the allowed growth, in MB a minute, for a run with this many workflows."""
     return STEADY_MB + KEPT_KB / 1_000 * workflows * 60 / seconds
 
 

@@ -35,7 +35,7 @@ class Loop:
         self._thread.start()
 
     def serve(self, opened: Coroutine[Any, Any, asyncio.Server]) -> asyncio.Server:
-        """Open a server there; it is closed with the loop."""
+        """Open a server that is closed with the loop."""
         server = self.run(opened)
         self._servers.append(server)
         return server
@@ -44,7 +44,7 @@ class Loop:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(START_DEADLINE_S)
 
     def close(self) -> None:
-        """End what still runs there, and the thread."""
+        """Cancel the remaining tasks, and stop the thread."""
         self.run(_end_all(self._servers))
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join(START_DEADLINE_S)
@@ -65,7 +65,7 @@ class Link:
         self.port = port
         self.upstream_port = upstream_port
         self.mode = Mode.OPEN
-        self.upstream_gone = False  # nobody listens: as with a server that is down, calls are refused, not reset
+        self.upstream_gone = False  # if set, connections are refused instead of reset, as when a server is down
         self.isolated: Callable[[], set[int]] | None = None
         self.isolated_mode = Mode.OPEN
         self.pipes: set[Pipe] = set()
@@ -75,30 +75,30 @@ class Link:
         loop.run(self._apply())
 
     def treat_all(self, mode: Mode) -> None:
-        """Do this with all connections, from now on."""
+        """Apply a mode to all current and future connections."""
         self.mode = mode
         self._loop.run(self._apply())
 
     def upstream_is(self, *, gone: bool) -> None:
-        """Say whether a server is there to pass on to."""
+        """Record whether the upstream server is down."""
         self.upstream_gone = gone
         self._loop.run(self._apply())
 
     def isolate(self, isolated: Callable[[], set[int]] | None, mode: Mode = Mode.OPEN) -> None:
-        """Do this with the connections of some: `isolated` returns their ports as of now. None: with nobody."""
+        """Apply a mode to the clients whose current ports `isolated` returns. None ends the isolation."""
         self.isolated, self.isolated_mode = isolated, mode
         self._loop.run(self._apply())
 
     def close(self) -> None:
-        """Reset what is open, and serve nobody any more."""
+        """Reset open connections, and refuse new ones."""
         self.treat_all(Mode.REFUSED)
 
     def cut(self) -> None:
-        """Reset what is open; whoever calls again is served."""
+        """Reset open connections, but accept new ones."""
         self._loop.run(self._cut())
 
     def mode_for(self, port: int) -> Mode:
-        """Return what is done with a connection that begins now."""
+        """Return the mode for a new connection from this port."""
         return self.isolated_mode if port in self._isolated_ports() else self.mode
 
     def _isolated_ports(self) -> set[int]:
@@ -133,12 +133,12 @@ class Pipe(asyncio.Protocol):
         self.port = 0
         self.near: asyncio.Transport | None = None
         self.far: asyncio.Transport | None = None
-        self.early = bytearray()  # what came before the server's end was there
+        self.early = bytearray()  # data received before the upstream connection opened
         self.stalled = False
         self.full: set[asyncio.Transport] = set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.near = cast("asyncio.Transport", transport)  # uvloop's are of no such class
+        self.near = cast("asyncio.Transport", transport)  # uvloop's transports do not subclass it
         self.port = transport.get_extra_info("peername")[1]
         self.link.pipes.add(self)
         mode = self.link.mode_for(self.port)
@@ -203,7 +203,7 @@ class Pipe(asyncio.Protocol):
         self._flow()
 
     def _flow(self) -> None:
-        """Read from each end what the other can take."""
+        """Apply backpressure: read from each side only while the other can accept data."""
         if self.near is None or self.far is None:
             return
         for source, sink in ((self.near, self.far), (self.far, self.near)):
@@ -243,7 +243,7 @@ class _Far(asyncio.Protocol):
 
 @contextlib.contextmanager
 def network() -> Iterator[Loop]:
-    """Have a loop for links and servers for the length of a block."""
+    """Provide an event loop for links and servers during the block."""
     loop = Loop()
     try:
         yield loop

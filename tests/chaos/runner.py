@@ -19,7 +19,7 @@ from tests.chaos.evidence import write_evidence
 from tests.chaos.external_services import ExternalServices
 from tests.chaos.faults import Faults
 from tests.chaos.handover import FOLDER, parent_of
-from tests.chaos.invariants import Case, judge
+from tests.chaos.invariants import Case, check_guarantees
 from tests.chaos.memory import ONE_ARENA, SAMPLE_EVERY_S, Memory, growth_max
 from tests.chaos.proxy import Link, network
 from tests.chaos.schedule import EVERY_S, schedule
@@ -44,18 +44,18 @@ CLOSED_WITHIN_S = 240.0
 DRAINED_WITHIN_S = 60.0
 QUIET_S = 6.0
 CRASHES_MAX = 8
-PATIENCE = {
+SETTINGS = {
     "AMENDS_PRODUCER__STANDING_WITHIN_MS": "20000",
     "AMENDS_PRODUCER__CONFIRM_WITHIN_MS": "20000",
     "AMENDS_COMPENSATOR__PROCESSES": "1",
     "AMENDS_PROCESSOR__STALL_MS": "45000",
-    "AMENDS_PROCESSOR__GRACE_MS": "300000",  # the least there is: a run is to see workflows forgotten
+    "AMENDS_PROCESSOR__GRACE_MS": "300000",  # the minimum, so that workflows are evicted during a run
 }
 
 
 @dataclass
-class Verdict:
-    """The result of a chaos run. `wrong` is empty if every guarantee held."""
+class RunResult:
+    """The result of a chaos run. `violations` is empty if every guarantee held."""
 
     seed: int
     begun: int = 0
@@ -66,21 +66,19 @@ class Verdict:
     agent_reports: Counter[str] = field(default_factory=Counter)
     phases: Counter[str] = field(default_factory=Counter)
     growth: dict[str, float] = field(default_factory=dict)
-    """By how many MB a minute each part grew that lived for long enough to tell."""
+    """The memory growth, in MB a minute, of each component that lived long enough to measure."""
     growth_max: float = 0.0
-    wrong: list[str] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
         words = [
-            f"{self.begun} workflows, {self.closed} closed, {self.waiting} wait for a person; {self.asked} requests to "
-            f"the remotes; {sum(self.faults.values())} faults of {len(self.faults)} kinds",
-            "the agents said: " + ", ".join(f"{word} {count}" for word, count in self.agent_reports.most_common()),
+            f"{self.begun} workflows, {self.closed} closed, {self.waiting} wait for an operator; "
+            f"{self.asked} service requests; {sum(self.faults.values())} faults of {len(self.faults)} kinds",
+            "agent outcomes: " + ", ".join(f"{word} {count}" for word, count in self.agent_reports.most_common()),
             "phases: " + ", ".join(f"{phase} {count}" for phase, count in self.phases.most_common()),
         ]
         grew = ", ".join(f"{name} {mb:+.1f}" for name, mb in self.growth.items())
-        words.append(
-            f"memory, MB a minute in the later half (at most {self.growth_max:.1f}): {grew or 'nobody lived for long'}"
-        )
+        words.append(f"memory growth in MB/min (limit {self.growth_max:.1f}): {grew or 'no process lived long enough'}")
         return "\n".join(words)
 
 
@@ -89,13 +87,13 @@ class Chaos:
 
     def __init__(
         self, seed: int, folder: Path, cluster: KafkaCluster, registry: RedisServer, links: list[Link],
-        redis_link: Link, outside: ExternalServices, begun_s: float, told: Callable[[str], None], engine: str,
+        redis_link: Link, services: ExternalServices, begun_s: float, on_line: Callable[[str], None], engine: str,
     ) -> None:  # fmt: skip
         self.seed = seed
         self.folder = folder
-        self.outside = outside
+        self.services = services
         self.begun_s = begun_s
-        self.told = told
+        self.on_line = on_line
         self.lines: list[str] = []
         self.memory = Memory()
         self._asking: threading.Thread | None = None
@@ -108,25 +106,24 @@ class Chaos:
         outer = self.settings.model_copy(update={"bootstrap_servers": cluster.bootstrap_servers})
         redis_url = f"redis://127.0.0.1:{redis_link.port}/0"
         variables = {
-            **environment(outer, redis_url), **PATIENCE, **ONE_ARENA,
-            ENGINE: engine, PORT: str(outside.port), FOLDER: str(folder),
+            **environment(outer, redis_url), **SETTINGS, **ONE_ARENA,
+            ENGINE: engine, PORT: str(services.port), FOLDER: str(folder),
         }  # fmt: skip
         self.registry = registry
         self.parts = ManagedProcesses(variables, folder)
-        self.pool = AgentPool(self.parts, self.tell, seed=seed)
+        self.pool = AgentPool(self.parts, self.log, seed=seed)
         self.watch = TopicWatcher(self.settings)
-        self.faults = Faults(self.pool, cluster, registry, links, redis_link, outside, self.tell)
+        self.faults = Faults(self.pool, cluster, registry, links, redis_link, services, self.log)
 
-    def play(self, seconds: float, every_s: float | None = EVERY_S) -> Verdict:
-        """Let everything happen for so long, a fault about every `every_s` (None: no faults); heal it, and judge.
-        Blocks."""
+    def play(self, seconds: float, every_s: float | None = EVERY_S) -> RunResult:
+        """Run the load with a fault about every `every_s` (None for no faults), recover, and check the guarantees."""
         planned = () if every_s is None else schedule(self.seed, seconds, every_s=every_s)
         self.watch.start()
         self.pool.start()
-        self.tell(f"warms up until {WARM} workflows are closed")
+        self.log(f"warming up until {WARM} workflows are closed")
         self._until(lambda: self.watch.counts()[1] >= WARM, WARM_WITHIN_S)
         self.begun_s = time.monotonic()
-        self.tell(f"begins: {len(planned)} faults in {seconds:.0f} s")
+        self.log(f"START   {len(planned)} faults in {seconds:.0f} s")
         shown_s = sampled_s = 0.0
         waiting = list(planned)
         while (now_s := time.monotonic() - self.begun_s) < seconds and not self._crash_loops():
@@ -140,62 +137,64 @@ class Chaos:
                 shown_s = now_s
                 self._status_aside()
             time.sleep(LOOK_EVERY_S)
-        return self._judge(self._heal(), now_s)
+        return self._check_run(self._heal(), now_s)
 
     def stop(self) -> None:
-        """End whatever runs. Can be called twice, at any time."""
+        """Stop everything. This is safe to call at any time, and more than once."""
         self.faults.abandon()
         self.pool.stop()
         self.watch.stop()
 
     def status(self) -> None:
-        """Say how it goes."""
+        """Log the run's progress."""
         begun, closed, waiting = self.watch.counts()
         lag = self.watch.lag()
-        self.tell(
-            f"STATUS  workflows {begun} begun, {closed} closed, {waiting} wait for a person · "
+        self.log(
+            f"STATUS  workflows {begun} begun, {closed} closed, {waiting} wait for an operator · "
             f"faults {sum(self.faults.done.values())} · lag {'unknown' if lag is None else lag} · "
-            f"remotes {self.outside.asked} requests"
+            f"service requests {self.services.asked}"
         )
 
     def _sample(self, now_s: float) -> None:
-        for part in self.pool.everybody():
-            with contextlib.suppress(psutil.Error):  # it has just gone
-                self.memory.take(part.name, now_s, memory_mb(part.pid))
+        for component in self.pool.running():
+            with contextlib.suppress(psutil.Error):  # the process has just exited
+                self.memory.take(component.name, now_s, memory_mb(component.pid))
 
     def _status_aside(self) -> None:
-        """Say how it goes from a thread: brokers that are down let it wait, and the faults must not."""
+        """Log the progress from a thread, so that unreachable brokers do not delay the fault schedule."""
         if self._asking is None or not self._asking.is_alive():
             self._asking = threading.Thread(target=self.status, name="status", daemon=True)
             self._asking.start()
 
-    def tell(self, what: str) -> None:
+    def log(self, what: str) -> None:
         line = f"{time.monotonic() - self.begun_s:8.2f} s  {what}"
         self.lines.append(line)
-        self.told(line)
+        self.on_line(line)
 
     def _crash_loops(self) -> bool:
-        """Whether so many parts ended by themselves that nothing more is to be learnt."""
+        """Whether so many components have crashed that continuing is pointless."""
         return len(self.pool.crashed) > CRASHES_MAX
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
     def _heal(self) -> list[str]:
-        """End the faults and the agents, wait until all is closed and drained; return what did not end in time."""
-        self.tell("HEALS   no more faults; agents end what they do")
+        """Stop the faults and agents, and wait for all work to end. Return what failed or timed out."""
+        self.log("RECOVER faults stop, and the agents finish their workflows")
         self.faults.end()
-        wrong = [f"a fault could not be done: {failure}" for failure in self.faults.failures]
-        wrong += [f"an agent hangs: {late}" for late in self.pool.dismiss_agents()]
-        self.tell("        the agents have ended")
+        violations = [f"a fault could not be injected: {failure}" for failure in self.faults.failures]
+        violations += [f"an agent process did not exit cleanly: {late}" for late in self.pool.dismiss_agents()]
+        self.log("        the agents have ended")
         if not self._until(lambda: not self.watch.hanging() and self.watch.quiet_s() > QUIET_S, CLOSED_WITHIN_S):
             hanging = self.watch.hanging()
-            wrong += [f"{name}: 6: not closed {CLOSED_WITHIN_S:.0f} s after all was healed" for name in hanging]
+            violations += [f"{name}: 6: still open {CLOSED_WITHIN_S:.0f} s after the recovery" for name in hanging]
             if not hanging:
-                wrong.append(f"6: the ledger did not become quiet within {CLOSED_WITHIN_S:.0f} s")
+                violations.append(f"6: the ledger did not become quiet within {CLOSED_WITHIN_S:.0f} s")
         if not self._until(lambda: self.watch.lag() == 0, DRAINED_WITHIN_S):
-            wrong.append(f"6: a lag of {self.watch.lag()} is left {DRAINED_WITHIN_S:.0f} s after everything was closed")
+            violations.append(
+                f"6: a lag of {self.watch.lag()} is left {DRAINED_WITHIN_S:.0f} s after everything was closed"
+            )
         self.status()
-        return wrong
+        return violations
 
     def _until(self, true: Callable[[], bool], within_s: float) -> bool:
         end = time.monotonic() + within_s
@@ -210,44 +209,46 @@ class Chaos:
             time.sleep(LOOK_EVERY_S)
         return False
 
-    def _judge(self, wrong: list[str], lasted_s: float) -> Verdict:
-        verdict = Verdict(self.seed, *self.watch.counts(), asked=self.outside.asked, wrong=wrong)
-        verdict.growth, verdict.growth_max = self.memory.growth(lasted_s), growth_max(verdict.begun, lasted_s)
-        grown = self.memory.unexplained(lasted_s, verdict.growth_max, disturbed=bool(self.faults.done))
-        wrong += [
-            f"the memory of {name} grew by {mb:.1f} MB a minute, at most {verdict.growth_max:.1f} is explained"
-            for name, mb in verdict.growth.items()
+    def _check_run(self, violations: list[str], lasted_s: float) -> RunResult:
+        result = RunResult(self.seed, *self.watch.counts(), asked=self.services.asked, violations=violations)
+        result.growth, result.growth_max = self.memory.growth(lasted_s), growth_max(result.begun, lasted_s)
+        grown = self.memory.unexplained(lasted_s, result.growth_max, disturbed=bool(self.faults.done))
+        violations += [
+            f"the memory of {name} grew by {mb:.1f} MB a minute, but the limit is {result.growth_max:.1f}"
+            for name, mb in result.growth.items()
             if name in grown
         ]
-        verdict.faults.update({kind.value: count for kind, count in self.faults.done.items()})
-        agent_reports = self.pool.heard()
-        verdict.agent_reports.update(agent_reports.values())
-        verdict.phases.update(echo.phase.value for echo in self.watch.echoes.values())
-        for name in sorted({*self.watch.facts, *self.outside.effects}):
+        result.faults.update({kind.value: count for kind, count in self.faults.done.items()})
+        agent_reports = self.pool.last_reports()
+        result.agent_reports.update(agent_reports.values())
+        result.phases.update(status.phase.value for status in self.watch.statuses.values())
+        for name in sorted({*self.watch.events, *self.services.effects}):
             parent = parent_of(name)
             above = None if parent is None else self._case(parent, agent_reports.get(parent))
-            wrong += [f"{name}: {what}" for what in judge(self._case(name, agent_reports.get(name), above))]
-        if not any(effect.undone_serials for effects in self.outside.effects.values() for effect in effects):
-            wrong.append("nothing was undone, so nothing was shown: the machine is too busy, see --every")
-        wrong += [f"a part crashed: {crash}" for crash in self.pool.crashed]
-        wrong += [f"the watch: {failure}" for failure in self.watch.failures]
-        wrong += [f"a key of Redis without an end: {key}" for key in _endless_keys(self.registry.url)]
-        self.tell(f"JUDGED  {len(wrong)} violations")
+            violations += [
+                f"{name}: {what}" for what in check_guarantees(self._case(name, agent_reports.get(name), above))
+            ]
+        if not any(effect.undone_serials for effects in self.services.effects.values() for effect in effects):
+            violations.append("nothing was undone, so the run proves nothing; on a busy machine, increase --every")
+        violations += [f"a component crashed: {crash}" for crash in self.pool.crashed]
+        violations += [f"the topic watcher failed: {failure}" for failure in self.watch.failures]
+        violations += [f"a Redis key has no expiry: {key}" for key in _keys_without_expiry(self.registry.url)]
+        self.log(f"CHECKED {len(violations)} violations")
         (self.folder / "timeline").write_text("\n".join(self.lines) + "\n")
         (self.folder / "memory").write_text(str(self.memory))
-        write_evidence(wrong, self.outside, self.folder, self._inner_environment())
-        return verdict
+        write_evidence(violations, self.services, self.folder, self._inner_environment())
+        return result
 
     def _case(self, name: str, agent_report: str | None, parent: Case | None = None) -> Case:
         incidents = [found for found in self.watch.incidents.values() if found.workflow_id == name]
         opened = [found for found in self.watch.open_incidents() if found.workflow_id == name]
-        facts: list[tuple[int, Fact]] = []
-        for record in self.watch.facts.get(name, []):
+        events: list[tuple[int, Fact]] = []
+        for record in self.watch.events.get(name, []):
             found = decode(record.value)
             if isinstance(found, Fact):
-                facts.append((record.offset, found))
-        effects = self.outside.effects.get(name, [])
-        return Case(name, effects, facts, self.watch.echoes.get(name), incidents, agent_report, opened, parent)
+                events.append((record.offset, found))
+        effects = self.services.effects.get(name, [])
+        return Case(name, effects, events, self.watch.statuses.get(name), incidents, agent_report, opened, parent)
 
     def _inner_environment(self) -> dict[str, str]:
         return {**self.parts.environment, "AMENDS_KAFKA__BOOTSTRAP_SERVERS": self.settings.bootstrap_servers}
@@ -255,16 +256,16 @@ class Chaos:
 
 @contextlib.contextmanager
 def chaos(
-    seed: int, brokers: int, folder: Path, told: Callable[[str], None], engine: str = TRANSACTIONS
+    seed: int, brokers: int, folder: Path, on_line: Callable[[str], None], engine: str = TRANSACTIONS
 ) -> Iterator[Chaos]:
-    """Have servers, proxies, remotes and parts for the length of a block; logs go to `folder`.
+    """Provide the servers, proxies, services and components during the block, with logs in `folder`.
 
     Raises ServerUnavailable.
     """
     begun_s = time.monotonic()
     with contextlib.ExitStack() as stack:
         loop = stack.enter_context(network())
-        outside = ExternalServices(seed, begun_s, loop)
+        services = ExternalServices(seed, begun_s, loop)
         registry = start_redis()
         stack.callback(registry.stop)
         redis_link = Link(
@@ -276,12 +277,14 @@ def chaos(
             link.upstream_port = broker.client_port
             stack.callback(link.close)
         stack.callback(redis_link.close)
-        told(f"{cluster.kind} at {cluster.bootstrap_servers} (inside: {cluster.inner_servers}) · Redis: {registry.url}")
-        made = Chaos(seed, folder, cluster, registry, links, redis_link, outside, begun_s, told, engine)
+        on_line(
+            f"{cluster.kind} at {cluster.bootstrap_servers} (inside: {cluster.inner_servers}) · Redis: {registry.url}"
+        )
+        made = Chaos(seed, folder, cluster, registry, links, redis_link, services, begun_s, on_line, engine)
         stack.callback(made.stop)
         yield made
 
 
-def _endless_keys(url: str) -> list[str]:
+def _keys_without_expiry(url: str) -> list[str]:
     with redis.Redis.from_url(url) as client:
         return [str(key) for key in client.scan_iter() if client.ttl(key) == -1]

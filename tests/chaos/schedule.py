@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 FROZEN_S = 8.0
-"""Longer than leases (4 s) and sessions (6 s), shorter than half the lease of what rests on `verify` (20 s)."""
+"""Longer than leases (4 s) and sessions (6 s), but under half the lease of an undo that relies on `verify` (20 s)."""
 
 EVERY_S = 3.5
 
@@ -21,32 +21,32 @@ class Kind(StrEnum):
 
     KILL_PROCESSOR = "kill -9 a processor"
     FREEZE_PROCESSOR = "freeze a processor"
-    RETIRE_PROCESSOR = "retire a processor"
+    RETIRE_PROCESSOR = "stop a processor with SIGTERM"
     KILL_COMPENSATOR = "kill -9 a compensator"
     FREEZE_COMPENSATOR = "freeze a compensator"
-    RETIRE_COMPENSATOR = "retire a compensator"
+    RETIRE_COMPENSATOR = "stop a compensator with SIGTERM"
     KILL_AGENTS = "kill -9 five agents"
     FREEZE_AGENTS = "freeze five agents"
-    RETIRE_AGENTS = "retire five agents"
+    RETIRE_AGENTS = "stop five agents with SIGTERM"
     KILL_BROKER = "kill -9 a broker"
     STOP_BROKER = "stop a broker"
     FREEZE_BROKER = "freeze a broker"
     ROLL_BROKERS = "restart the brokers one by one"
     KILL_ALL_BROKERS = "kill -9 all brokers at once"
-    FILL_DISK = "let a broker's disk refuse"
+    FILL_DISK = "fill a broker's disk"
     FLUSH_REDIS = "flush Redis"
     KILL_REDIS = "kill -9 Redis"
     FREEZE_REDIS = "freeze Redis"
-    FILL_REDIS = "let Redis refuse writes: it is full"
+    FILL_REDIS = "fill Redis, so that it rejects writes"
     CUT_ALL = "reset all connections to the brokers"
     CUT_BROKER = "refuse connections to a broker"
     STALL_BROKER = "stall the connections to a broker"
-    CUT_PART = "cut a part off from the brokers"
-    STALL_PART = "stall a part's connections to the brokers"
+    CUT_COMPONENT = "cut a component off from the brokers"
+    STALL_COMPONENT = "stall a component's connections to the brokers"
     CUT_REDIS = "refuse connections to Redis"
     STALL_REDIS = "stall the connections to Redis"
-    REMOTES_DOWN = "let the remotes answer nobody"
-    REMOTES_SLOW = "let the remotes be slow"
+    SERVICES_DOWN = "take the external services down"
+    SERVICES_SLOW = "slow the external services down"
 
 
 DECK: dict[Kind, int] = {
@@ -57,7 +57,7 @@ DECK: dict[Kind, int] = {
     Kind.KILL_AGENTS: 3,
     Kind.FREEZE_AGENTS: 2,
     Kind.FLUSH_REDIS: 2,
-    Kind.CUT_PART: 2,
+    Kind.CUT_COMPONENT: 2,
 }
 
 LASTING_S: dict[Kind, tuple[float, float]] = {
@@ -74,14 +74,14 @@ LASTING_S: dict[Kind, tuple[float, float]] = {
     Kind.FILL_REDIS: (3, 8),
     Kind.CUT_BROKER: (2, 8),
     Kind.STALL_BROKER: (2, 8),
-    Kind.CUT_PART: (3, 10),
-    Kind.STALL_PART: (3, 10),
+    Kind.CUT_COMPONENT: (3, 10),
+    Kind.STALL_COMPONENT: (3, 10),
     Kind.CUT_REDIS: (2, 8),
     Kind.STALL_REDIS: (2, 8),
-    Kind.REMOTES_DOWN: (1, 4),
-    Kind.REMOTES_SLOW: (3, 8),
+    Kind.SERVICES_DOWN: (1, 4),
+    Kind.SERVICES_SLOW: (3, 8),
 }
-"""How long it lasts, at least and at most; what is not here is over at once."""
+"""The shortest and longest duration of each fault. The others are instantaneous."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,22 +101,20 @@ class Fault:
 
 def schedule(seed: int, seconds: float, *, first_s: float = 3.0, every_s: float = EVERY_S) -> tuple[Fault, ...]:
     """Return the faults of a run: one about every `every_s` from `first_s` on, none in its last two seconds."""
-    chance = random.Random(seed)
-    kinds = _deal(chance)
+    rng = random.Random(seed)
+    kinds = _deal(rng)
     faults: list[Fault] = []
     at_s = first_s
     while at_s < seconds - 2:
         kind = next(kinds)
         least, most = LASTING_S.get(kind, (0.0, 0.0))
-        faults.append(
-            Fault(len(faults) + 1, round(at_s, 2), kind, chance.random(), round(chance.uniform(least, most), 1))
-        )
-        at_s += chance.uniform(0.3 * every_s, 1.7 * every_s)
+        faults.append(Fault(len(faults) + 1, round(at_s, 2), kind, rng.random(), round(rng.uniform(least, most), 1)))
+        at_s += rng.uniform(0.3 * every_s, 1.7 * every_s)
     return tuple(faults)
 
 
-def _deal(chance: random.Random) -> Iterator[Kind]:
+def _deal(rng: random.Random) -> Iterator[Kind]:
     while True:
         deck = [kind for kind, count in DECK.items() for _ in range(count)]
-        chance.shuffle(deck)
+        rng.shuffle(deck)
         yield from deck

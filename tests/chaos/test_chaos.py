@@ -7,7 +7,7 @@ import random
 from pathlib import Path
 
 import pytest
-from tests.chaos.evidence import told
+from tests.chaos.evidence import read_evidence
 from tests.chaos.runner import chaos
 
 SECONDS = 25.0
@@ -20,8 +20,10 @@ def test_no_promise_is_broken_while_random_faults_kill_freeze_and_isolate_all_co
     seed = int(os.environ.get("CHAOS_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
     print(f"seed {seed}: CHAOS_SEED={seed} plays this schedule again")
     with chaos(seed, 1, tmp_path, print) as played:
-        verdict = played.play(SECONDS)
-    print(verdict)
-    names = dict.fromkeys(line.partition(": ")[0] for line in verdict.wrong)
-    assert not verdict.wrong, "\n".join([f"seed {seed}", *verdict.wrong, *told(list(names)[:3], tmp_path)])
-    assert verdict.begun > 0
+        result = played.play(SECONDS)
+    print(result)
+    names = dict.fromkeys(line.partition(": ")[0] for line in result.violations)
+    assert not result.violations, "\n".join(
+        [f"seed {seed}", *result.violations, *read_evidence(list(names)[:3], tmp_path)]
+    )
+    assert result.begun > 0

@@ -11,7 +11,7 @@ RUN_S = 600.0
 
 
 def held(mb: Callable[[float], float], *, since_s: float = 0, until_s: float = RUN_S) -> Memory:
-    """Return the samples of a part that held so much at each second of its life."""
+    """Return the samples of a component whose memory over time is given by `mb`."""
     memory = Memory()
     for number in range(int((until_s - since_s) / SAMPLE_EVERY_S)):
         at_s = since_s + number * SAMPLE_EVERY_S

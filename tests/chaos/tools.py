@@ -32,19 +32,19 @@ PORT = "CHAOS_OUTSIDE"
 LANES = ("chaos", "slow")
 LEASE = "4s"
 LONG_LEASE = "20s"
-SETTLES = f"{int(LATEST_S * 2_500)}ms"  # a request's effect, and what a busy machine adds
+SETTLES = f"{int(LATEST_S * 2_500)}ms"  # the slowest request, plus a margin for a busy machine
 
 
-class Unavailable(Exception):  # noqa: N818 - what the remote did
+class Unavailable(Exception):  # noqa: N818
     """The service reports that it did nothing."""
 
 
-class Refused(Exception):  # noqa: N818 - what the remote did
+class Refused(Exception):  # noqa: N818
     """The service reports that it did nothing and that a retry will not help."""
 
 
 async def ask(act: Act, workflow: str, kind: str, key: str = "") -> dict[str, Any]:
-    """Ask a remote. Raises Unavailable, or OSError where nobody knows what happened."""
+    """Send a request. Raises Unavailable if it had no effect, or OSError if its outcome is unknown."""
     reader, writer = await asyncio.open_connection("127.0.0.1", int(os.environ[PORT]))
     try:
         writer.write(_request(act, workflow, kind, key))
@@ -53,8 +53,8 @@ async def ask(act: Act, workflow: str, kind: str, key: str = "") -> dict[str, An
         writer.close()
 
 
-def ask_plainly(act: Act, workflow: str, kind: str, key: str = "") -> dict[str, Any]:
-    """As `ask`, for plain functions."""
+def ask_sync(act: Act, workflow: str, kind: str, key: str = "") -> dict[str, Any]:
+    """Send a request like `ask`, but synchronously."""
     with socket.create_connection(("127.0.0.1", int(os.environ[PORT])), timeout=30) as connection:
         connection.sendall(_request(act, workflow, kind, key))
         with connection.makefile("rb") as lines:
@@ -67,7 +67,7 @@ def _request(act: Act, workflow: str, kind: str, key: str) -> bytes:
 
 def _answer(line: bytes) -> dict[str, Any]:
     if not line.endswith(b"\n"):
-        raise ConnectionResetError("the remote has closed the connection")
+        raise ConnectionResetError("the service has closed the connection")
     found: dict[str, Any] = json.loads(line)
     if "error" in found:
         raise Unavailable(found["error"])
@@ -125,7 +125,7 @@ async def plain(workflow: str, built_on: str, *, key: str = KEY) -> str:
     attempts=30, backoff="200ms", backoff_cap="2s",
 )  # fmt: skip
 def undo_plain(workflow: str) -> None:
-    ask_plainly(Act.UNDO, workflow, "plain")
+    ask_sync(Act.UNDO, workflow, "plain")
 
 
 @plain.probe(settles_in=SETTLES, lease=LEASE, attempts=30, backoff="200ms", backoff_cap="2s")
@@ -166,25 +166,25 @@ async def blind(workflow: str, built_on: str) -> str:
     attempts=30, backoff="200ms", backoff_cap="2s",
 )  # fmt: skip
 def undo_blind(workflow: str) -> None:
-    ask_plainly(Act.UNDO, workflow, "blind")
+    ask_sync(Act.UNDO, workflow, "blind")
 
 
 @irreversible("chaos.final", refused_by=(Unavailable,), idempotency="neither", lease=LONG_LEASE, settles_in=SETTLES)
 async def final(workflow: str) -> str:
-    """Waits until the fold has seen its intent; a busy one may take seconds, so its lease is long."""
+    """Make an irreversible call. Its lease is long, because it first waits for a processor that may be busy."""
     return str((await ask(Act.DO, workflow, "final"))["effect"])
 
 
 @compensable("chaos.last", refused_by=(Refused,), idempotency="key", lease=LEASE, settles_in=SETTLES)
 async def last(workflow: str, refuses: bool, *, key: str = KEY) -> None:
-    """The last call of an agent: it makes nothing, and may be refused for good."""
+    """Make an agent's last call, which has no effect and may be rejected permanently."""
     if refuses:
         raise Refused(workflow)
 
 
 @last.undo(arguments=OF_WORKFLOW, idempotency="natural", lease=LEASE, commutes=True, attempts=30)
 async def undo_last(workflow: str) -> None:
-    """There is nothing of it in the world."""
+    """Do nothing, because the call has no effect."""
 
 
 TOOLS = {"keyed": keyed, "natural": natural, "plain": plain, "blind": blind, "record": record}
@@ -193,10 +193,10 @@ TOOLS = {"keyed": keyed, "natural": natural, "plain": plain, "blind": blind, "re
 async def _was_done(step: Step, kind: str) -> Present | Absent:
     effect = (await ask(Act.IS_DONE, step.input["workflow"], kind, step.key))["effect"]
     if effect is None:
-        return Absent(evidence="the remote knows no such reference")
+        return Absent(evidence="the service knows no such reference")
     return Present(output=effect, evidence=f"it has the reference {step.key}")
 
 
 async def _is_undone(workflow: str, kind: str) -> Undone | StillThere | Unknown:
     answer = await ask(Act.IS_UNDONE, workflow, kind)
-    return Undone(evidence="none stands") if answer["undone"] else StillThere(evidence="it stands")
+    return Undone(evidence="no effect remains") if answer["undone"] else StillThere(evidence="the effect remains")

@@ -25,7 +25,7 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 
 CLOSED = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 GOING_ON = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED})
-FIRST = 0  # the topics of a run are its own: nothing of them is older
+FIRST = 0  # each run has new topics
 
 Fact = TypeVar("Fact")
 
@@ -35,8 +35,8 @@ class TopicWatcher:
     """The contents of the topics. `settings` point to the internal listener. Events stay encoded, as few are read."""
 
     settings: KafkaSettings
-    facts: dict[str, list[Record]] = field(default_factory=lambda: defaultdict(list))
-    echoes: dict[str, WorkflowEcho] = field(default_factory=dict)
+    events: dict[str, list[Record]] = field(default_factory=lambda: defaultdict(list))
+    statuses: dict[str, WorkflowEcho] = field(default_factory=dict)
     incidents: dict[str, Incident] = field(default_factory=dict)
     dead_letters: int = 0
     last_heard_s: float = field(default_factory=time.monotonic)
@@ -57,20 +57,20 @@ class TopicWatcher:
     def counts(self) -> tuple[int, int, int]:
         """Return how many workflows began, are closed, and are open with an open incident."""
         with self._lock:
-            closed = sum(self._is_closed(name) for name in self.echoes)
+            closed = sum(self._is_closed(name) for name in self.statuses)
             waiting = {incident.workflow_id for incident in self._open()}
-            waiting = {name for name in waiting if name in self.echoes and not self._is_closed(name)}
-            return len(self.facts), closed, len(waiting)
+            waiting = {name for name in waiting if name in self.statuses and not self._is_closed(name)}
+            return len(self.events), closed, len(waiting)
 
     def hanging(self) -> list[str]:
-        """Return the workflows that are neither closed nor wait for a person, and those that machines are at."""
+        """Return the open workflows that have no incident or still have undos in progress."""
         with self._lock:
             waiting = {incident.workflow_id for incident in self._open()}
-            open_ones = [name for name in self.facts if not self._is_closed(name) and self._was_begun(name)]
-            return [name for name in open_ones if name not in waiting or self._is_unwinding(name)]
+            open_ones = [name for name in self.events if not self._is_closed(name) and self._was_begun(name)]
+            return [name for name in open_ones if name not in waiting or self._is_in_partial_rollback(name)]
 
     def quiet_s(self) -> float:
-        """Return for how long nothing was written."""
+        """Return the time since the last record."""
         return time.monotonic() - self.last_heard_s
 
     def open_incidents(self) -> list[Incident]:
@@ -78,10 +78,7 @@ class TopicWatcher:
             return self._open()
 
     def lag(self) -> int | None:
-        """Return how many records are not committed: of the ledger by processors, of commands by compensators.
-
-        None where the brokers do not say.
-        """
+        """Return the total consumer lag of processors and compensators, or None if the brokers do not answer."""
         topics = self.settings.topics
         groups = {"amends-processor": topics.ledger}
         groups |= {lane_consumer_group(self.settings, lane): topics.undo(lane) for lane in self.settings.lanes}
@@ -104,18 +101,18 @@ class TopicWatcher:
         return [incident for incident in self.incidents.values() if incident.state is IncidentState.OPEN]
 
     def _is_closed(self, name: str) -> bool:
-        return name in self.echoes and self.echoes[name].phase in CLOSED and not self._is_unwinding(name)
+        return name in self.statuses and self.statuses[name].phase in CLOSED and not self._is_in_partial_rollback(name)
 
     def _was_begun(self, name: str) -> bool:
-        """Whether there is more of it than what its parent asks of a child that was never begun."""
-        if name in self.echoes or parent_of(name) is None:
+        """Whether a workflow has started, as opposed to having only its parent's requests."""
+        if name in self.statuses or parent_of(name) is None:
             return True
-        return any(not is_asked_by_parent(decode(record.value or b"")) for record in self.facts[name])
+        return any(not is_asked_by_parent(decode(record.value or b"")) for record in self.events[name])
 
-    def _is_unwinding(self, name: str) -> bool:
-        """Whether a workflow undoes something and was not turned: of those that were, the echo tells no progress."""
-        echo = self.echoes.get(name)
-        return echo is not None and echo.phase in GOING_ON and echo.open_undos > 0
+    def _is_in_partial_rollback(self, name: str) -> bool:
+        """Whether a partial rollback is in progress. Status records do not show the progress of a full one."""
+        status = self.statuses.get(name)
+        return status is not None and status.phase in GOING_ON and status.open_undos > 0
 
     def _run(self) -> None:
         topics = self.settings.topics
@@ -133,7 +130,7 @@ class TopicWatcher:
                         for record in consumer.poll_batch(200).records:
                             partitions[TopicPartition(record.topic, record.partition)] = record.offset + 1
                             self._take(record)
-            except KafkaFault as fault:  # of the watch's own connection: it begins again where it was
+            except KafkaFault as fault:  # the watcher's own connection failed, so it resumes at its last offsets
                 self.failures.append(str(fault))
                 time.sleep(1)
 
@@ -143,7 +140,7 @@ class TopicWatcher:
         with self._lock:
             if record.topic == topics.ledger:
                 if not (record.key or b"").startswith((LANE_REPORT_PREFIX, LOOKUP_KEY)):  # they belong to no workflow
-                    self.facts[(record.key or b"").decode(errors="replace")].append(record)
+                    self.events[(record.key or b"").decode(errors="replace")].append(record)
             elif record.topic == topics.ledger_dead_letters:
                 self.failures.append(f"an unreadable record: {record.headers}")
             elif record.topic not in (topics.workflows, topics.incidents):
@@ -160,6 +157,6 @@ class TopicWatcher:
         if isinstance(found, Incident):
             self.incidents[found.incident_id] = found
         elif isinstance(found, WorkflowEcho):
-            known = self.echoes.get(found.workflow_id)
+            known = self.statuses.get(found.workflow_id)
             if known is None or found.folded_to >= known.folded_to:
-                self.echoes[found.workflow_id] = found
+                self.statuses[found.workflow_id] = found

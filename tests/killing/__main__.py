@@ -61,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def play_all(played: KillRunner, plans: Sequence[Plan], at_once: int, folder: Path, *, told: bool = False) -> list[Run]:
-    """Play all, print each; return those that failed."""
+    """Run and print all plans, and return the failed runs."""
     runs: list[Run] = []
     with ThreadPoolExecutor(at_once) as pool:
         for done in as_completed([pool.submit(played.play, plan) for plan in plans]):
@@ -77,13 +77,13 @@ def play_all(played: KillRunner, plans: Sequence[Plan], at_once: int, folder: Pa
         played.judge(run, world)
         for problem in run.problems[known:]:
             print(f"  seed {run.plan.seed}, in the final check: {problem}")
-    for stray in played.strays():
-        print(f"  belongs to no order: {stray}")
+    for orphan in played.orphan_effects():
+        print(f"  belongs to no order: {orphan}")
     for crash in played.stage.crashed:
         print(crash)
     (folder / "timeline").write_text("\n".join(played.lines) + "\n")
-    fallen, planned = played.fallen()
-    print(f"{fallen} of {planned} faults fired; the others targeted calls that were never made")
+    fired, planned = played.fired()
+    print(f"{fired} of {planned} faults fired; the others targeted calls that were never made")
     failed = [run for run in runs if run.problems]
     for run in failed:
         write_evidence(played, run, folder)

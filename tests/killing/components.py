@@ -24,15 +24,15 @@ PROCESSORS, COMPENSATORS = 2, 2
 
 @dataclass
 class Components:
-    """The running components. Thread-safe. `told` receives a log line for everything that happens."""
+    """The running components. Thread-safe. `log` receives a log line for everything that happens."""
 
     parts: ManagedProcesses
-    told: Callable[[str], None]
+    log: Callable[[str], None]
     module: str = "amends.local.story.tools"
     lanes: tuple[str, ...] = LANES
     processors_wanted: int = PROCESSORS
     compensators_wanted: int = COMPENSATORS
-    excused: frozenset[int] = frozenset()  # exit codes of parts that end by themselves, and may
+    excused: frozenset[int] = frozenset()  # exit codes that do not count as a crash
     processors: list[ManagedProcess] = field(default_factory=list)
     compensators: list[ManagedProcess] = field(default_factory=list)
     frozen: set[str] = field(default_factory=set)
@@ -47,37 +47,37 @@ class Components:
         """Start all and wait until they answer. Raises ServerUnavailable."""
         ports = [self._start_processor() for _ in range(self.processors_wanted)]
         ports += [self._start_compensator() for _ in range(self.compensators_wanted)]
-        for part, port in zip((*self.processors, *self.compensators), ports, strict=True):
+        for component, port in zip((*self.processors, *self.compensators), ports, strict=True):
             ready = functools.partial(answers, port)
-            if not wait_for(ready, alive=functools.partial(_runs, part), deadline_ms=READY_DEADLINE_MS):
-                raise ServerUnavailable(f"{part.name} did not start:\n{part.log_tail()}")
+            if not wait_for(ready, alive=functools.partial(_runs, component), deadline_ms=READY_DEADLINE_MS):
+                raise ServerUnavailable(f"{component.name} did not start:\n{component.log_tail()}")
 
     def groups(self) -> tuple[list[ManagedProcess], ...]:
-        """Return who runs, by what they are."""
+        """Return the running processes, grouped by role."""
         return (self.processors, self.compensators)
 
-    def everybody(self) -> list[ManagedProcess]:
-        """Return who runs."""
-        return [part for among in self.groups() for part in among]
+    def running(self) -> list[ManagedProcess]:
+        """Return all running processes."""
+        return [component for among in self.groups() for component in among]
 
-    def kill(self, part: ManagedProcess) -> None:
-        """SIGKILL a part and start another in its place."""
+    def kill(self, component: ManagedProcess) -> None:
+        """SIGKILL a component and start another in its place."""
         with self._lock:
-            if not self._leaves(part):
+            if not self._leaves(component):
                 return
-            part.kill()
-            self.told(f"SIGKILL to {part.name}")
-            self._replace(part)
+            component.kill()
+            self.log(f"SIGKILL to {component.name}")
+            self._replace(component)
 
-    def retire(self, part: ManagedProcess) -> None:
-        """SIGTERM a part, as when a new release is rolled out; another is started in its place at once."""
+    def retire(self, component: ManagedProcess) -> None:
+        """SIGTERM a component, as when a new release is rolled out; another is started in its place at once."""
         with self._lock:
-            if part.name in self.frozen or not self._leaves(part):
+            if component.name in self.frozen or not self._leaves(component):
                 return
-            part.child.process.send_signal(signal.SIGTERM)
-            self.told(f"SIGTERM to {part.name}")
-            self._retired.append(part)
-            self._replace(part)
+            component.child.process.send_signal(signal.SIGTERM)
+            self.log(f"SIGTERM to {component.name}")
+            self._retired.append(component)
+            self._replace(component)
 
     def kill_processor(self, chance: int) -> None:
         with self._lock:
@@ -87,95 +87,95 @@ class Components:
         with self._lock:
             self.freeze(self.processors[chance % len(self.processors)], for_ms)
 
-    def freeze(self, part: ManagedProcess, for_ms: int) -> None:
-        """SIGSTOP a part with its children; it is woken `for_ms` later, from a thread."""
+    def freeze(self, component: ManagedProcess, for_ms: int) -> None:
+        """SIGSTOP a component with its children; it is woken `for_ms` later, from a thread."""
         with self._lock:
-            if part.name in self.frozen or not part.child.alive:
+            if component.name in self.frozen or not component.child.alive:
                 return
-            self.frozen.add(part.name)
-            self._were_frozen.add(part.name)
-            signal_tree(part.pid, signal.SIGSTOP)
-            self.told(f"SIGSTOP to {part.name}, for {for_ms / 1000:.0f} s")
-            timer = threading.Timer(for_ms / 1000, self._wake, (part,))
+            self.frozen.add(component.name)
+            self._were_frozen.add(component.name)
+            signal_tree(component.pid, signal.SIGSTOP)
+            self.log(f"SIGSTOP to {component.name}, for {for_ms / 1000:.0f} s")
+            timer = threading.Timer(for_ms / 1000, self._wake, (component,))
             timer.daemon = True
             self._timers.append(timer)
             timer.start()
 
     def look(self) -> None:
-        """Replace what ended by itself, and note it."""
+        """Replace the processes that have exited, and record crashes."""
         with self._lock:
-            for part in self.parts.dead(self.everybody()):
-                code = part.child.exit_code
-                thawed = "after it was frozen" if part.name in self._were_frozen else "NEVER FROZEN"
-                self.told(f"{part.name} ended by itself with {code} ({thawed})")
-                if part.name not in self._were_frozen and not self._may_end(part, code):
-                    self.crashed.append(f"{part.name} ended by itself with {code}:\n{part.log_tail()}")
-                    self.told(f"its last words: {part.log_tail(3)}")
-                self._leaves(part)
-                self._replace(part)
-            for part in self.parts.dead(self._retired):
-                self._retired.remove(part)
-                code = part.child.exit_code
-                unheard = code == -signal.SIGTERM  # told while it was starting: who is up ends with 0
-                if code != 0 and not unheard and not self._may_end(part, code):
-                    self.crashed.append(f"{part.name}, told to end, ended with {code}:\n{part.log_tail()}")
+            for component in self.parts.dead(self.running()):
+                code = component.child.exit_code
+                thawed = "after it was frozen" if component.name in self._were_frozen else "NEVER FROZEN"
+                self.log(f"{component.name} ended by itself with {code} ({thawed})")
+                if component.name not in self._were_frozen and not self._may_end(component, code):
+                    self.crashed.append(f"{component.name} ended by itself with {code}:\n{component.log_tail()}")
+                    self.log(f"the end of its log: {component.log_tail(3)}")
+                self._leaves(component)
+                self._replace(component)
+            for component in self.parts.dead(self._retired):
+                self._retired.remove(component)
+                code = component.child.exit_code
+                unheard = code == -signal.SIGTERM  # it was still starting; a running component exits with 0
+                if code != 0 and not unheard and not self._may_end(component, code):
+                    self.crashed.append(f"{component.name} exited with {code} after SIGTERM:\n{component.log_tail()}")
 
-    def _may_end(self, part: ManagedProcess, code: int | None) -> bool:
-        """Whether a part may end with `code`, by itself or told to end."""
+    def _may_end(self, component: ManagedProcess, code: int | None) -> bool:
+        """Whether this exit does not count as a crash."""
         return code in self.excused
 
     def stop(self) -> None:
-        """Wake whoever is frozen and stop all."""
+        """Resume the paused processes, and stop all processes."""
         for timer in self._timers:
             timer.cancel()
         with self._lock:
-            for part in self.everybody():
-                if part.name in self.frozen:
-                    self._wake(part)
+            for component in self.running():
+                if component.name in self.frozen:
+                    self._wake(component)
         self.parts.stop()
 
     def await_awake(self) -> None:
-        """Block until nobody is frozen."""
+        """Block until no process is paused."""
         while True:
             with self._lock:
                 if not self.frozen:
                     return
             time.sleep(0.1)
 
-    def _wake(self, part: ManagedProcess) -> None:
+    def _wake(self, component: ManagedProcess) -> None:
         with self._lock:
-            self.frozen.discard(part.name)
-            signal_tree(part.pid, signal.SIGCONT)
-            self.told(f"SIGCONT to {part.name}")
+            self.frozen.discard(component.name)
+            signal_tree(component.pid, signal.SIGCONT)
+            self.log(f"SIGCONT to {component.name}")
 
-    def _leaves(self, part: ManagedProcess) -> bool:
-        """Take a part off the list; return whether it was on one."""
+    def _leaves(self, component: ManagedProcess) -> bool:
+        """Take a component off the list; return whether it was on one."""
         for among in self.groups():
-            if part in among:
-                among.remove(part)
-                self.frozen.discard(part.name)
+            if component in among:
+                among.remove(component)
+                self.frozen.discard(component.name)
                 return True
         return False
 
-    def _replace(self, part: ManagedProcess) -> None:
-        if part.name.startswith("processor"):
+    def _replace(self, component: ManagedProcess) -> None:
+        if component.name.startswith("processor"):
             self._start_processor()
         else:
             self._start_compensator()
 
     def _start_processor(self) -> int:
-        return self._start_part("processor", self.processors)
+        return self._start_component("processor", self.processors)
 
     def _start_compensator(self) -> int:
         lanes = [argument for lane in self.lanes for argument in ("--lane", lane)]
-        return self._start_part("compensator", self.compensators, self.module, *lanes)
+        return self._start_component("compensator", self.compensators, self.module, *lanes)
 
-    def _start_part(self, what: str, among: list[ManagedProcess], *arguments: str) -> int:
+    def _start_component(self, what: str, among: list[ManagedProcess], *arguments: str) -> int:
         self._count += 1
         port = free_port()
-        part = self.parts.amends(f"{what}-{self._count}", what, *arguments, "--health-port", str(port))
-        among.append(part)
-        self.told(f"started {part.name} (pid {part.pid})")
+        component = self.parts.amends(f"{what}-{self._count}", what, *arguments, "--health-port", str(port))
+        among.append(component)
+        self.log(f"started {component.name} (pid {component.pid})")
         return port
 
 
@@ -192,5 +192,5 @@ def _process_tree(pid: int) -> Iterator[psutil.Process]:
         yield from [process, *process.children(recursive=True)]
 
 
-def _runs(part: ManagedProcess) -> bool:
-    return part.child.alive
+def _runs(component: ManagedProcess) -> bool:
+    return component.child.alive

@@ -12,15 +12,15 @@ from amends.local.supervision.components import AMENDS
 
 
 def write_evidence(played: KillRunner, run: Run, folder: Path) -> None:
-    """Put what is known of a failed run into `folder`: its time line, its facts, the world."""
+    """Save a failed run's timeline, events and effects in `folder`."""
     (folder / f"{run.order}.timeline").write_text("\n".join(run.lines) + "\n")
     world = [str(thing) for thing in played.outside.world() if thing.order == run.order]
     (folder / f"{run.order}.world").write_text("\n".join(world) + "\n")
-    write_story(run.order, folder, played.parts.environment)
+    write_workflow(run.order, folder, played.parts.environment)
 
 
-def write_story(workflow: str, folder: Path, environment: Mapping[str, str]) -> None:
-    """Put what the commands of `amends` say of a workflow into `folder`: what became of it, and its facts."""
+def write_workflow(workflow: str, folder: Path, environment: Mapping[str, str]) -> None:
+    """Save a workflow's status and events, as the CLI prints them, in `folder`."""
     asked = {
         "show": ["workflows", "show", workflow],
         "facts": ["ledger", "dump", "--workflow", workflow],

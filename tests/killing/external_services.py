@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from tests.killing.fault_proxy import Orders, make_gate
+from tests.killing.fault_proxy import Orders, make_proxy
 
 from amends.local.scenarios.services import PAYMENTS, SHIPPING, WAREHOUSE, DemoServices
 
@@ -21,8 +21,8 @@ class FaultProxies:
 
 
 @contextlib.contextmanager
-def gates(outside: DemoServices) -> Iterator[FaultProxies]:
-    """Have a gate before each service for the length of a block."""
+def fault_proxies(outside: DemoServices) -> Iterator[FaultProxies]:
+    """Run a fault proxy in front of each service during the block."""
     orders = Orders(lambda order, strike, port: False)
     addresses, servers = {}, []
     upstream = {
@@ -31,7 +31,7 @@ def gates(outside: DemoServices) -> Iterator[FaultProxies]:
         SHIPPING: outside.addresses.shipping,
     }
     for name, address in upstream.items():
-        server = make_gate(address, orders, stripe=name == PAYMENTS)
+        server = make_proxy(address, orders, stripe=name == PAYMENTS)
         servers.append(server)
         addresses[name] = f"http://127.0.0.1:{server.server_address[1]}"
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()

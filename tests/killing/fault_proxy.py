@@ -44,7 +44,7 @@ class Orders:
             self._owners[order] = order
 
     def left(self, order: str) -> list[Strike]:
-        """Return the strikes that have not fallen."""
+        """Return the faults that have not fired."""
         with self._lock:
             return list(self._left[order])
 
@@ -62,7 +62,7 @@ class Orders:
         return call == REFUSED_CALL and order in self._plans and self._plans[order].refused
 
     def strike(self, order: str, call: str, moment: Moment, port: int) -> bool:
-        """Let fall what is planned for here; return whether the caller is gone."""
+        """Fire the faults that are planned for this point, and return whether the caller is gone."""
         with self._lock:
             left = self._left.get(order, [])
             now = [strike for strike in left if strike.call.name == call and strike.moment is moment]
@@ -72,8 +72,8 @@ class Orders:
         return any(gone)
 
 
-def make_gate(upstream: str, orders: Orders, *, stripe: bool) -> ThreadingHTTPServer:
-    """Return a gate before `upstream` (http://host:port) on 127.0.0.1; the caller runs and closes it."""
+def make_proxy(upstream: str, orders: Orders, *, stripe: bool) -> ThreadingHTTPServer:
+    """Return a fault proxy on 127.0.0.1 for `upstream` (http://host:port). The caller runs and closes it."""
 
     class Handler(ForwardingHandler):
         target = urlsplit(upstream).netloc
@@ -113,5 +113,5 @@ def _identity(body: bytes) -> str:
 
 
 def pause(strike: Strike) -> None:
-    """Wait as long as the strike says that its victim lives on after the answer."""
+    """Wait for the planned delay between the response and the fault."""
     time.sleep(strike.delay_ms / 1000)

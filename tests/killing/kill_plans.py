@@ -15,9 +15,9 @@ from typing import assert_never
 from amends.local.scenarios.definitions import BACKWARD, FORWARD, SEQUENCE, RemoteCall
 from amends.local.story.audit import ExpectedState, Kind
 
-# Longer than the lease of an agent (3 s), of a call or an undo (4 s), and the session of a part (6 s). The one who is
-# struck is inside a call, its request under way. A neighbour in the same compensator may be between its look at the
-# clock and its send just then: the timer of its lease kills it in its sleep, or a refund would show it.
+# Longer than an agent's lease (3 s), a call's or undo's lease (4 s), and a consumer's session (6 s). The target has
+# already sent its request, but another undo in the same compensator may be between its clock check and its send.
+# That undo's lease timer must kill the paused process, or a second refund would appear.
 FROZEN_MS = 9_000
 ANSWERED_WITHIN_MS = 30
 
@@ -99,7 +99,7 @@ class AgentExit(StrEnum):
     """How the agent ended, according to its output and exit code."""
 
     SUCCEEDED = "succeeded"
-    UNCERTAIN = "ended well, without the fold's word"
+    UNCERTAIN = "finished without the processor's confirmation"
     REFUSED = "refused at the last call"
     FAILED = "gave up"
     KILLED = "killed"
@@ -110,13 +110,13 @@ CLEARED: Mapping[Kind, ExpectedState] = dict.fromkeys(SEQUENCE, "undone or never
 
 
 def allowed(plan: Plan, agent_exit: AgentExit) -> list[Mapping[Kind, ExpectedState]]:
-    """Return what may have become of the order: one of these, whole."""
+    """Return the acceptable outcomes. The order must match one of them completely."""
     match agent_exit:
         case AgentExit.SUCCEEDED:
             return [ALL_IN_EFFECT]
         case AgentExit.UNCERTAIN:
             return [ALL_IN_EFFECT, CLEARED]
-        case AgentExit.FAILED:  # woken in a turned workflow, or the ledger did not answer it in time
+        case AgentExit.FAILED:  # it resumed after a rollback, or the ledger timed out
             return [CLEARED]
         case AgentExit.REFUSED:
             return [_undone(len(SEQUENCE) - 1)]
@@ -130,7 +130,7 @@ def _after_a_kill(plan: Plan) -> list[Mapping[Kind, ExpectedState]]:
     index = SEQUENCE.index(at.call.kind)
     # A call that was cut before its effect may be made, and undone, when it is sent again with its key.
     undone = _undone(index if at.moment is Moment.BEFORE else index + 1)
-    # In the moment between an answer and death, even the rest of the calls may be made and success be claimed.
+    # Between the response and the kill, the agent may even finish its calls and report success.
     claimed = at.moment is Moment.ANSWERED
     return [undone, ALL_IN_EFFECT] if claimed else [undone]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 from tests.killing.components import Components, signal_tree
-from tests.killing.external_services import FaultProxies, gates
+from tests.killing.external_services import FaultProxies, fault_proxies
 from tests.killing.fault_proxy import pause
 from tests.killing.kill_plans import FROZEN_MS, Act, AgentExit, Plan, Strike, allowed
 from tests.killing.late_calls import LateCallListener
@@ -67,7 +67,7 @@ class KillRunner:
         outside: DemoServices,
         parts: ManagedProcesses,
         method: str,
-        gates: FaultProxies,
+        proxies: FaultProxies,
         stage: Components | None = None,
     ) -> None:
         self.settings = settings
@@ -75,10 +75,10 @@ class KillRunner:
         self.method = method
         self.parts = parts
         self.runs: dict[str, Run] = {}
-        self.stage = stage or Components(parts, self._tell)
-        self.stage.told = self._tell
+        self.stage = stage or Components(parts, self._log)
+        self.stage.log = self._log
         self.listener = LateCallListener(settings, self._heard)
-        self.orders = gates.orders
+        self.orders = proxies.orders
         self.orders.hit = self._hit
         self.lines: list[str] = []
         self._registry = redis.Redis.from_url(redis_url)
@@ -100,13 +100,13 @@ class KillRunner:
         self.listener.stop()
 
     def play(self, plan: Plan) -> Run:
-        """Play one run to its end and judge it. Blocks."""
+        """Execute one run to its end, and check it."""
         run = Run(plan, f"order-{plan.seed}-{self._tag}")
         self.runs[run.order] = run
         self.orders.add(run.order, plan)
         arguments = [run.order, "--payment-method", self.method]
         run.agent = self.parts_of(run).python(
-            f"agent-{run.order}", "amends.local.story.agent", *arguments, on_line=lambda line: self._tell(line, run)
+            f"agent-{run.order}", "amends.local.story.agent", *arguments, on_line=lambda line: self._log(line, run)
         )
         run.agent_exit = self._await_agent(run, run.agent)
         self._await_closed(run)
@@ -115,11 +115,11 @@ class KillRunner:
         return run
 
     def parts_of(self, run: Run) -> ManagedProcesses:
-        """Return those of which the agent of a run is to be."""
+        """Return the process group in which to start a run's agent."""
         return self.parts
 
     def judge(self, run: Run, world: list[ServiceEffect]) -> None:
-        """Add what is wrong with the world of this run, and what nobody should have been asked about."""
+        """Add wrong effects, false reports and unnecessary incidents to the run's problems."""
         assert run.agent_exit is not None
         things = [thing for thing in world if thing.order == run.order]
         verdicts = [audit_effects(things, {run.order: wanted}) for wanted in allowed(run.plan, run.agent_exit)]
@@ -127,16 +127,16 @@ class KillRunner:
         if run.agent_exit is AgentExit.SUCCEEDED and run.phase not in ("", "SUCCEEDED", "FINISHING"):
             run.problems.append(f"the agent was told of a success, and the workflow is {run.phase}")
         for incident in self.listener.ask(lambda narrator: narrator.open_incidents(run.order)):
-            told = f"an incident that no one needs: {incident.summary}"
-            run.problems += [told] if told not in run.problems else []
+            problem = f"unnecessary incident: {incident.summary}"
+            run.problems += [problem] if problem not in run.problems else []
 
-    def fallen(self) -> tuple[int, int]:
-        """Return how many strikes fell, of how many: some calls are never made."""
+    def fired(self) -> tuple[int, int]:
+        """Return how many faults fired, and how many were planned."""
         planned = sum(len(run.plan.strikes) for run in self.runs.values())
         return planned - sum(len(self.orders.left(order)) for order in self.runs), planned
 
-    def strays(self) -> list[ServiceEffect]:
-        """Return what was done for nobody's order."""
+    def orphan_effects(self) -> list[ServiceEffect]:
+        """Return the effects that belong to no order."""
         return [thing for thing in self.outside.world() if thing.order not in self.runs]
 
     def _await_agent(self, run: Run, agent: ManagedProcess) -> AgentExit:
@@ -152,7 +152,7 @@ class KillRunner:
         if code == REFUSED_EXIT:
             return AgentExit.REFUSED
         if code != 0:
-            self._tell(f"the agent ended with {code}", run)
+            self._log(f"the agent ended with {code}", run)
             return AgentExit.FAILED
         return AgentExit.SUCCEEDED if any("finishes: Succeeded" in line for line in run.lines) else AgentExit.UNCERTAIN
 
@@ -177,7 +177,7 @@ class KillRunner:
         return any(thing.order == run.order and thing.is_in_effect for thing in self.outside.world())
 
     def _stands_still(self, run: Run) -> bool:
-        """Whether an open incident has stood for half the deadline: it may still be closed by a late fact."""
+        """Whether half the deadline has passed. Until then, a late event may still close an incident."""
         return time.monotonic() - run.begun_s > CLOSED_DEADLINE_S / 2
 
     # --- strikes ------------------------------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class KillRunner:
     def _hit(self, order: str, strike: Strike, port: int) -> bool:
         run = self.runs[order]
         pause(strike)
-        self._tell(f"STRIKE: {strike}", run)
+        self._log(f"STRIKE: {strike}", run)
         match strike.act:
             case Act.FLUSH_REGISTRY:
                 self._registry.flushall()
@@ -205,10 +205,10 @@ class KillRunner:
             run.killed = run.agent.child.alive
             run.agent.kill()
             return True
-        part = self._compensator(run, port)
-        if part is not None:
-            self._tell(f"it is {part.name}", run)
-            self.stage.kill(part)
+        component = self._compensator(run, port)
+        if component is not None:
+            self._log(f"target: {component.name}", run)
+            self.stage.kill(component)
         return True
 
     def _freeze_caller(self, run: Run, strike: Strike, port: int) -> bool:
@@ -218,21 +218,24 @@ class KillRunner:
             signal_tree(pid, signal.SIGSTOP)
             threading.Timer(FROZEN_MS / 1000, signal_tree, (pid, signal.SIGCONT)).start()
             return False
-        part = self._compensator(run, port)
-        if part is not None:
-            self._tell(f"it is {part.name}", run)
-            self.stage.freeze(part, FROZEN_MS)
-        return part is None
+        component = self._compensator(run, port)
+        if component is not None:
+            self._log(f"target: {component.name}", run)
+            self.stage.freeze(component, FROZEN_MS)
+        return component is None
 
     def _compensator(self, run: Run, port: int) -> ManagedProcess | None:
-        """Return who calls. The call of one who is gone is not to be passed on: the search may have held it for longer
-        than its remote has to settle (A1), and it would land behind the next attempt."""
+        """Return the compensator that calls from this port, or None if it has gone.
+
+        In that case, do not forward its call. The search may have delayed it for longer than assumption A1 allows, so
+        it could land after the next attempt.
+        """
         found = find_port_owner(port, list(self.stage.compensators))
         if found is None:
-            self._tell("its caller is gone already", run)
+            self._log("its caller is gone already", run)
         return found
 
-    # --- what happens -------------------------------------------------------------------------------------------------
+    # --- the timeline -------------------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
         while not self._done.wait(0.2):
@@ -240,9 +243,9 @@ class KillRunner:
 
     def _heard(self, line: Line) -> None:
         run = self.runs.get(line.workflow_id)
-        self._tell(f"{line.who:12} {line.what}", run)
+        self._log(f"{line.who:12} {line.what}", run)
 
-    def _tell(self, what: str, run: Run | None = None) -> None:
+    def _log(self, what: str, run: Run | None = None) -> None:
         line = f"{time.monotonic() - self._begun_s:8.2f} s  {what}"
         if run is not None:
             run.lines.append(line)
@@ -251,10 +254,7 @@ class KillRunner:
 
 @contextlib.contextmanager
 def kill_runner(servers: Servers, folder: Path, engine: str = TRANSACTIONS) -> Iterator[KillRunner]:
-    """Have topics, services and parts for the length of a block; logs go to `folder`. Raises ServerUnavailable.
-
-    `engine`: the one of the processors.
-    """
+    """Provide topics, services and components during the block, with logs in `folder`. Raises ServerUnavailable."""
     settings = KafkaSettings(
         bootstrap_servers=servers.kafka.bootstrap_servers,
         topic_prefix=f"amends-killing-{uuid.uuid4().hex[:8]}",
@@ -262,7 +262,7 @@ def kill_runner(servers: Servers, folder: Path, engine: str = TRANSACTIONS) -> I
         partitions=8,
         replication_factor=1,
     )
-    with demo_services() as outside, gates(outside) as passed:
+    with demo_services() as outside, fault_proxies(outside) as passed:
         make_topics(settings, engine)
         variables = {**environment(settings, servers.redis.url), **passed.environment, **PATIENCE, ENGINE: engine}
         parts = ManagedProcesses(variables, folder)

@@ -35,5 +35,5 @@ def test_no_effect_is_left_or_repeated_when_faust_processors_are_killed_or_froze
     with kill_runner(Servers(kafka, own_redis), tmp_path, FAUST) as played:
         failed = play_all(played, plans, RUNS, tmp_path)
         assert [f"{run.order}, {run.plan}: {problem}" for run in failed for problem in run.problems] == []
-        assert played.strays() == []
+        assert played.orphan_effects() == []
         assert played.stage.crashed == []

@@ -12,41 +12,41 @@ from amends.schemas.serialization.codec import decode
 LATER_MS = 3_000
 
 
-def looked_at(fold: Partition, now_ms: int) -> list[object]:
-    """Return what the fold sends now, timers included."""
-    emissions = [*fold.timeouts(now_ms), *fold.outputs(now_ms)]
+def poll_output(machine: Partition, now_ms: int) -> list[object]:
+    """Return the records that the state machine sends now, including timeouts."""
+    emissions = [*machine.timeouts(now_ms), *machine.outputs(now_ms)]
     return [decode(e.value or b"") for e in emissions if not e.topic.startswith("dlq.amends.ledger")]
 
 
-def after(records: list[Appended], restored_before: int | None = None) -> tuple[Partition, list[object]]:
-    """Fold all records, looking after each; before that number, a crash right after a checkpoint."""
-    fold, kept, sent = partition(), dict[bytes, bytes | None](), list[object]()
+def replay(records: list[Appended], restored_before: int | None = None) -> tuple[Partition, list[object]]:
+    """Apply all records and collect the output, with a checkpoint and a crash before record `restored_before`."""
+    machine, kept, sent = partition(), dict[bytes, bytes | None](), list[object]()
     for number, record in enumerate(records):
         if number == restored_before:
-            kept.update(fold.changes())
-            fold = restored(kept, fold.folded_to)
-        fold.apply_record(record)
-        sent.extend(looked_at(fold, record.appended_at_ms))
+            kept.update(machine.changes())
+            machine = restored(kept, machine.folded_to)
+        machine.apply_record(record)
+        sent.extend(poll_output(machine, record.appended_at_ms))
     for round_ in range(1, 4):
-        sent.extend(looked_at(fold, records[-1].appended_at_ms + round_ * LATER_MS))
-    return fold, sent
+        sent.extend(poll_output(machine, records[-1].appended_at_ms + round_ * LATER_MS))
+    return machine, sent
 
 
 def restored(kept: dict[bytes, bytes | None], folded_to: int) -> Partition:
-    fold = partition()
+    machine = partition()
     for key, value in kept.items():
-        fold.restore(key, value)
-    fold.restored(folded_to)
-    return fold
+        machine.restore(key, value)
+    machine.restored(folded_to)
+    return machine
 
 
-def state_of(fold: Partition) -> tuple[object, ...]:
-    workflow = fold.workflow("w")
+def state_of(machine: Partition) -> tuple[object, ...]:
+    workflow = machine.workflow("w")
     return () if workflow is None else (workflow.header, tuple(workflow.steps))
 
 
 def decided(sent: list[object]) -> set[object]:
-    """Return what was sent, less when and as of what: a command may be repeated and refreshed."""
+    """Return the decisions in the output without their times and offsets, which differ when a command is repeated."""
     names: set[object] = set()
     for record in sent:
         match record:

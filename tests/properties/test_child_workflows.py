@@ -18,71 +18,71 @@ MOVES = 24
 
 
 class Play:
-    """One family, grown and disturbed by a seed."""
+    """A tree of workflows whose growth and faults come from a seed."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.cluster = ParentChildCluster(PartitionConfig(grace_ms=GRACE_MS))
         self.open: list[str] = ["root"]
         self.steps: dict[str, tuple[str, int]] = {}  # (workflow, order of its start)
         self.children: list[tuple[str, str, int]] = []  # (parent, child, order)
-        self.announced: dict[str, tuple[str, int]] = {}  # children whose STARTED is under way
+        self.announced: dict[str, tuple[str, int]] = {}  # children whose STARTED is in progress
         self.late_steps: dict[str, str] = {}
-        self.strangers: set[str] = set()
+        self.detached_steps: set[str] = set()
         self.cluster.start("root")
         self._order = 0
 
     def move(self) -> None:
-        moves = (self.step, self.child, self.announce, self.arrive, self.stranger, self.succeed, self.fail)
-        disturbances = (self.some, self.crash, self.late)
-        self.chance.choices((*moves, *disturbances), weights=(8, 4, 2, 1, 1, 3, 1, 4, 2, 1))[0]()
+        moves = (self.step, self.child, self.announce, self.arrive, self.detached, self.succeed, self.fail)
+        disturbances = (self.process_some, self.crash, self.expire_grace)
+        self.rng.choices((*moves, *disturbances), weights=(8, 4, 2, 1, 1, 3, 1, 4, 2, 1))[0]()
 
     def _next(self) -> int:
         self._order += 1
         return self._order
 
     def step(self) -> None:
-        id = self.chance.choice(self.open)
+        id = self.rng.choice(self.open)
         order = self._next()
         self.steps[f"s{order}"] = (id, order)
         self.cluster.did(id, f"s{order}", PAY)
 
     def child(self) -> None:
-        parent = self.chance.choice(self.open)
+        parent = self.rng.choice(self.open)
         order = self._next()
         self.cluster.child(parent, f"c{order}")
         self.children.append((parent, f"c{order}", order))
         self.open.append(f"c{order}")
 
     def announce(self) -> None:
-        """A child's STARTED is late."""
-        parent, order = self.chance.choice(self.open), self._next()
+        """Announce a child whose STARTED is delayed."""
+        parent, order = self.rng.choice(self.open), self._next()
         self.announced[f"c{order}"] = (parent, self.cluster.announce(parent, f"c{order}"))
         self.children.append((parent, f"c{order}", order))
 
     def arrive(self) -> None:
-        """A late STARTED is there, and with it a call, whatever became of the parent."""
+        """Deliver a delayed STARTED and one call, whatever the parent's state."""
         if not self.announced:
             return
-        id = self.chance.choice(sorted(self.announced))
+        id = self.rng.choice(sorted(self.announced))
         parent, at = self.announced.pop(id)
         self.cluster.start(id, parent=parent, announced=at)
         order = self._next()
         self.late_steps[f"s{order}"] = id
         self.cluster.did(id, f"s{order}", PAY)
 
-    def stranger(self) -> None:
-        parent, order = self.chance.choice(self.open), self._next()
+    def detached(self) -> None:
+        parent, order = self.rng.choice(self.open), self._next()
         self.cluster.announce(parent, f"d{order}", detached=True)
         self.cluster.start(f"d{order}")
         self.cluster.did(f"d{order}", f"s{order}", PAY)
-        self.strangers.add(f"s{order}")
+        self.detached_steps.add(f"s{order}")
 
     def _end(self) -> str | None:
         ends = [id for id in self.open if id != "root"]
         if not ends:
             return None
-        id = self.chance.choice(ends)
+        id = self.rng.choice(ends)
         self.open.remove(id)
         return id
 
@@ -93,34 +93,34 @@ class Play:
     def fail(self) -> None:
         if (id := self._end()) is not None:
             self.cluster.failed(id)
-            self._turn(id)
+            self._roll_back(id)
 
-    def _turn(self, id: str) -> None:
-        """What a turned workflow has as children makes no more calls."""
+    def _roll_back(self, id: str) -> None:
+        """Stop the descendants of a failed workflow from making calls."""
         for parent, child, _ in self.children:
             if parent == id:
                 if child in self.open:
                     self.open.remove(child)
-                self._turn(child)
+                self._roll_back(child)
 
-    def some(self) -> None:
-        """Some partitions are behind."""
-        there = {p for p in range(self.cluster.partitions) if self.chance.random() < 0.6}
+    def process_some(self) -> None:
+        """Process only some partitions, so that the others lag."""
+        there = {p for p in range(self.cluster.partitions) if self.rng.random() < 0.6}
         self.cluster.settle(only=lambda partition: partition in there)
 
     def crash(self) -> None:
-        number = self.chance.randrange(2)
+        number = self.rng.randrange(2)
         engine = self.cluster.engines[number]
         for partition in engine.partitions:
-            for _ in range(self.chance.randrange(6)):
+            for _ in range(self.rng.randrange(6)):
                 engine.fold_next(partition)
-                if self.chance.random() < 0.5:
+                if self.rng.random() < 0.5:
                     engine.send_next(partition)
         self.cluster.crash(number)
 
-    def late(self) -> None:
-        """The grace of what is closed runs out, and the ledger shows it."""
-        self.announced.clear()  # half a lease is over: what has not begun never does
+    def expire_grace(self) -> None:
+        """Let the grace period of closed workflows expire, and advance each partition's time."""
+        self.announced.clear()  # after half a lease, an announced child can no longer start
         self.cluster.settle()
         self.cluster.now_ms += GRACE_MS + 1
         for partition in range(self.cluster.partitions):
@@ -129,7 +129,7 @@ class Play:
 
     def end(self) -> None:
         self.cluster.failed("root")
-        self.some()
+        self.process_some()
         self.crash()
         for _ in range(8):
             self.cluster.wait(6_000, step_ms=3_000)

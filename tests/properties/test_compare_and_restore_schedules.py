@@ -55,14 +55,14 @@ NEVER = 99
 
 @dataclass(frozen=True)
 class Schedule:
-    """What happens. Moments count the effects of all deliveries."""
+    """One combination of faults. Time is counted in I/O operations, across all deliveries."""
 
-    idempotency: Idempotency  # of the undo's remote
+    idempotency: Idempotency  # of the undo's service
     known: str  # how much is known of the call: its after-image, what it writes, or nothing
     happened: bool
-    cut_at: int  # the first delivery is cut off behind this effect
-    answer_lost: bool  # the first request of an undo takes, and nobody hears of it
-    other_at: int  # when somebody else writes
+    cut_at: int  # the first delivery is interrupted after this operation
+    answer_lost: bool  # the first undo takes effect, but its response is lost
+    other_at: int  # when the concurrent writer acts
 
 
 @dataclass
@@ -76,9 +76,9 @@ class Play:
     put_back: int = 0
     effects: int = 0
     taken: int = 0  # commands
-    looked_at: int = NEVER  # the moment of the last look that let an undo go on
+    compared_at: int = NEVER  # when a comparison last allowed the undo
     lost: list[str] = field(default_factory=list)
-    sent: list[Written] = field(default_factory=list)  # answers nobody has waited for
+    sent: list[Written] = field(default_factory=list)  # write results that have not been awaited
 
     def __post_init__(self) -> None:
         self.registry = MemoryRegistry(lambda: self.ledger.now_ms)
@@ -90,7 +90,7 @@ class Play:
             self.step = replace(self.step, written=OURS, written_known=True)
 
     def agent(self) -> None:
-        """The call, and the failure behind it."""
+        """Make the call, and then fail the workflow."""
         self.ledger.start()
         self.ledger.started("set", self.contract, captured=encode_payload(BEFORE))
         if self.schedule.happened:
@@ -102,7 +102,7 @@ class Play:
         self.ledger.report(WorkflowStatus.FAILED)
 
     def compensators(self) -> None:
-        """Deliver each command when it comes, until the workflow is closed or a person is asked."""
+        """Deliver each command when it comes, until the workflow is closed or an operator is asked."""
         for delivery in range(12):
             self.ledger.wait(120_000, step_ms=1_000, until=lambda: self._commanded() or self.over())
             if self.over() or not self._commanded():
@@ -144,9 +144,9 @@ class Play:
             case Renew() | Settle():
                 return True
             case Write(facts=facts):
-                return tuple(Written(self.ledger.append(fact)) for fact in facts)
+                return tuple(Written(self.ledger.append(event)) for event in facts)
             case Send(facts=facts):
-                self.sent += [Written(self.ledger.append(fact)) for fact in facts]
+                self.sent += [Written(self.ledger.append(event)) for event in facts]
                 return None
             case AwaitSent():
                 answers, self.sent = tuple(self.sent), []
@@ -161,7 +161,7 @@ class Play:
                 return None
             case Compare():
                 shows = compare_with_images(self.step, encode(self.contract), self.world)
-                self.looked_at = self.effects if isinstance(shows, MatchesAfterImage) else NEVER
+                self.compared_at = self.effects if isinstance(shows, MatchesAfterImage) else NEVER
                 return shows
             case CallUndo():
                 return self._put_back()
@@ -169,10 +169,10 @@ class Play:
                 raise AssertionError(effect)
 
     def _put_back(self) -> Succeeded | Uncertain:
-        if self.world == THEIRS and not self.looked_at < self.schedule.other_at <= self.effects:
+        if self.world == THEIRS and not self.compared_at < self.schedule.other_at <= self.effects:
             self.lost.append("a newer value was overwritten")
         if self.world == BEFORE:
-            self.lost.append("it was put back twice")
+            self.lost.append("the value was restored twice")
         self.world = BEFORE
         self.put_back += 1
         if self.schedule.answer_lost and self.put_back == 1:
@@ -182,8 +182,8 @@ class Play:
 
 def schedules() -> Iterator[Schedule]:
     cuts, others = (*range(1, 13), NEVER), (*range(13), NEVER)
-    remotes = (Idempotency.NATURAL, Idempotency.NEITHER)
-    for idempotency, known in itertools.product(remotes, ("after-image", "writes", "nothing")):
+    services = (Idempotency.NATURAL, Idempotency.NEITHER)
+    for idempotency, known in itertools.product(services, ("after-image", "writes", "nothing")):
         for happened, cut_at, answer_lost, other_at in itertools.product((True, False), cuts, (False, True), others):
             if happened or not answer_lost:
                 yield Schedule(idempotency, known, happened, cut_at, answer_lost, other_at)
@@ -209,9 +209,9 @@ def test_no_schedule_loses_another_writers_value_or_hangs(known: str) -> None:
         assert not play.lost, (schedule, play.lost)
         assert play.over(), (schedule, play.ledger.phase)
         if schedule.other_at == NEVER:
-            told = not schedule.happened or known != "nothing"
-            assert (play.world == BEFORE) == told, schedule
-            assert (play.ledger.phase == "COMPENSATED") == told, (schedule, play.ledger.incidents())
-            assert play.put_back == (1 if schedule.happened and told else 0), schedule
+            is_decidable = not schedule.happened or known != "nothing"
+            assert (play.world == BEFORE) == is_decidable, schedule
+            assert (play.ledger.phase == "COMPENSATED") == is_decidable, (schedule, play.ledger.incidents())
+            assert play.put_back == (1 if schedule.happened and is_decidable else 0), schedule
         played += 1
     assert played > 1_000

@@ -30,7 +30,7 @@ SEEN_BY_OTHERS = (Admit, WriteEvent, ReadOthers, Invoke)
 
 
 class Agent:
-    """One process, driven from one effect that the other can see the traces of to the next."""
+    """An agent process that advances by one externally visible operation at a time."""
 
     def __init__(
         self, wf: workflow, asked: Call, world: list[str], sees: tuple[type[Effect], ...] = SEEN_BY_OTHERS
@@ -100,15 +100,17 @@ def _named(asked: Call, tool_call_id: str) -> Call:
 
 
 @pytest.mark.parametrize(
-    "knows", [pytest.param(True, marks=pytest.mark.slow), False], ids=["who knows of the other", "who does not"]
+    "knows",
+    [pytest.param(True, marks=pytest.mark.slow), False],
+    ids=["aware of the other process", "unaware of the other process"],
 )
 @pytest.mark.parametrize("kind", [Idempotency.NEITHER, Idempotency.KEY])
 def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect(
     kind: Idempotency, *, knows: bool
 ) -> None:
-    """A remote that takes a key takes both sends for one; at another the approval is used by one of them."""
+    """A service that takes a key deduplicates the two calls. Otherwise only one process may use the approval."""
     asked = _approved(call(kind))
-    steps = 4  # Admit, STARTED, Invoke, the outcome; whoever comes too late asks again in vain
+    steps = 4  # Admit, STARTED, Invoke, the outcome; the slower process asks for a new approval in vain
     for chosen in combinations(range(2 * steps), steps):
         world: list[str] = []
         with processed_runtime(approval_within_ms=1) as processed:
@@ -120,7 +122,7 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
                 for _ in range(2)
             ]
             with workflow("w") as first:
-                asks = Agent(first, asked, world, sees=BESIDE)
+                asks = Agent(first, asked, world, sees=APPROVAL_STEPS)
                 for _ in range(3):
                     asks.act()
                 first.leave_open("1h")
@@ -129,7 +131,7 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
                 workflow("w", on_existing="resume", runtime=others[0]) as one,
                 workflow("w", on_existing="resume", runtime=others[1]) as two,
             ):
-                agents = [Agent(wf, asked, world, sees=BESIDE) for wf in (one, two)]
+                agents = [Agent(wf, asked, world, sees=APPROVAL_STEPS) for wf in (one, two)]
                 for wf in (one, two):
                     wf._session.scope.events.others._seen_at_ms = 0 if knows else None
                 for index in [0 if index in chosen else 1 for index in range(2 * steps)] + [0, 1] * steps:
@@ -147,7 +149,7 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
         assert [incident.kind for _, incident in held.list_open_incidents()] == [], chosen
 
 
-BESIDE = (Admit, WriteEvent, Invoke)
+APPROVAL_STEPS = (Admit, WriteEvent, Invoke)
 
 
 def _approved(asked: Call) -> Call:
@@ -156,17 +158,17 @@ def _approved(asked: Call) -> Call:
 
 
 def _approve(ledger: ProcessedLedger) -> None:
-    fact = next(fact for fact in ledger.steps("w") if fact.status is StepStatus.REQUESTED)
-    assert fact.approval is not None
+    event = next(event for event in ledger.steps("w") if event.status is StepStatus.REQUESTED)
+    assert event.approval is not None
     ledger.add(
         Resolution(
             "w",
             Decision.APPROVE,
             Party.PERSON,
             "bob",
-            step_id=fact.step_id,
-            step_epoch=fact.epoch,
-            argument_digest=fact.approval.argument_digest,
+            step_id=event.step_id,
+            step_epoch=event.epoch,
+            argument_digest=event.approval.argument_digest,
             version=1,
             expires_at_ms=clock.wall_ms() + 60_000,
         )

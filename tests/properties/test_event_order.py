@@ -36,14 +36,14 @@ ENDS = (StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.
 
 
 @dataclass
-class Happened:
-    """Facts in an order that is possible, and for each the facts it could not have been written without."""
+class History:
+    """Events in one possible order, each with the events that must precede it."""
 
     facts: list[Fact] = field(default_factory=list)
     needs: list[tuple[int, ...]] = field(default_factory=list)
 
-    def add(self, fact: Fact, *needs: int) -> int:
-        self.facts.append(fact)
+    def add(self, event: Fact, *needs: int) -> int:
+        self.facts.append(event)
         self.needs.append(needs)
         return len(self.facts) - 1
 
@@ -57,14 +57,14 @@ class Happened:
         return order
 
     def repeated(self, order: list[int], draw: st.DrawFn) -> list[int]:
-        """Return the order with some facts a second time, anywhere after the first."""
+        """Return the order with some events a second time, anywhere after the first."""
         for number in draw(st.lists(st.sampled_from(order), min_size=1, max_size=12)):
             order = list(order)
             order.insert(draw(st.integers(order.index(number) + 1, len(order))), number)
         return order
 
 
-def _step_fact(step: str, contract: Contract, attempt: str, status: StepStatus) -> StepEvent:
+def _step_event(step: str, contract: Contract, attempt: str, status: StepStatus) -> StepEvent:
     return StepEvent(
         "w",
         step,
@@ -79,85 +79,85 @@ def _step_fact(step: str, contract: Contract, attempt: str, status: StepStatus) 
 
 
 @st.composite
-def worlds(draw: st.DrawFn) -> Happened:
-    happened = Happened()
+def histories(draw: st.DrawFn) -> History:
+    history = History()
     trigger = draw(st.sampled_from(("failed", "failed", "asked", "claimed", "returned", "none")))
     contracts = draw(st.lists(st.sampled_from(UNDOABLE), min_size=1, max_size=3))
-    savepoint = _savepoint(happened, draw) if trigger == "returned" else None
-    turn = _turn(happened, trigger, savepoint)
+    savepoint = _savepoint(history, draw) if trigger == "returned" else None
+    rollback = _roll_back(history, trigger, savepoint)
     for number, each in enumerate(contracts):
-        # Each step a tool of its own: whether a denied call was "done again" is a matter of order, and told apart.
+        # Each step has its own tool, because it depends on the order whether an equal call counts as a repeat.
         contract = dataclasses.replace(each, tool_name=f"{each.tool_name}-{number}")
-        _step(happened, f"s{number}", contract, turn, draw, () if savepoint is None else (savepoint,))
-    if trigger == "claimed":  # the claim of success comes after all that its agent did
+        _step(history, f"s{number}", contract, rollback, draw, () if savepoint is None else (savepoint,))
+    if trigger == "claimed":  # an agent reports success after all its calls
         claim = WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED)
-        happened.add(claim, *range(len(happened.facts)))
-    return happened
+        history.add(claim, *range(len(history.facts)))
+    return history
 
 
-def _savepoint(happened: Happened, draw: st.DrawFn) -> int:
-    """Calls that have ended, and a savepoint behind them: whoever takes it waits for them."""
+def _savepoint(history: History, draw: st.DrawFn) -> int:
+    """Add some finished calls, and a savepoint that must follow them."""
     for number in range(draw(st.integers(0, 2))):
         contract = dataclasses.replace(UNDOABLE[0], tool_name=f"before-{number}")
-        started = happened.add(_step_fact(f"b{number}", contract, "p1", StepStatus.STARTED))
+        started = history.add(_step_event(f"b{number}", contract, "p1", StepStatus.STARTED))
         end = draw(st.sampled_from((StepStatus.SUCCEEDED, StepStatus.FAILED)))
-        happened.add(_step_fact(f"b{number}", contract, "p1", end), started)
-    known = str(len(happened.facts))  # START stands first
+        history.add(_step_event(f"b{number}", contract, "p1", end), started)
+    known = str(len(history.facts))  # START is at offset 0
     taken = WorkflowEvent("w", 0, WorkflowStatus.SAVEPOINT, savepoint="here", attributes={BEHIND: known})
-    return happened.add(taken, *range(len(happened.facts)))
+    return history.add(taken, *range(len(history.facts)))
 
 
-def _turn(happened: Happened, trigger: str, savepoint: int | None) -> int | None:
+def _roll_back(history: History, trigger: str, savepoint: int | None) -> int | None:
     if savepoint is not None:
         asked = WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, savepoint="here")
-        return happened.add(asked, savepoint)
+        return history.add(asked, savepoint)
     if trigger == "failed":
-        return happened.add(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
+        return history.add(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
     if trigger == "asked":
-        return happened.add(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="alice"))
+        return history.add(WorkflowEvent("w", 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="alice"))
     return None
 
 
 def _step(
-    happened: Happened, step: str, contract: Contract, turn: int | None, draw: st.DrawFn, needs: tuple[int, ...] = ()
+    history: History, step: str, contract: Contract, rollback: int | None, draw: st.DrawFn, needs: tuple[int, ...] = ()
 ) -> None:
     last: list[int] = []
     present, unknown = False, list[str]()
     for attempt in draw(st.sampled_from((("p1",), ("p1", "p2")))):
-        started = happened.add(_step_fact(step, contract, attempt, StepStatus.STARTED), *needs)
+        started = history.add(_step_event(step, contract, attempt, StepStatus.STARTED), *needs)
         end = draw(st.sampled_from(ENDS))
-        last.append(happened.add(_step_fact(step, contract, attempt, end), started))
+        last.append(history.add(_step_event(step, contract, attempt, end), started))
         present = present or end is StepStatus.SUCCEEDED
         if end is StepStatus.UNKNOWN:
             unknown.append(attempt)
-            if draw(st.booleans()):  # the call that was given up on answers after all
-                late = draw(st.sampled_from((StepStatus.SUCCEEDED, StepStatus.FAILED)))
-                last.append(happened.add(_step_fact(step, contract, attempt, late), last[-1]))
-                present = present or late is StepStatus.SUCCEEDED
+            if draw(st.booleans()):  # the response arrives late
+                expire_grace = draw(st.sampled_from((StepStatus.SUCCEEDED, StepStatus.FAILED)))
+                last.append(history.add(_step_event(step, contract, attempt, expire_grace), last[-1]))
+                present = present or expire_grace is StepStatus.SUCCEEDED
     asked: bool = draw(st.booleans())
     if unknown and asked:
         decision = draw(st.sampled_from((Decision.ABSENT, Decision.UNKNOWN)))
         answer = Resolution("w", decision, Party.COMPENSATOR, "c", step_id=step, attempts=tuple(unknown))
-        last.append(happened.add(answer, *last))
-    if turn is not None and present and draw(st.integers(0, 3)):
-        _undo(happened, step, (turn, *last), draw)
+        last.append(history.add(answer, *last))
+    if rollback is not None and present and draw(st.integers(0, 3)):
+        _undo(history, step, (rollback, *last), draw)
 
 
-def _undo(happened: Happened, step: str, needs: tuple[int, ...], draw: st.DrawFn) -> None:
+def _undo(history: History, step: str, needs: tuple[int, ...], draw: st.DrawFn) -> None:
     ends = draw(st.lists(st.sampled_from((UndoStatus.FAILED, UndoStatus.RELEASED, UndoStatus.DEFERRED)), max_size=2))
     ends.append(draw(st.sampled_from((UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO))))
     for attempt, end in enumerate(ends):
-        started = happened.add(UndoEvent("w", step, 0, attempt, UndoStatus.STARTED, "o1"), *needs)
-        loser = happened.add(UndoEvent("w", step, 0, attempt, UndoStatus.STARTED, "o2"), started)
-        needs = (happened.add(UndoEvent("w", step, 0, attempt, end, "o1"), started), loser)
+        started = history.add(UndoEvent("w", step, 0, attempt, UndoStatus.STARTED, "o1"), *needs)
+        loser = history.add(UndoEvent("w", step, 0, attempt, UndoStatus.STARTED, "o2"), started)
+        needs = (history.add(UndoEvent("w", step, 0, attempt, end, "o1"), started), loser)
 
 
-def decisions(happened: Happened, order: list[int]) -> object:
-    """Return what the fold came to: the phase and, per step, its standing and where its undo stands."""
-    fold = partition()
-    for record in ledger_of([Sample(START, 0), *(Sample(happened.facts[n], 1) for n in order)]):
-        fold.apply_record(record)
-    workflow = fold.workflow("w")
+def decisions(history: History, order: list[int]) -> object:
+    """Return the resulting phase and epoch, and the state of each step's call and undo."""
+    machine = partition()
+    for record in ledger_of([Sample(START, 0), *(Sample(history.facts[n], 1) for n in order)]):
+        machine.apply_record(record)
+    workflow = machine.workflow("w")
     assert workflow is not None
     steps: dict[str, tuple[CallStatus, tuple[UndoState, int, int] | None]] = {}
     for step in workflow.steps:
@@ -168,16 +168,16 @@ def decisions(happened: Happened, order: list[int]) -> object:
 
 
 @st.composite
-def retold(draw: st.DrawFn) -> tuple[Happened, list[int]]:
-    happened = draw(worlds())
-    return happened, happened.repeated(happened.ordered(draw), draw)
+def reordered(draw: st.DrawFn) -> tuple[History, list[int]]:
+    history = draw(histories())
+    return history, history.repeated(history.ordered(draw), draw)
 
 
 @settings(max_examples=400)
-@given(retold())
+@given(reordered())
 def test_any_order_and_repetition_that_writers_allow_ends_in_the_same_decisions(
-    case: tuple[Happened, list[int]],
+    case: tuple[History, list[int]],
 ) -> None:
-    happened, order = case
-    told = [str(getattr(happened.facts[n], "status", "answer")) for n in order]
-    assert decisions(happened, order) == decisions(happened, list(range(len(happened.facts)))), told
+    history, order = case
+    statuses = [str(getattr(history.facts[n], "status", "answer")) for n in order]
+    assert decisions(history, order) == decisions(history, list(range(len(history.facts)))), statuses

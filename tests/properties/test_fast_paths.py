@@ -26,24 +26,24 @@ from amends.schemas.serialization.codec import encode
 REPEAT_MS = 1_000
 
 
-def held(fold: Partition) -> Workflow:
-    found = fold.workflow("w")
+def held(machine: Partition) -> Workflow:
+    found = machine.workflow("w")
     assert found is not None
     return found
 
 
 def names_of(command: Command) -> list[tuple[object, ...]]:
-    """What is remembered of a command that was sent, as the outbox does."""
+    """Return the names under which the outbox remembers a sent command."""
     if isinstance(command, UndoCommand):
         return [(entry.step_id, entry.generation, entry.attempt) for entry in command.entries]
     return [command_name(command)]
 
 
 def check_plans(samples: list[Sample]) -> None:
-    fold, fresh = partition(), dict[tuple[object, ...], int]()
+    machine, fresh = partition(), dict[tuple[object, ...], int]()
     for record in ledger_of(samples):
-        fold.apply_record(record)
-        workflow, now_ms = held(fold), record.appended_at_ms
+        machine.apply_record(record)
+        workflow, now_ms = held(machine), record.appended_at_ms
         whole = plan(workflow, record.offset, now_ms).commands
         due = [command for command in whole if fresh.get(command_name(command), 0) <= now_ms]
         found = plan(workflow, record.offset, now_ms, fresh=fresh)
@@ -64,11 +64,11 @@ def test_a_plan_with_savepoints_omits_only_the_undos_that_were_already_commanded
 
 @given(returning_stories())
 def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(samples: list[Sample]) -> None:
-    fold, idle_gaps = partition(), IdleGaps()
+    machine, idle_gaps = partition(), IdleGaps()
     for record in ledger_of(samples):
-        fold.apply_record(record)
+        machine.apply_record(record)
         idle_gaps.record(record.appended_at_ms)
-        workflow, now_ms = held(fold), record.appended_at_ms
+        workflow, now_ms = held(machine), record.appended_at_ms
         timers = list(armed_timers(workflow, idle_gaps, now_ms))
         assert soonest_ms(workflow, idle_gaps, now_ms, {}) == min((timer.due_ms for timer in timers), default=None)
         again: dict[tuple[object, ...], int] = {timer.name: timer.due_ms + 500 for timer in timers[:1]}
@@ -80,15 +80,15 @@ def test_the_next_timeout_is_the_soonest_of_all_that_are_armed(samples: list[Sam
 def test_skipping_quiet_workflows_changes_no_output(samples: list[Sample]) -> None:
     skipping, examining = partition(), partition()
     for record in ledger_of(samples):
-        for fold in (skipping, examining):
-            fold.apply_record(record)
+        for machine in (skipping, examining):
+            machine.apply_record(record)
         held(examining).is_quiet = False
         now_ms = record.appended_at_ms
         assert skipping.outputs(now_ms) == examining.outputs(now_ms)
         assert skipping.next_due_ms() == examining.next_due_ms()
 
 
-def built_anew(workflow: Workflow) -> Workflow:
+def rebuild(workflow: Workflow) -> Workflow:
     made = Workflow(workflow.header, workflow.contracts)
     made.steps = list(workflow.steps)
     made.reindex()
@@ -97,24 +97,24 @@ def built_anew(workflow: Workflow) -> Workflow:
 
 @given(returning_stories(), st.lists(st.integers(-9_000, 40_000), min_size=1))
 def test_incremental_state_equals_recomputed_state_for_any_clock(samples: list[Sample], clocks: list[int]) -> None:
-    fold, idle_gaps, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
+    machine, idle_gaps, fresh = partition(), IdleGaps(), dict[tuple[object, ...], int]()
     for record, ahead_ms in zip(ledger_of(samples), itertools.cycle(clocks), strict=False):
-        fold.apply_record(record)
+        machine.apply_record(record)
         idle_gaps.record(record.appended_at_ms)
-        workflow, now_ms = held(fold), record.appended_at_ms + ahead_ms
-        anew = built_anew(workflow)
-        kept, found = (plan(w, record.offset, now_ms, fresh=fresh) for w in (workflow, anew))
+        workflow, now_ms = held(machine), record.appended_at_ms + ahead_ms
+        rebuilt = rebuild(workflow)
+        kept, found = (plan(w, record.offset, now_ms, fresh=fresh) for w in (workflow, rebuilt))
         assert (kept.commands, kept.wake_at_ms) == (found.commands, found.wake_at_ms)
         for at_ms in (record.appended_at_ms, now_ms):  # the ledger's time, and the processor's
-            assert set(armed_timers(workflow, idle_gaps, at_ms)) == set(armed_timers(anew, idle_gaps, at_ms))
-            assert soonest_ms(workflow, idle_gaps, at_ms, {}) == soonest_ms(built_anew(anew), idle_gaps, at_ms, {})
+            assert set(armed_timers(workflow, idle_gaps, at_ms)) == set(armed_timers(rebuilt, idle_gaps, at_ms))
+            assert soonest_ms(workflow, idle_gaps, at_ms, {}) == soonest_ms(rebuild(rebuilt), idle_gaps, at_ms, {})
         for command in kept.commands:
             if fresh.get(command_name(command), 0) <= now_ms:
                 fresh |= dict.fromkeys(names_of(command), now_ms + REPEAT_MS)
 
 
-def calls_of_a_fact(contract: Contract, unknown: int) -> float:
-    """Return how many functions are called for a fact of a turned workflow of `unknown` unknown steps, on average."""
+def calls_per_event(contract: Contract, unknown: int) -> float:
+    """Return the average function calls per event, in a rollback with `unknown` unknown steps."""
 
     def event(number: int, status: StepStatus) -> StepEvent:
         started = status is StepStatus.STARTED
@@ -134,16 +134,16 @@ def calls_of_a_fact(contract: Contract, unknown: int) -> float:
         facts += [event(number, StepStatus.STARTED), event(number, StepStatus.UNKNOWN)]
     facts.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
     facts += [event(number % unknown, StepStatus.UNKNOWN) for number in range(40)]
-    records = ledger_of([Sample(fact, 1) for fact in facts])
-    fold, calls, late_ms = partition(), Calls(), 20_000  # by then all have settled
+    records = ledger_of([Sample(event, 1) for event in facts])
+    machine, calls, late_ms = partition(), Calls(), 20_000  # by then all have settled
 
     def serve(record: LedgerRecord) -> None:
-        fold.apply_record(record)
-        fold.outputs(record.appended_at_ms + late_ms)
-        fold.timeouts(record.appended_at_ms + late_ms)
+        machine.apply_record(record)
+        machine.outputs(record.appended_at_ms + late_ms)
+        machine.timeouts(record.appended_at_ms + late_ms)
 
     for record in records[:-20]:
-        fold.apply_record(record)
+        machine.apply_record(record)
     for record in records[-20:-10]:
         serve(record)
     with calls.counted():
@@ -154,12 +154,12 @@ def calls_of_a_fact(contract: Contract, unknown: int) -> float:
 
 @pytest.mark.parametrize("contract", CONTRACTS[:4], ids=lambda contract: contract.tool_name)
 def test_an_event_costs_the_same_with_ten_unknown_steps_and_with_a_thousand(contract: Contract) -> None:
-    few, many = calls_of_a_fact(contract, 10), calls_of_a_fact(contract, 1_000)
-    assert many < few * 1.5 + 50, f"{few:g} calls a fact, then {many:g}"
+    few, many = calls_per_event(contract, 10), calls_per_event(contract, 1_000)
+    assert many < few * 1.5 + 50, f"function calls per event rose from {few:g} to {many:g}"
 
 
 def test_a_step_that_left_reconciliation_unnoticed_does_not_crash_the_partition() -> None:
-    """Found by review: it was asserted, where nothing turns what is raised into an incident."""
+    """Timers are computed outside the code that turns an exception into an incident, so they must not raise."""
     ledger = Ledger()
     ledger.start()
     ledger.started("x", contract_of("x"))
@@ -178,18 +178,18 @@ def test_a_reconciliation_timeout_is_proposed_once_however_far_the_processor_lag
     for number in range(unknown):
         ledger.started(f"s{number}", contract_of("call"))
         ledger.ended(f"s{number}", StepStatus.UNKNOWN)
-        ledger.now_ms += 20  # so that one after the other leaves, while those before still wait to be folded
+        ledger.now_ms += 20  # stagger the timeouts, so that earlier ones are still waiting to be applied
     ledger.report(WorkflowStatus.FAILED)
     waiting: list[bytes | None] = []
     proposed = 0
-    for turn in range(60):
+    for tick in range(60):
         ledger.now_ms += 20
-        if waiting and turn % 3 == 0:  # one is folded, and the others are still on their way
+        if waiting and tick % 3 == 0:  # apply one while the others are in flight
             entry = Entry(len(ledger.entries), ledger.now_ms, b"w", waiting.pop(0))
             ledger.entries.append(entry)
             ledger.partition.apply_record(entry)
-        ledger.partition.outputs(ledger.now_ms + lag_ms)  # by the clock
-        made = ledger.partition.timeouts(ledger.now_ms)  # by what is folded
+        ledger.partition.outputs(ledger.now_ms + lag_ms)  # wall-clock time
+        made = ledger.partition.timeouts(ledger.now_ms)  # ledger time
         waiting += [timeout.value for timeout in made]
         proposed += len(made)
     assert proposed == unknown

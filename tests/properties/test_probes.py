@@ -11,13 +11,13 @@ from tests.support.partition_ledger import Ledger, contract_of
 from amends.schemas.contract import ProbeTerms
 from amends.schemas.facts import Decision, StepStatus, WorkflowStatus
 
-LOOKS_MS = 250
-"""How often the fold is looked at: so much later than it is due a probe may be sent."""
+POLL_MS = 250
+"""How often the state machine is polled, and therefore how late a probe may be."""
 
 
 def until_asked_again_ms(ledger: Ledger, at_most_ms: int) -> int:
     answered_at_ms, asked = ledger.now_ms, len(ledger.probes())
-    ledger.wait(at_most_ms, step_ms=LOOKS_MS, until=lambda: len(ledger.probes()) > asked)
+    ledger.wait(at_most_ms, step_ms=POLL_MS, until=lambda: len(ledger.probes()) > asked)
     return ledger.now_ms - answered_at_ms
 
 
@@ -32,7 +32,7 @@ def test_each_probe_waits_twice_as_long_as_the_one_before_up_to_its_cap(
     ledger.started("label", replace(contract_of("label", probe=True), probe=probe))
     ledger.ended("label", StepStatus.UNKNOWN)
     ledger.report(WorkflowStatus.FAILED)
-    ledger.wait(2_000, step_ms=LOOKS_MS)
+    ledger.wait(2_000, step_ms=POLL_MS)
     pauses_ms = []
     for number in range(attempts_max):
         assert {command.number for command in ledger.probes()} == set(range(number + 1))
@@ -40,5 +40,5 @@ def test_each_probe_waits_twice_as_long_as_the_one_before_up_to_its_cap(
         pauses_ms.append(until_asked_again_ms(ledger, 2 * cap_ms))
     for number, pause_ms in enumerate(pauses_ms[:-1]):
         due_ms = min(cap_ms, backoff_ms * 2**number)
-        assert due_ms <= pause_ms <= due_ms + LOOKS_MS
-    assert ledger.incidents() == {"unknown": "OPEN"}, "nobody is asked for ever"
+        assert due_ms <= pause_ms <= due_ms + POLL_MS
+    assert ledger.incidents() == {"unknown": "OPEN"}, "probing must end in an incident"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.properties.replay import after, decided, looked_at, restored, state_of
+from tests.properties.replay import decided, poll_output, replay, restored, state_of
 from tests.support.event_samples import Sample, facts, ledger_of, partition, stories
 
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand
@@ -12,9 +12,9 @@ from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand
 
 @given(stories())
 def test_no_sequence_of_events_makes_the_state_machine_raise(samples: list[Sample]) -> None:
-    fold, _ = after(ledger_of(samples))
-    fold.changes()
-    workflow = fold.workflow("w")
+    machine, _ = replay(ledger_of(samples))
+    machine.changes()
+    workflow = machine.workflow("w")
     assert workflow is not None
     assert [t.reason for t in workflow.header.incidents if t.kind == "poisoned"] == []
 
@@ -25,7 +25,7 @@ def test_events_of_a_workflow_that_never_started_undo_nothing(samples: list[Samp
         one for one in samples if getattr(one.fact, "status", None) != "STARTED" or hasattr(one.fact, "step_id")
     ]
     if without_start:
-        _, sent = after(ledger_of(without_start))
+        _, sent = replay(ledger_of(without_start))
         assert not [record for record in sent if isinstance(record, UndoCommand | ProbeCommand | ResendCommand)]
 
 
@@ -37,7 +37,7 @@ def test_an_event_applied_twice_changes_nothing(samples: list[Sample]) -> None:
         twice.apply_record(record)
         twice.apply_record(record)
         assert state_of(once) == state_of(twice)
-        assert looked_at(once, record.appended_at_ms) == looked_at(twice, record.appended_at_ms)
+        assert poll_output(once, record.appended_at_ms) == poll_output(twice, record.appended_at_ms)
     assert once.changes() == twice.changes()
 
 
@@ -45,8 +45,8 @@ def test_an_event_applied_twice_changes_nothing(samples: list[Sample]) -> None:
 def test_a_restore_at_any_point_leaves_the_same_state(samples: list[Sample], data: st.DataObject) -> None:
     records = ledger_of(samples)
     at = data.draw(st.integers(0, len(records) - 1), label="restored before")
-    lived, sent = after(records)
-    died, sent_by_both = after(records, restored_before=at)
+    lived, sent = replay(records)
+    died, sent_by_both = replay(records, restored_before=at)
     assert state_of(lived) == state_of(died)
     assert decided(sent) == decided(sent_by_both)
 
@@ -55,16 +55,16 @@ def test_a_restore_at_any_point_leaves_the_same_state(samples: list[Sample], dat
 def test_a_state_machine_that_lost_its_memory_writes_the_same_changelog(
     samples: list[Sample], data: st.DataObject
 ) -> None:
-    """Whatever was checkpointed and when: the ledger alone decides."""
+    """The state depends only on the ledger, not on when checkpoints were taken."""
     records = ledger_of(samples)
-    fold, kept = partition(), dict[bytes, bytes | None]()
+    machine, kept = partition(), dict[bytes, bytes | None]()
     for record in records:
-        fold.apply_record(record)
+        machine.apply_record(record)
         if data.draw(st.booleans(), label="checkpoint"):
-            kept.update(fold.changes())
+            kept.update(machine.changes())
             if data.draw(st.booleans(), label="crash"):
-                fold = restored(kept, record.offset)
-    kept.update(fold.changes())
+                machine = restored(kept, record.offset)
+    kept.update(machine.changes())
     straight = partition()
     for record in records:
         straight.apply_record(record)
@@ -76,7 +76,7 @@ def test_a_state_machine_that_lost_its_memory_writes_the_same_changelog(
 def test_nothing_is_decided_twice(samples: list[Sample], data: st.DataObject) -> None:
     """An attempt of an undo has one key and one set of arguments, whoever commands it and how often."""
     at = data.draw(st.integers(0, len(samples) - 1), label="restored before")
-    _, sent = after(ledger_of(samples), restored_before=at)
+    _, sent = replay(ledger_of(samples), restored_before=at)
     known: dict[tuple[str, int, int], tuple[str, bytes]] = {}
     for command in sent:
         if isinstance(command, UndoCommand):
@@ -87,8 +87,8 @@ def test_nothing_is_decided_twice(samples: list[Sample], data: st.DataObject) ->
 
 @given(stories())
 def test_state_survives_a_serialization_round_trip(samples: list[Sample]) -> None:
-    fold = partition()
+    machine = partition()
     for record in ledger_of(samples):
-        fold.apply_record(record)
-    again = restored(dict(fold.changes()), fold.folded_to)
-    assert state_of(again) == state_of(fold)
+        machine.apply_record(record)
+    again = restored(dict(machine.changes()), machine.folded_to)
+    assert state_of(again) == state_of(machine)

@@ -43,20 +43,20 @@ from amends.tools.errors import (
 
 UNDONE_WITHIN_MS = 20_000
 GONE = ("undone", "there was nothing to undo", "did not happen")
-"""The fates of which an agent may believe that nothing is left."""
+"""The entries of a rollback report that mean that no effect remains."""
 WAITS_MAX = 3
-"""How often an agent goes on to wait for the end of one undoing."""
-BACKS_MAX = 3
-"""How often one process of an agent goes back because of trouble."""
+"""How many times an agent waits for one rollback to end."""
+ROLLBACKS_MAX = 3
+"""How many times one agent process rolls back to a savepoint after a failure."""
 
 
 class CallOutcome(Enum):
     """The last outcome that an agent received for one of its calls."""
 
     DONE = "it was done"
-    REFUSED = "the remote refused"
+    REFUSED = "the service rejected it"
     NOT_CALLED = "the tool was not called"
-    UNKNOWN = "nobody knows"
+    UNKNOWN = "the outcome is unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +65,9 @@ class ReceivedReport:
 
     at_ms: int
     who: str
-    epoch: int  # in which it goes on
+    epoch: int  # the epoch in which the agent continues
     left: frozenset[str]
-    as_of: int  # the fact as of which it is true
+    as_of: int  # the last ledger offset that the report covers
 
 
 @dataclass(slots=True)
@@ -76,12 +76,12 @@ class AgentKnowledge:
 
     calls: dict[str, CallOutcome] = field(default_factory=dict)
     ends: list[tuple[int, Outcome | AmendsError]] = field(default_factory=list)
-    stories: list[ReceivedReport] = field(default_factory=list)
-    doubled: list[str] = field(default_factory=list)  # calls planned twice that were not one
+    reports: list[ReceivedReport] = field(default_factory=list)
+    duplicated_calls: list[str] = field(default_factory=list)  # calls that were planned twice and not deduplicated
     without_result: set[str] = field(default_factory=set)  # calls whose last try raised, in an agent that abandons
     plans: bool = False
     processes: int = 0
-    disturbed: bool = False  # one of them was killed, or slept
+    disturbed: bool = False  # one of the processes was killed or paused
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ class Counts(Protocol):
     def attempts_made(self) -> int: ...
 
 
-Life = Generator[Any, Any, None]
+AgentFlow = Generator[Any, Any, None]
 
 
 class Agent:
@@ -117,44 +117,44 @@ class Agent:
         self,
         pipeline: Pipeline,
         script: Script,
-        belief: AgentKnowledge,
+        knowledge: AgentKnowledge,
         scope: Scope,
         process: Counts,
         parent: ParentReference | None,
-        alone: Independence | None = None,
+        independence: Independence | None = None,
     ) -> None:
         self._pipeline = pipeline
         self._script = script
-        self._belief = belief
+        self._knowledge = knowledge
         self._scope = scope
         self._process = process
-        self._ids: dict[int, str] = {}  # what calls have returned
-        self._done_with: dict[str, dict[str, Any]] = {}  # the arguments of each call that it was told is done
-        self._went: set[int] = set()  # which changes of mind are over
-        self._incidents = 0
+        self._ids: dict[int, str] = {}  # the id that each call returned
+        self._done_with: dict[str, dict[str, Any]] = {}  # the arguments of each successful call
+        self._requested_rollbacks: set[int] = set()  # indexes of the planned rollbacks that were requested
+        self._failure_rollbacks = 0
         self._parent = parent
-        self._has_lives = bool(pipeline.mix.may_live_again or parent)  # a child is begun again, however late
+        self._may_reuse_id = bool(pipeline.mix.may_reuse_ids or parent)  # a child can restart at any time
         self._begun: list[Child] = []
-        self._alone = alone
+        self._independence = independence
         self._plans = 0
         self.calling: tuple[Tool, dict[str, Any]] = (script.tools[0], {})
 
-    def play(self) -> Life:
-        """Live. Errors of amends end it as they end a `with` block."""
+    def play(self) -> AgentFlow:
+        """Run the script. An amends error ends it, as it would end a `with` block."""
         try:
-            yield from self._live()
+            yield from self._run_script()
         except (EpochEnded, NotConfirmed) as error:
             yield from self._report_failure(error)
         except AmendsError as error:
             self._ended(error)
 
-    def _report_failure(self, error: AmendsError) -> Life:
+    def _report_failure(self, error: AmendsError) -> AgentFlow:
         try:
             self._ended((yield from fail_flow(self._scope.terms, error)))
         except AmendsError as rejection:  # another agent owns the workflow; a real session ends in the same way
             self._ended(LeftOpen(str(rejection)))
 
-    def _live(self) -> Life:
+    def _run_script(self) -> AgentFlow:
         scope, script = self._scope, self._script
         yield from self._open()
         number = 0
@@ -165,16 +165,16 @@ class Agent:
                 if child.before == number and child not in self._begun:
                     yield from self._begin(child)
             if script.thinks_ms:
-                yield Think(self._pipeline.chance.randint(0, script.thinks_ms))
+                yield Think(self._pipeline.rng.randint(0, script.thinks_ms))
             try:
                 good = yield from self._try(number)
-            except EpochEnded:  # somebody else had part of it undone
+            except EpochEnded:  # another party started a partial rollback
                 number = yield from self._go_on(number)
                 continue
-            to = self._change_of_mind(number, good=good)
+            to = self._rollback_target(number, good=good)
             if to is not None:
-                number = yield from self._back(to, number)
-            elif not good and script.on_trouble != "skip":
+                number = yield from self._roll_back_to(to, number)
+            elif not good and script.on_failure != "skip":
                 self._ended((yield from fail_flow(scope.terms, RuntimeError("a call failed"))))
                 return
             else:
@@ -186,101 +186,107 @@ class Agent:
                 with suppress(LedgerUnavailable, LedgerUncertain):
                     yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
             claim = succeed_flow(scope.terms, undo_abandoned=script.abandons, is_prompt=True)
-            self._ended((yield from claim if self._pipeline.mix.children_tell else _untold(claim)))
+            self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
 
-    def _open(self) -> Life:
-        """Open the scope: as a child, as who stands alone, or as one of whom it is told that he does."""
-        opening = open_flow(self._scope.opening, None if self._alone is not None else self._parent)
-        if self._alone is not Independence.TOLD or self._parent is None:
+    def _open(self) -> AgentFlow:
+        """Open the scope as a child, as an independent workflow, or as one that is declared detached."""
+        opening = open_flow(self._scope.opening, None if self._independence is not None else self._parent)
+        if self._independence is not Independence.DECLARED or self._parent is None:
             yield from opening
             return
-        announced = yield from _told_alone(announce_flow(self._scope.terms, self._parent), self._parent)
-        yield from _told_alone(opening, self._parent, announced)
+        announced = yield from _declared_detached(announce_flow(self._scope.terms, self._parent), self._parent)
+        yield from _declared_detached(opening, self._parent, announced)
 
-    def _begin(self, child: Child) -> Life:
+    def _begin(self, child: Child) -> AgentFlow:
         self._begun.append(child)
         try:
             reference = yield from self._scope.build_reference_flow()
         except AmendsError as error:
-            self._say(f"begins no child: {type(error).__name__}")  # the next call says why
+            self._log(f"begins no child: {type(error).__name__}")  # the next call raises the cause
             return
         yield Begin(child, reference)
 
     # --- savepoints -------------------------------------------------------------------------------------------------
 
-    def _save(self, number: int) -> Life:
+    def _save(self, number: int) -> AgentFlow:
         try:
             yield from savepoint_flow(self._scope.terms, f"s{number}")
         except WorkflowTurned:
-            return  # the next call says so
+            return  # the next call raises it again
         except AmendsError as error:
-            self._say(f"savepoint s{number}: {type(error).__name__}")
+            self._log(f"savepoint s{number}: {type(error).__name__}")
 
-    def _change_of_mind(self, number: int, *, good: bool) -> int | None:
-        for index, back in enumerate(self._script.backs):
-            if back.after == number and index not in self._went:
-                self._went.add(index)
+    def _rollback_target(self, number: int, *, good: bool) -> int | None:
+        for index, back in enumerate(self._script.planned_rollbacks):
+            if back.after == number and index not in self._requested_rollbacks:
+                self._requested_rollbacks.add(index)
                 return back.to
         before = [n for n in self._script.savepoints if n <= number]
-        if good or self._script.on_trouble != "back" or not before or self._incidents >= BACKS_MAX:
+        if good or self._script.on_failure != "back" or not before or self._failure_rollbacks >= ROLLBACKS_MAX:
             return None
-        self._incidents += 1
+        self._failure_rollbacks += 1
         return max(before)
 
     def _go_on(self, number: int) -> Generator[Any, Any, int]:
-        """Part of what was done is being undone: wait for it, and be told."""
+        """Wait for a partial rollback that another party started, and return the next call's number."""
         status = self._scope.latest_status
         names: tuple[str, ...] = tuple((yield ListSavepoints(status))) if status is not None else ()
-        if not names or self._incidents >= BACKS_MAX:
+        if not names or self._failure_rollbacks >= ROLLBACKS_MAX:
             raise EpochEnded("no savepoint is left to go on from")
-        self._incidents += 1
-        return (yield from self._back(int(names[-1][1:]), number))
+        self._failure_rollbacks += 1
+        return (yield from self._roll_back_to(int(names[-1][1:]), number))
 
-    def _back(self, to: int, number: int) -> Generator[Any, Any, int]:
-        """Have everything undone since a savepoint; return the call to go on with."""
+    def _roll_back_to(self, to: int, number: int) -> Generator[Any, Any, int]:
+        """Roll back to a savepoint, and return the next call's number."""
         name = f"s{to}"
         for _ in range(WAITS_MAX):
             try:
-                story = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
+                report = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
             except NotConfirmed:
                 continue
             except WorkflowTurned:
                 raise
             except AmendsError as error:
-                self._say(f"undo to {name}: {type(error).__name__}")
+                self._log(f"undo to {name}: {type(error).__name__}")
                 return number + 1
-            return self._hear(story, to)
+            return self._receive_report(report, to)
         raise NotConfirmed(f"{name} is still being undone to")
 
-    def _hear(self, story: Story, to: int) -> int:
-        """Believe what is told: what was undone is over."""
-        self._say(f"is told: {len(story.steps)} undone, {len(story.open)} left to people")
-        left = frozenset(s.step_id for s in story.steps if s.fate not in GONE)
+    def _receive_report(self, report: Story, to: int) -> int:
+        """Record a rollback report, forget the undone calls, and return the next call's number."""
+        self._log(f"receives a rollback report: {len(report.steps)} undone, {len(report.open)} left to an operator")
+        left = frozenset(s.step_id for s in report.steps if s.fate not in GONE)
         now_ms, as_of = self._pipeline.schedule.now_ms, self._scope.status.folded_to
-        self._belief.stories.append(ReceivedReport(now_ms, self._process.name, story.epoch, left, as_of))
-        over = [number for number in range(len(self._script.tools)) if self._is_over(number, story)]
+        self._knowledge.reports.append(ReceivedReport(now_ms, self._process.name, report.epoch, left, as_of))
+        over = [number for number in range(len(self._script.tools)) if self._forget_if_undone(number, report)]
         return min([to, *over]) if self._script.is_careful else to
 
-    def _is_over(self, number: int, story: Story | None = None) -> bool:
-        """Whether the last step of a call was condemned; what was believed of it is forgotten then. Of a call that only
-        another process made, and that this one has not read, the story tells."""
+    def _forget_if_undone(self, number: int, report: Story | None = None) -> bool:
+        """Whether a call's last step is marked for compensation. If so, forget the call's outcome.
+
+        If only another process knows the step, the rollback report decides.
+        """
         status, step = self._scope.latest_status, self._step_of(number)
         if status is None:
             return False
-        is_told = any(told.tool_name == self._script.tools[number].name for told in (story.steps if story else ()))
-        if not (is_told if step is None else step.marked(status)):
+        is_reported = any(
+            entry.tool_name == self._script.tools[number].name for entry in (report.steps if report else ())
+        )
+        if not (is_reported if step is None else step.marked(status)):
             return False
-        self._belief.calls.pop(f"call-{number}", None)
+        self._knowledge.calls.pop(f"call-{number}", None)
         self._ids.pop(number, None)
         return True
 
     def _step_of(self, number: int) -> KnownStep | None:
-        """Return the last step of a call that may have had an effect, whichever process made it, that stands if there
-        is one; else the last. A plan's ids are of no use for that, but the tool of a call is of it alone."""
+        """Return a call's last step, preferring one that is still in effect, and then one that may have had an effect.
+
+        Planned calls are matched by tool, because their ids change and each call has a tool of its own.
+        """
         found, status = self._steps_of(number), self._scope.latest_status
         took = [step for step in found if step.may_stand()]
-        stand = [step for step in took if status is None or not step.marked(status)]
-        return next(reversed(stand or took or found), None)
+        in_effect = [step for step in took if status is None or not step.marked(status)]
+        return next(reversed(in_effect or took or found), None)
 
     def _steps_of(self, number: int) -> list[KnownStep]:
         steps, tool = self._scope.events.call_log._steps.values(), self._script.tools[number].name
@@ -293,14 +299,14 @@ class Agent:
     def _try(self, number: int) -> Generator[Any, Any, bool]:
         tool = self._script.tools[number]
         call_id = f"call-{number}"
-        told = self._script.told[number] if self._script.told else ()
-        after = tuple(f"call-{base}" for base in told)
+        declared = self._script.declared[number] if self._script.declared else ()
+        after = tuple(f"call-{base}" for base in declared)
         if self._script.plans:
-            after = tuple(step.step_id for step in map(self._step_of, told) if step is not None)
-        calls = self._belief.calls
+            after = tuple(step.step_id for step in map(self._step_of, declared) if step is not None)
+        calls = self._knowledge.calls
         for _ in range(self._script.tries_max):
-            if self._has_lives and (yield AwaitStatus()) is None:
-                continue  # nobody has said yet which life this is, and so what the call is about
+            if self._may_reuse_id and (yield AwaitStatus()) is None:
+                continue  # the call's subject depends on the workflow run, which is not known yet
             given = self._given(number, tool)
             call = self._call(tool, given, call_id, after)
             self.calling = (tool, given)
@@ -310,23 +316,23 @@ class Agent:
             except WorkflowTurned:
                 raise
             except AmendsError as error:
-                self._say(f"{call_id}: {type(error).__name__}")
-                # Of a call that is open or unknown from before, the refusal says nothing new.
+                self._log(f"{call_id}: {type(error).__name__}")
+                # A rejection says nothing about an earlier attempt that is still open or unknown.
                 attempted = self._process.attempts_made() > before
                 if attempted and calls.get(call_id) in (None, CallOutcome.NOT_CALLED, CallOutcome.REFUSED):
                     calls[call_id] = CallOutcome.NOT_CALLED
                 continue
             if isinstance(result, Returned):
-                self._belief.without_result.discard(call_id)
+                self._knowledge.without_result.discard(call_id)
             elif self._script.abandons:
-                self._belief.without_result.add(call_id)
+                self._knowledge.without_result.add(call_id)
             if isinstance(result, Returned) and result.value.get("status") == "pending":
                 calls[call_id] = CallOutcome.UNKNOWN
                 return True
             if isinstance(result, Returned):
                 calls[call_id], self._done_with[call_id] = CallOutcome.DONE, given
                 self._ids[number] = result.value["id"]
-                if number in self._script.doubles:
+                if number in self._script.planned_twice:
                     yield from self._plan_again(number, tool, given)
                 return True
             refused = isinstance(result, Raised) and isinstance(result.error, Declined)
@@ -345,9 +351,11 @@ class Agent:
         planned = f"{self._process.name}:{self._plans}"
         return Call(tool.contract, tool.contract_bytes, given, tool_call_id=planned, after=after, capture=tool.capture)
 
-    def _plan_again(self, number: int, tool: Tool, given: dict[str, Any]) -> Life:
-        """The model forgets that it made a call. It is given what is recorded, or refused: nothing is made for it. What
-        is recorded may be what another process made of the same call, or made of it in a later epoch."""
+    def _plan_again(self, number: int, tool: Tool, given: dict[str, Any]) -> AgentFlow:
+        """Repeat a call, as a forgetful model would, and record a duplicate if that has a second effect.
+
+        The repeat must be rejected or get a recorded result, which may come from another process or a later epoch.
+        """
         call = self._call(tool, given, "", ())
         made_before = self._process.attempts_made()
         self.calling = (tool, given)
@@ -356,60 +364,65 @@ class Agent:
         except WorkflowTurned:
             raise
         except AmendsError as error:
-            self._say(f"call-{number}, planned again: {type(error).__name__}")
+            self._log(f"call-{number}, planned again: {type(error).__name__}")
             return
         before, again = self._ids[number], result.value["id"] if isinstance(result, Returned) else result
         made = {f"{self._process.name}/{n}" for n in range(made_before + 1, self._process.attempts_made() + 1)}
-        is_made = any(deed.id == again and deed.attempt in made for deed in self._pipeline.world.deeds)
-        undone = (done for deed in self._pipeline.world.deeds if deed.id == before for done in deed.undone)
+        is_made = any(effect.id == again and effect.attempt in made for effect in self._pipeline.world.effects)
+        undone = (done for effect in self._pipeline.world.effects if effect.id == before for done in effect.undone)
         is_taken_back = any(done.key == BY_AGENT for done in undone)  # by another process of the workflow
-        if is_made and not is_taken_back and not self._is_over(number):
-            self._belief.doubled.append(f"call-{number} was {before}; planned again it was {again}")
+        if is_made and not is_taken_back and not self._forget_if_undone(number):
+            self._knowledge.duplicated_calls.append(
+                f"call-{number} made {before}, and also made {again} when it was planned again"
+            )
 
     def _given(self, number: int, tool: Tool) -> dict[str, Any]:
-        """The arguments of a call: what it is about, and ids that earlier calls returned."""
+        """Return a call's arguments: its subject, and ids that earlier calls returned."""
         given: dict[str, Any] = {"subject": self._subject(number, tool)}
         bases = self._script.bases[number] if self._script.bases else ()
         if bases:
             given["on"] = [self._ids[base] for base in bases if base in self._ids]
-        for by, taken in self._script.takes_back:
+        for by, taken in self._script.own_undos:
             if by == number:
                 given["takes_back"] = self._ids.get(taken, "nothing")
         return given | ({"account": tool.account} if tool.account else {})
 
     def _subject(self, number: int, tool: Tool) -> str:
-        """What a call is about. Where the undo knows the effect by its subject alone, no two effects share one: an undo
-        that is late must not meet what the next epoch, or the next life, did."""
+        """Return the name of the object that a call acts on.
+
+        If the undo finds the effect by subject alone, each epoch and run gets its own. Otherwise a late undo would hit
+        a newer effect.
+        """
         subject = f"{self._script.workflow_id}/call-{number}"
-        over, status = self._is_over(number), self._scope.latest_status
+        over, status = self._forget_if_undone(number), self._scope.latest_status
         if not tool.kind.from_input or status is None:
             return subject
         step = None if over else self._step_of(number)
         found = self._steps_of(number)
         if step is None and found and not found[-1].marked(status):
-            step = found[-1]  # nobody knows that it took, but what it was about it is about
+            step = found[-1]  # a retry keeps its subject, even if no effect is known
         if step is not None and tool.kind.compares and not step.may_stand():
-            step = None  # behind a before-image, a step that came to nothing is followed by another
+            step = None  # with a before-image, a step without an effect is followed by a new step
         epoch = status.epoch if step is None else step.epoch
-        life = status.workflow_offset if self._has_lives else 0
-        return f"{subject}@{life}.{epoch}" if life or epoch else subject
+        run_offset = status.workflow_offset if self._may_reuse_id else 0
+        return f"{subject}@{run_offset}.{epoch}" if run_offset or epoch else subject
 
     # --- ends -------------------------------------------------------------------------------------------------------
 
     def _ended(self, how: Outcome | AmendsError) -> None:
-        self._say(f"ends: {type(how).__name__}")
-        self._belief.ends.append((self._pipeline.schedule.now_ms, how))
+        self._log(f"ends: {type(how).__name__}")
+        self._knowledge.ends.append((self._pipeline.schedule.now_ms, how))
 
-    def _say(self, what: str) -> None:
-        self._pipeline.schedule.say(self._process.name, what)
+    def _log(self, what: str) -> None:
+        self._pipeline.schedule.log(self._process.name, what)
 
 
-def _untold(flow: Generator[Any, Any, Outcome]) -> Generator[Any, Any, Outcome]:
-    """Have a child claim success without telling its parent, as another language's client may."""
+def _without_notifying_parent(flow: Generator[Any, Any, Outcome]) -> Generator[Any, Any, Outcome]:
+    """Report a child's success without notifying its parent, as a client in another language might."""
     effect = next(flow)
     while True:
-        tells = isinstance(effect, WriteEvent | QueueEvent) and effect.fact.status is WorkflowStatus.CHILD_CLOSED
-        answer = Acknowledged(0) if tells else (yield effect)
+        notifies = isinstance(effect, WriteEvent | QueueEvent) and effect.fact.status is WorkflowStatus.CHILD_CLOSED
+        answer = Acknowledged(0) if notifies else (yield effect)
         try:
             effect = flow.send(answer)
         except StopIteration as stop:
@@ -417,23 +430,23 @@ def _untold(flow: Generator[Any, Any, Outcome]) -> Generator[Any, Any, Outcome]:
             return outcome
 
 
-def _told_alone(
+def _declared_detached(
     flow: Generator[Any, Any, Any], parent: ParentReference, announced: Announced | None = None
 ) -> Generator[Any, Any, Any]:
-    """Have the facts of a flow say that the workflow stands alone, as another language's client may."""
+    """Mark a flow's events as detached, as a client in another language might."""
     effect = next(flow)
     while True:
         if isinstance(effect, WriteEvent) and isinstance(effect.fact, WorkflowEvent):
-            fact = replace(effect.fact, detached=True)
-            if announced is not None and fact.status is WorkflowStatus.STARTED:
-                fact = replace(
-                    fact,
+            event = replace(effect.fact, detached=True)
+            if announced is not None and event.status is WorkflowStatus.STARTED:
+                event = replace(
+                    event,
                     parent_workflow_id=parent.workflow_id,
                     parent_workflow_offset=parent.workflow_offset,
                     child_started_at_ms=announced.at_ms,
-                    attributes={**fact.attributes, CHILD_STARTED_OFFSET: str(announced.offset)},
+                    attributes={**event.attributes, CHILD_STARTED_OFFSET: str(announced.offset)},
                 )
-            effect = WriteEvent(fact)
+            effect = WriteEvent(event)
         answer = yield effect
         try:
             effect = flow.send(answer)

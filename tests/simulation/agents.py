@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from tests.simulation.agent_behaviour import Agent, AgentKnowledge, Begin, Life, Think
+from tests.simulation.agent_behaviour import Agent, AgentFlow, AgentKnowledge, Begin, Think
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import Declined, Tool, register_of
 from tests.simulation.pipeline import Pipeline
@@ -37,11 +37,11 @@ from amends.tools.errors import AmendsError, LedgerUnavailable
 LEASE_MS = 6_000
 WITHIN_MS = 9_000
 BEATS_PER_LEASE = 6
-CHILD_LOOKS_EACH_MS = 50
-CHILD_LOOKS_MAX = 200
+CHILD_POLL_MS = 50
+CHILD_POLLS_MAX = 200
 
 
-_NOT_AT_ONCE = frozenset(
+_BLOCKING_REQUESTS = frozenset(
     {
         effects.WriteEvent,
         effects.AwaitStatus,
@@ -76,16 +76,16 @@ class AgentProcess(Process):
         self,
         pipeline: Pipeline,
         script: Script,
-        belief: AgentKnowledge,
+        knowledge: AgentKnowledge,
         name: str,
         parent: ParentReference | None = None,
-        alone: Independence | None = None,
+        independence: Independence | None = None,
         *,
         resumes: bool,
     ) -> None:
         super().__init__("agent", name)
         self.parent = parent
-        self.alone = alone
+        self.independence = independence
         self.begin_child: Callable[[Child, ParentReference], AgentProcess]
         self.on_over: Callable[[AgentProcess], None]
         self._pipeline = pipeline
@@ -116,11 +116,11 @@ class AgentProcess(Process):
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
         self._scope = Scope(opening, self)
         self._waiting: _Waiting | None = None
-        self._agent = Agent(pipeline, script, belief, self._scope, self, parent, alone)
+        self._agent = Agent(pipeline, script, knowledge, self._scope, self, parent, independence)
         self._scope.status.changed._wakers.add(lambda: pipeline.schedule.after(0, self._look, self))
         self.over = False
 
-    # --- what a scope wants of its process and its ledger -----------------------------------------------------------
+    # --- the process and ledger interfaces of a scope -----------------------------------------------------------------
 
     @property
     def ledger(self) -> AgentProcess:
@@ -134,10 +134,10 @@ class AgentProcess(Process):
         return self._attempts
 
     def hurry(self, lease_ms: int) -> None:
-        """The heart here beats often enough."""
+        """Do nothing, because simulated heartbeats are frequent enough."""
 
-    def send(self, fact: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
-        self._append(fact, lambda told: on_written(_write(told)))
+    def send(self, event: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
+        self._append(event, lambda result: on_written(_write(result)))
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         if self._shard is not None:
@@ -147,12 +147,12 @@ class AgentProcess(Process):
         def heard(record: StoredRecord) -> None:
             if record.key != key or record.value is None:
                 return
-            echo = decoded(record.value)
-            assert isinstance(echo, WorkflowEcho)
+            status = decoded(record.value)
+            assert isinstance(status, WorkflowEcho)
             pipeline = self._pipeline
             at_ms = max(pipeline.schedule.now_ms + pipeline.delay_ms(), self._heard_at_ms)
             self._heard_at_ms = at_ms
-            pipeline.schedule.after(at_ms - pipeline.schedule.now_ms, lambda: listener(echo), self)
+            pipeline.schedule.after(at_ms - pipeline.schedule.now_ms, lambda: listener(status), self)
 
         listeners = self._pipeline.broker.listeners.setdefault(self._pipeline.topics.workflows, [])
         listeners.append(heard)
@@ -163,7 +163,7 @@ class AgentProcess(Process):
         count, tp = to_offset - from_offset + 1, (pipeline.topics.ledger, pipeline.partition_of(workflow_id))
         if pipeline.broker.start(*tp) > from_offset:
             raise LedgerUnavailable(f"the history of {workflow_id} is gone")
-        if pipeline.mix.unread and not pipeline.calm and pipeline.chance.random() < pipeline.mix.unread:
+        if pipeline.mix.read_fails and not pipeline.faults_stopped and pipeline.rng.random() < pipeline.mix.read_fails:
             raise LedgerUnavailable(f"the history of {workflow_id} can't be read")
         records = pipeline.broker.read(*tp, from_offset, count)
         key = workflow_id.encode()
@@ -176,17 +176,17 @@ class AgentProcess(Process):
                     continue
         return tuple(found)
 
-    def write(self, fact: StepEvent | WorkflowEvent) -> Write:
+    def write(self, event: StepEvent | WorkflowEvent) -> Write:
         raise AssertionError("nothing blocks here")
 
-    async def write_async(self, fact: StepEvent | WorkflowEvent) -> Write:
+    async def write_async(self, event: StepEvent | WorkflowEvent) -> Write:
         raise AssertionError("nothing blocks here")
 
     async def follow_async(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         raise AssertionError("nothing blocks here")
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there is no connection to close."""
 
     # --- the agent --------------------------------------------------------------------------------------------------
 
@@ -196,8 +196,8 @@ class AgentProcess(Process):
         schedule.after(0, self._task.start, self)
         self._beat()
 
-    def _play(self) -> Life:
-        """The whole life of one agent process."""
+    def _play(self) -> AgentFlow:
+        """Run the agent, and then close its scope."""
         try:
             yield from self._agent.play()
             self._pipeline.slow_service.note_reply(self._unanswered)
@@ -206,10 +206,10 @@ class AgentProcess(Process):
             self._leaving = True
 
     def _beat(self) -> None:
-        """What the heart's thread does: beat, owe again, and stop once nothing is left."""
+        """Stand in for the heartbeat thread: send heartbeats, retry pending writes, and stop when idle."""
         scope, schedule = self._scope, self._pipeline.schedule
-        for fact in scope.heartbeats.due(schedule.now_ms, schedule.now_ms):
-            self.send(fact, scope.heartbeats.on_written)
+        for event in scope.heartbeats.due(schedule.now_ms, schedule.now_ms):
+            self.send(event, scope.heartbeats.on_written)
         scope.events.retry_pending_writes()
         if self._leaving and scope.idle():
             scope.forget()
@@ -218,17 +218,17 @@ class AgentProcess(Process):
             return
         schedule.after(LEASE_MS // BEATS_PER_LEASE, self._beat, self)
 
-    # --- effects ----------------------------------------------------------------------------------------------------
+    # --- I/O requests -------------------------------------------------------------------------------------------------
 
     def _perform(self, effect: Any, answer: Callable[[Any], None]) -> None:
         scope, pipeline = self._scope, self._pipeline
-        if type(effect) not in _NOT_AT_ONCE:  # most are
+        if type(effect) not in _BLOCKING_REQUESTS:  # most requests are answered immediately
             answer(scope.at_once_or_later(effect))
             return
         match effect:
-            case effects.WriteEvent(fact=fact):
-                noted = scope.events.outgoing(fact)
-                self._append(noted, lambda told: answer(scope.events.written(fact, _write(told))))
+            case effects.WriteEvent(fact=event):
+                noted = scope.events.outgoing(event)
+                self._append(noted, lambda result: answer(scope.events.written(event, _write(result))))
             case (
                 effects.AwaitStatus()
                 | effects.AwaitEnd()
@@ -257,21 +257,21 @@ class AgentProcess(Process):
             case effects.Invoke():
                 self._invoke(effect, answer)
             case effects.ReadImage():
-                fails = pipeline.happens(pipeline.mix.question_fails / 3)
+                fails = pipeline.happens(pipeline.mix.query_fails / 3)
                 pipeline.schedule.after(pipeline.delay_ms(), lambda: answer(self._image(fails=fails)), self)
             case _:
                 raise AssertionError(effect)
 
     def _await_child(self, child: AgentProcess | None, answer: Callable[[Any], None], looks: int = 0) -> None:
-        """Go on when a child is over, or nothing was heard of it for long."""
-        if child is None or child.over or looks >= CHILD_LOOKS_MAX:
+        """Continue when the child has ended, or after `CHILD_POLLS_MAX` polls."""
+        if child is None or child.over or looks >= CHILD_POLLS_MAX:
             answer(None)
             return
         again = partial(self._await_child, child, answer, looks + 1)
-        self._pipeline.schedule.after(CHILD_LOOKS_EACH_MS, again, self)
+        self._pipeline.schedule.after(CHILD_POLL_MS, again, self)
 
     def _look(self) -> None:
-        """Something changed, or a wait is over."""
+        """Resume the waiting task if its condition holds or its wait has timed out."""
         waiting = self._waiting
         if waiting is None:
             return
@@ -294,7 +294,7 @@ class AgentProcess(Process):
             self._unanswered[effect.key] = tool
         else:
             self._unanswered.pop(effect.key, None)
-        if uncertain and pipeline.chance.random() < 0.4:  # it never arrives
+        if uncertain and pipeline.rng.random() < 0.4:  # it never arrives
             schedule.after(pipeline.delay_ms(), lambda: answer(Raised(ConnectionError("reset"))), self)
             return
         lands_ms = pipeline.landing_ms(uncertain=uncertain)
@@ -305,14 +305,14 @@ class AgentProcess(Process):
 
         def land() -> None:
             if tool.kind.later and not refuse:
-                pipeline.doors.take_call(tool, given, effect, self.script.workflow_id)
+                pipeline.deferred_work.accept_call(tool, given, effect, self.script.workflow_id)
                 if not uncertain:
                     schedule.after(pipeline.delay_ms(), lambda: answer(Returned({"status": "pending"})), self)
                 return
-            deed = pipeline.world.call(tool, given, effect.key, effect.attempt, schedule.now_ms, refuse=refuse)
-            what = "refused" if deed is None else f"did {deed.number}"
-            schedule.say("world", f"{tool.name} {given['subject']} {what} ({effect.attempt})")
-            result = Raised(Declined("no")) if deed is None else Returned(deed.output)
+            applied = pipeline.world.call(tool, given, effect.key, effect.attempt, schedule.now_ms, refuse=refuse)
+            what = "is rejected" if applied is None else f"made effect {applied.number}"
+            schedule.log("service", f"{tool.name} {given['subject']} {what} ({effect.attempt})")
+            result = Raised(Declined("no")) if applied is None else Returned(applied.output)
             if not uncertain:
                 schedule.after(pipeline.delay_ms(), lambda: answer(result), self)
 
@@ -325,7 +325,7 @@ class AgentProcess(Process):
         return Returned({"value": self._pipeline.world.read(register_of(given))})
 
 
-def _write(told: StoredRecord | bool) -> Write:
-    if isinstance(told, StoredRecord):
-        return Acknowledged(told.offset, told.appended_at_ms)
-    return Unwritten("refused") if told else Uncertain("no acknowledgement")
+def _write(result: StoredRecord | bool) -> Write:
+    if isinstance(result, StoredRecord):
+        return Acknowledged(result.offset, result.appended_at_ms)
+    return Unwritten("refused") if result else Uncertain("no acknowledgement")

@@ -34,41 +34,43 @@ class DeferredWork(Process):
     def __init__(self, pipeline: Pipeline) -> None:
         super().__init__("door", "callbacks")
         self._pipeline = pipeline
-        self._taken: dict[str, str] = {}  # what is under way under a key, of remotes that take one: who asked first
+        self._accepted: dict[str, str] = {}  # idempotency key -> the attempt whose request is pending
 
-    def take_call(self, tool: Tool, given: dict[str, Any], asked: Invoke, workflow_id: str) -> None:
+    def accept_call(self, tool: Tool, given: dict[str, Any], asked: Invoke, workflow_id: str) -> None:
         token = CallbackToken(workflow_id, asked.workflow_offset, asked.step_id, asked.attempt, asked.started_offset)
-        self._take(tool, given, asked.key, asked.attempt, token)
+        self._accept(tool, given, asked.key, asked.attempt, token)
 
-    def take_again(self, tool: Tool, given: dict[str, Any], command: ResendCommand, attempt: str) -> None:
+    def accept_resend(self, tool: Tool, given: dict[str, Any], command: ResendCommand, attempt: str) -> None:
         token = CallbackToken(
             command.workflow_id, command.workflow_offset, command.step_id, attempt, command.started_offset
         )
-        self._take(tool, given, command.key, attempt, token)
+        self._accept(tool, given, command.key, attempt, token)
 
-    def _take(self, tool: Tool, given: dict[str, Any], key: str, attempt: str, token: CallbackToken) -> None:
+    def _accept(self, tool: Tool, given: dict[str, Any], key: str, attempt: str, token: CallbackToken) -> None:
         pipeline, keyed = self._pipeline, tool.kind.call != "neither"
-        if keyed and key in self._taken:
-            return  # one request, whoever sends it again
-        self._taken[key] = attempt
+        if keyed and key in self._accepted:
+            return  # the service deduplicates the request
+        self._accepted[key] = attempt
         pipeline.world.pending[key] += 1
-        pipeline.schedule.say("world", f"{tool.name} {given['subject']} is taken ({attempt})")
+        pipeline.schedule.log("service", f"{tool.name} {given['subject']} is accepted ({attempt})")
 
         def do() -> None:
             pipeline.world.pending[key] -= 1
-            self._taken.pop(key, None)
+            self._accepted.pop(key, None)
             if pipeline.happens(pipeline.mix.later_dropped):
-                pipeline.schedule.say("world", f"{tool.name} {given['subject']} is dropped ({attempt})")
+                pipeline.schedule.log("service", f"{tool.name} {given['subject']} is dropped ({attempt})")
                 self._call_back(token, Absent("dropped"))
                 return
-            deed = pipeline.world.call(tool, given, key, attempt, pipeline.schedule.now_ms, refuse=False)
-            pipeline.schedule.say("world", f"{tool.name} {given['subject']} did {deed and deed.number} ({attempt})")
-            if deed is not None:
-                self._call_back(token, Present(deed.output))
+            effect = pipeline.world.call(tool, given, key, attempt, pipeline.schedule.now_ms, refuse=False)
+            pipeline.schedule.log(
+                "service", f"{tool.name} {given['subject']} made effect {effect and effect.number} ({attempt})"
+            )
+            if effect is not None:
+                self._call_back(token, Present(effect.output))
 
         pipeline.schedule.after(self._takes_ms(), do)
 
-    def take_undo(self, tool: Tool, asked: CallUndo, arguments: Any, owner: str) -> None:
+    def accept_undo(self, tool: Tool, asked: CallUndo, arguments: Any, owner: str) -> None:
         pipeline, entry, command = self._pipeline, asked.entry, asked.command
         token = CallbackToken(
             command.workflow_id,
@@ -90,14 +92,14 @@ class DeferredWork(Process):
                 self._call_back(token, NotUndone("dropped"))
                 return
             reply = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=False)
-            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}, later: {reply.value}")
+            pipeline.schedule.log("service", f"undo of {tool.name} {arguments} by {owner}, later: {reply.value}")
             self._call_back(token, Undone() if reply is ServiceReply.DONE else AlreadyUndone())
 
         pipeline.schedule.after(self._takes_ms(), do)
 
     def _takes_ms(self) -> int:
-        chance = self._pipeline.chance
-        return chance.choice((chance.randint(1, 50), chance.randint(100, 2_000), chance.randint(1_000, LATER_MS)))
+        rng = self._pipeline.rng
+        return rng.choice((rng.randint(1, 50), rng.randint(100, 2_000), rng.randint(1_000, LATER_MS)))
 
     # --- callbacks --------------------------------------------------------------------------------------------------
 
@@ -105,20 +107,20 @@ class DeferredWork(Process):
         pipeline = self._pipeline
         if pipeline.happens(pipeline.mix.callback_lost):
             return
-        for _ in range(pipeline.chance.choice((1, 1, 1, 2))):
-            pipeline.schedule.after(pipeline.chance.choice((1, 5, 300, 4_000)), lambda: self._settle(token, answer))
+        for _ in range(pipeline.rng.choice((1, 1, 1, 2))):
+            pipeline.schedule.after(pipeline.rng.choice((1, 5, 300, 4_000)), lambda: self._settle(token, answer))
 
     def _settle(self, token: CallbackToken, answer: CallbackAnswer, tries: int = 1) -> None:
-        fact = build_callback_event(token, answer, self._started(token), "callback")
-        if fact is not None:
-            self._pipeline.write(self, fact, self._told(fact, tries))
+        event = build_callback_event(token, answer, self._started(token), "callback")
+        if event is not None:
+            self._pipeline.write(self, event, self._retry_callback(event, tries))
 
-    def _told(self, fact: Fact, tries: int) -> Callable[[StoredRecord | bool], None]:
-        def told(what: StoredRecord | bool) -> None:
+    def _retry_callback(self, event: Fact, tries: int) -> Callable[[StoredRecord | bool], None]:
+        def on_written(what: StoredRecord | bool) -> None:
             if not isinstance(what, StoredRecord) and tries < TRIES_MAX:
-                self._pipeline.write(self, fact, self._told(fact, tries + 1))
+                self._pipeline.write(self, event, self._retry_callback(event, tries + 1))
 
-        return told
+        return on_written
 
     def _started(self, token: CallbackToken) -> StepEvent | None:
         pipeline = self._pipeline

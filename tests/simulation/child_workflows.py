@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.simulation.external_services import BY_HAND, AppliedEffect, World
-from tests.simulation.invariants import JITTER_MS, Broken
+from tests.simulation.invariants import JITTER_MS, Violation
 from tests.simulation.ledger_history import Case
 
 from amends.processors.aggregate.workflow import Workflow
@@ -21,101 +21,110 @@ class ParentLink:
 
     offset: int  # of CHILD_STARTED
     parent: Workflow
-    record: Step  # what the parent keeps of it
+    record: Step  # the step that represents the child in its parent
     child: Workflow
     child_case: Case
 
     @property
-    def is_told(self) -> bool:
-        """Whether a person is told that something of the child is left, or has accepted that."""
+    def is_reported(self) -> bool:
+        """Whether the parent has an open incident or an accepted loss for this child."""
         undo = self.record.undo
         return any(t.closed_at_ms is None for t in self.record.incidents) or (
             undo is not None and undo.state is UndoState.LOSS
         )
 
 
-def of_families(
+def check_child_workflows(
     world: World, cases: Sequence[Case], partition_of: Callable[[str], int], *, keeps_a1: bool
-) -> list[Broken]:
-    """Return what was broken between parents and children."""
-    broken: list[Broken] = []
+) -> list[Violation]:
+    """Return the violations that involve a parent and its child."""
+    violations: list[Violation] = []
     for case in cases:
-        for bond in _bonds(case, cases, partition_of):
-            if any(_condemns(turn.epoch, turn.offset, bond, final=turn.final) for turn in bond.parent.header.rollbacks):
-                broken.extend(_of_child(case, bond))
+        for link in _parent_links(case, cases, partition_of):
+            if any(
+                _rolls_back_child(rollback.epoch, rollback.offset, link, final=rollback.final)
+                for rollback in link.parent.header.rollbacks
+            ):
+                violations.extend(_check_child_rolled_back(case, link))
                 if keeps_a1:
-                    broken.extend(_of_leftovers(world, bond))
-                broken.extend(_of_order(case, world, bond))
-    return broken
+                    violations.extend(_check_remaining_effects(world, link))
+                violations.extend(_check_undo_order(case, world, link))
+    return violations
 
 
-def _bonds(case: Case, cases: Sequence[Case], partition_of: Callable[[str], int]) -> Iterator[ParentLink]:
+def _parent_links(case: Case, cases: Sequence[Case], partition_of: Callable[[str], int]) -> Iterator[ParentLink]:
     for offset, parent_id, child_id in case.announced:
         child_case = cases[partition_of(child_id)]
-        for parent in case.instances(parent_id):
+        for parent in case.runs(parent_id):
             record = parent.find(step_id_of(child_id, offset))
-            for child in child_case.instances(child_id) if record is not None else ():
-                if child_case.born.get(child.header.started_offset) == (parent_id, offset):
+            for child in child_case.runs(child_id) if record is not None else ():
+                if child_case.parents.get(child.header.started_offset) == (parent_id, offset):
                     assert record is not None
                     yield ParentLink(offset, parent, record, child, child_case)
 
 
-def _condemns(epoch: int, offset: int, bond: ParentLink, *, final: bool) -> bool:
-    """As `Case.condemned_by`: a child is announced in an epoch, behind the savepoint or before it."""
-    return bond.offset > offset and (final or bond.record.epoch <= epoch)
+def _rolls_back_child(epoch: int, offset: int, link: ParentLink, *, final: bool) -> bool:
+    """Whether a rollback includes the child, by the rule of `Case.is_in_rollback`."""
+    return link.offset > offset and (final or link.record.epoch <= epoch)
 
 
-def _of_child(case: Case, bond: ParentLink) -> list[Broken]:
-    header = bond.child.header
-    if header.rollbacks or bond.is_told or case.is_held_up(bond.parent, bond.offset):
+def _check_child_rolled_back(case: Case, link: ParentLink) -> list[Violation]:
+    header = link.child.header
+    if header.rollbacks or link.is_reported or case.is_held_up(link.parent, link.offset):
         return []
-    words = f"{header.workflow_id} is {header.phase}, though its parent {bond.parent.header.workflow_id} turned"
-    return [Broken(1, words)]
+    message = (
+        f"{header.workflow_id} is {header.phase}, although its parent {link.parent.header.workflow_id} rolled back"
+    )
+    return [Violation(1, message)]
 
 
-def _deeds(world: World, bond: ParentLink) -> Iterator[tuple[AppliedEffect, str]]:
-    for deed in world.deeds:
-        step_id = bond.child_case.steps.get(deed.reference)
-        if step_id is not None and bond.child.find(step_id) is not None:
-            yield deed, step_id
+def _child_effects(world: World, link: ParentLink) -> Iterator[tuple[AppliedEffect, str]]:
+    for effect in world.effects:
+        step_id = link.child_case.steps.get(effect.reference)
+        if step_id is not None and link.child.find(step_id) is not None:
+            yield effect, step_id
 
 
-def _of_leftovers(world: World, bond: ParentLink) -> list[Broken]:
-    """No parent is COMPENSATED while something of its child is there."""
-    if bond.parent.header.phase is not Phase.COMPENSATED:
+def _check_remaining_effects(world: World, link: ParentLink) -> list[Violation]:
+    """Check that no parent is COMPENSATED while an effect of its child remains."""
+    if link.parent.header.phase is not Phase.COMPENSATED:
         return []
     return [
-        Broken(1, f"{bond.parent.header.workflow_id} is COMPENSATED, deed {deed.number} of its child is there")
-        for deed, _ in _deeds(world, bond)
-        if deed.is_there and not world.is_hidden(deed)
+        Violation(1, f"{link.parent.header.workflow_id} is COMPENSATED, but its child's effect {effect.number} remains")
+        for effect, _ in _child_effects(world, link)
+        if effect.remains and not world.is_hidden(effect)
     ]
 
 
-def _of_order(case: Case, world: World, bond: ParentLink) -> list[Broken]:
-    """What the parent did before it began the child is not undone before what the child did, as far as the parent had
-    been told when that undo started."""
-    broken: list[Broken] = []
-    instance = bond.parent.header.started_offset
-    for base in world.deeds:
+def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violation]:
+    """Check that a child's effects are undone before its parent's earlier ones.
+
+    Only effects that had been reported to the parent when its undo started count.
+    """
+    violations: list[Violation] = []
+    run_offset = link.parent.header.started_offset
+    for base in world.effects:
         step_id = case.steps.get(base.reference)
-        if not base.undone or step_id is None or bond.parent.find(step_id) is None or base.undone[0].key == BY_HAND:
+        if not base.undone or step_id is None or link.parent.find(step_id) is None or base.undone[0].key == BY_HAND:
             continue
         starts = [offset for offset, owner, _ in case.undo_started[step_id] if owner == base.undone[0].by]
-        if not starts or not case.position_of(step_id) < bond.offset < starts[-1]:
+        if not starts or not case.position_of(step_id) < link.offset < starts[-1]:
             continue
-        if bond.record.step_id in case.given_up_at(instance, starts[-1]):
+        if link.record.step_id in case.given_up_at(run_offset, starts[-1]):
             continue
-        turns = (turn for turn, at in case.turns[instance] if at < starts[-1])
-        if not any(_condemns(turn.epoch, turn.offset, bond, final=turn.final) for turn in turns):
-            continue  # as in `judge`: a person had what was given up on tried again, and the child went on beside it
-        told = max((as_of for at, as_of in case.answers[bond.offset] if at < starts[-1]), default=None)
-        for deed, of_child in _deeds(world, bond):
-            known = [at for at in bond.child_case.present[of_child] if told is None or at <= told]
-            landed_late = deed.landed_at_ms > base.undone[0].at_ms - JITTER_MS
-            given_up = of_child in bond.child_case.given_up_at(bond.child.header.started_offset, 1 << 62)
+        rollbacks = (rollback for rollback, at in case.rollbacks[run_offset] if at < starts[-1])
+        if not any(
+            _rolls_back_child(rollback.epoch, rollback.offset, link, final=rollback.final) for rollback in rollbacks
+        ):
+            continue  # an operator retried an undo of an earlier rollback, which excludes this child
+        reported_to = max((as_of for at, as_of in case.answers[link.offset] if at < starts[-1]), default=None)
+        for effect, of_child in _child_effects(world, link):
+            known = [at for at in link.child_case.present[of_child] if reported_to is None or at <= reported_to]
+            landed_late = effect.landed_at_ms > base.undone[0].at_ms - JITTER_MS
+            given_up = of_child in link.child_case.given_up_at(link.child.header.started_offset, 1 << 62)
             if not known or landed_late or given_up:
                 continue
-            if not deed.undone or deed.undone[0].at_ms > base.undone[0].at_ms:
-                words = f"deed {base.number} was undone while deed {deed.number}, of a child begun after it, was there"
-                broken.append(Broken(3, words))
-    return broken
+            if not effect.undone or effect.undone[0].at_ms > base.undone[0].at_ms:
+                message = f"effect {base.number} was undone before effect {effect.number} of a later child"
+                violations.append(Violation(3, message))
+    return violations

@@ -55,39 +55,39 @@ class Lane:
 
     partition: int = 0
     committed: int = 0
-    owner: WorkerProcess | None = None
+    owner: CompensatorProcess | None = None
 
 
 class _Sent:
     """The write results of the events that one command produced, in order."""
 
     def __init__(self) -> None:
-        self._told: list[Written | Unwritten | None] = []
+        self._results: list[Written | Unwritten | None] = []
         self._answer: Callable[[Any], None] | None = None
 
     def expected(self) -> Callable[[StoredRecord | bool], None]:
-        """Count one more fact; return what is to be told of it."""
-        self._told.append(None)
-        return partial(self._tell, len(self._told) - 1)
+        """Expect one more write, and return the callback for its result."""
+        self._results.append(None)
+        return partial(self._on_written, len(self._results) - 1)
 
     def ask(self, answer: Callable[[Any], None]) -> None:
-        """Have all answers given once the last has come."""
+        """Call `answer` with all results once the last has arrived."""
         self._answer = answer
         self._give()
 
-    def _tell(self, number: int, what: StoredRecord | bool) -> None:
-        self._told[number] = _written(what)
+    def _on_written(self, number: int, what: StoredRecord | bool) -> None:
+        self._results[number] = _written(what)
         self._give()
 
     def _give(self) -> None:
-        if self._answer is None or None in self._told:
+        if self._answer is None or None in self._results:
             return
-        told, answer = tuple(self._told), self._answer
-        self._told, self._answer = [], None
-        answer(told)
+        results, answer = tuple(self._results), self._answer
+        self._results, self._answer = [], None
+        answer(results)
 
 
-class WorkerProcess(Process):
+class CompensatorProcess(Process):
     """One compensator process."""
 
     def __init__(self, pipeline: Pipeline, lane: Lane, name: str) -> None:
@@ -99,7 +99,7 @@ class WorkerProcess(Process):
         self._queues: dict[bytes, list[StoredRecord]] = {}
         self._deliveries = 0
         topic = self.pipeline.topics.undo("default")
-        self.pipeline.broker.listeners.setdefault(topic, []).append(self._came)
+        self.pipeline.broker.listeners.setdefault(topic, []).append(self._on_record)
 
     def idle(self) -> bool:
         return not self._queues and self._next >= self.pipeline.broker.end(
@@ -110,13 +110,13 @@ class WorkerProcess(Process):
         return bool(self._queues)
 
     def take(self) -> None:
-        """The group gives us the lane: begin where it has committed."""
+        """Take over the lane at its committed offset."""
         self.lane.owner = self
         self._next = self.lane.committed
         self._done.clear()
         self._soon()
 
-    def _came(self, record: StoredRecord) -> None:
+    def _on_record(self, record: StoredRecord) -> None:
         if record.partition == self.lane.partition:
             self._soon()
 
@@ -125,7 +125,7 @@ class WorkerProcess(Process):
 
     def _pump(self) -> None:
         if self.lane.owner is not self:
-            return  # what runs goes on to its end
+            return  # commands that are already running still finish
         for record in self.pipeline.broker.read(self.pipeline.topics.undo("default"), self.lane.partition, self._next):
             self._next = record.offset + 1
             assert record.key is not None
@@ -145,8 +145,8 @@ class WorkerProcess(Process):
         if PROVISIONAL in command.attributes and not self.pipeline.mix.lands_late:  # release 0.5.0 ignores it
             command = dataclasses.replace(command, attributes={})
         owner = self.next_owner()
-        if self.pipeline.schedule.tells:
-            self.pipeline.schedule.say(self.name, f"begins {_described(command)} as {owner}")
+        if self.pipeline.schedule.is_tracing:
+            self.pipeline.schedule.log(self.name, f"begins {_described(command)} as {owner}")
         task = Task(
             self.pipeline.schedule,
             self,
@@ -157,12 +157,12 @@ class WorkerProcess(Process):
         task.start()
 
     def next_owner(self) -> str:
-        """Return the name of a delivery, unique for ever."""
+        """Return a unique name for one delivery of a command."""
         self._deliveries += 1
         return f"{self.name}/{self._deliveries}"
 
     def _end(self, key: bytes, record: StoredRecord, report: effects.Report) -> None:
-        self.pipeline.schedule.say(self.name, f"ends: {report.ends}")
+        self.pipeline.schedule.log(self.name, f"ends: {report.ends}")
         self._done.add(record.offset)
         lane = self.lane
         while lane.owner is self and lane.committed in self._done:
@@ -175,7 +175,7 @@ class WorkerProcess(Process):
         else:
             self._queues.pop(key, None)
 
-    # --- effects ----------------------------------------------------------------------------------------------------
+    # --- I/O requests -------------------------------------------------------------------------------------------------
 
     def _perform(self, command: Any, owner: str, sent: _Sent, effect: Any, answer: Callable[[Any], None]) -> None:
         pipeline, schedule = self.pipeline, self.pipeline.schedule
@@ -187,8 +187,8 @@ class WorkerProcess(Process):
             case effects.Write(facts=facts):
                 self._write(facts, answer)
             case effects.Send(facts=facts):
-                for fact in facts:
-                    self.pipeline.write(self, fact, sent.expected())
+                for event in facts:
+                    self.pipeline.write(self, event, sent.expected())
                 answer(None)
             case effects.AwaitSent():
                 sent.ask(answer)
@@ -218,10 +218,10 @@ class WorkerProcess(Process):
         lost = pipeline.happens(pipeline.mix.registry_lost)
         match effect:
             case effects.Claim(requests=requests):
-                if lost and pipeline.chance.random() < 0.5:  # out of reach
+                if lost and pipeline.rng.random() < 0.5:  # Redis is unreachable
                     answer(tuple(ClaimGranted(NO_FENCE) for _ in requests))
                     return
-                if lost:  # the reply is lost, and asked for again
+                if lost:  # the reply is lost, so the request is repeated
                     registry.claim_now(requests)
                 answer(registry.claim_now(requests))
             case effects.Renew():
@@ -231,15 +231,15 @@ class WorkerProcess(Process):
                 answer(not lost and settle(effect.key, effect.attempt, effect.fence, effect.state, effect.closing))
 
     def _write(self, facts: tuple[Any, ...], answer: Callable[[Any], None]) -> None:
-        told: dict[int, Written | Unwritten] = {}
+        results: dict[int, Written | Unwritten] = {}
 
-        def tell(number: int, what: StoredRecord | bool) -> None:
-            told[number] = _written(what)
-            if len(told) == len(facts):
-                answer(tuple(told[n] for n in range(len(facts))))
+        def on_written(number: int, what: StoredRecord | bool) -> None:
+            results[number] = _written(what)
+            if len(results) == len(facts):
+                answer(tuple(results[n] for n in range(len(facts))))
 
-        for number, fact in enumerate(facts):
-            self.pipeline.write(self, fact, partial(tell, number))
+        for number, event in enumerate(facts):
+            self.pipeline.write(self, event, partial(on_written, number))
 
     def _read_back(self, command: Any, effect: effects.ReadBack) -> tuple[LedgerEvent, ...] | Unreadable:
         if self.pipeline.happens(self.pipeline.mix.write_refused / 2):
@@ -255,7 +255,7 @@ class WorkerProcess(Process):
         found = [LedgerEvent(r.offset, decoded(r.value)) for r in records if r.key == key]  # type: ignore[arg-type]
         return tuple(found)
 
-    # --- the world --------------------------------------------------------------------------------------------------
+    # --- external services --------------------------------------------------------------------------------------------
 
     def _undo(self, effect: effects.CallUndo, owner: str, answer: Callable[[CallAnswer], None]) -> None:
         pipeline, mix, entry = self.pipeline, self.pipeline.mix, effect.entry
@@ -265,13 +265,13 @@ class WorkerProcess(Process):
 
         def land() -> CallAnswer:
             if tool.kind.undo_later and not refuse:
-                pipeline.doors.take_undo(tool, effect, arguments, owner)
+                pipeline.deferred_work.accept_undo(tool, effect, arguments, owner)
                 return Uncertain(accepted_failure("202"))
             reply = pipeline.world.undo(tool, arguments, entry.key, owner, pipeline.schedule.now_ms, refuse=refuse)
-            pipeline.schedule.say("world", f"undo of {tool.name} {arguments} by {owner}: {reply.value}")
+            pipeline.schedule.log("service", f"undo of {tool.name} {arguments} by {owner}: {reply.value}")
             if reply is ServiceReply.REFUSED:
                 kept = tool.kind.keeps_refusals
-                return Refused(Failure("Declined", "no"), retryable=pipeline.chance.random() < 0.8, key_refused=kept)
+                return Refused(Failure("Declined", "no"), retryable=pipeline.rng.random() < 0.8, key_refused=kept)
             return Succeeded(nothing=reply is ServiceReply.NOTHING)
 
         late_sender = owner if tool.kind.undo_lands_late else ""
@@ -290,13 +290,13 @@ class WorkerProcess(Process):
         def land() -> CallAnswer:
             now_ms = pipeline.schedule.now_ms
             if tool.kind.later and not refuse:
-                pipeline.doors.take_again(tool, given, command, attempt)
+                pipeline.deferred_work.accept_resend(tool, given, command, attempt)
                 return Uncertain(accepted_failure("202"))
-            deed = pipeline.world.call(tool, given, command.key, attempt, now_ms, refuse=refuse)
-            pipeline.schedule.say("world", f"{tool.name} {given['subject']} sent again: {deed and deed.number}")
-            if deed is None:
+            applied = pipeline.world.call(tool, given, command.key, attempt, now_ms, refuse=refuse)
+            pipeline.schedule.log("service", f"{tool.name} {given['subject']} sent again: {applied and applied.number}")
+            if applied is None:
                 return Refused(Failure("Declined", "no"))
-            output = deed.output
+            output = applied.output
             return Succeeded(
                 output_payload=encode_payload(output), undo_arguments=self._arguments(tool, started, output)
             )
@@ -311,7 +311,7 @@ class WorkerProcess(Process):
         answer: Callable[[CallAnswer], None],
         late_sender: str = "",
     ) -> None:
-        """A request under way: it may never arrive, or its answer may not, or come too late.
+        """Send a request that may be lost, or whose response may be lost or late.
 
         If `late_sender` names its attempt, an unanswered request may also land late.
         """
@@ -320,7 +320,7 @@ class WorkerProcess(Process):
             schedule.after(1, lambda: answer(NotBegun("the pool was full")), self)
             return
         uncertain = pipeline.happens(rate)
-        if uncertain and pipeline.chance.random() < 0.3:
+        if uncertain and pipeline.rng.random() < 0.3:
             schedule.after(pipeline.delay_ms(), lambda: answer(Uncertain(RESET)), self)
             return
         lands_ms = pipeline.landing_ms(uncertain=uncertain)
@@ -340,63 +340,63 @@ class WorkerProcess(Process):
 
     def _verify(self, effect: effects.AskVerify) -> effects.VerifyAnswer:
         pipeline, entry = self.pipeline, effect.entry
-        if pipeline.happens(pipeline.mix.question_fails):
+        if pipeline.happens(pipeline.mix.query_fails):
             return Inconclusive(RESET)
         tool = pipeline.tools[entry.tool_name]
         target = pipeline.world.target(tool, decode_payload(entry.arguments))
         if tool.kind.undo == "neither" and target is not None and (owners := pipeline.world.undoing[target.number]):
-            # Its remote is at it. Where the 202 was heard that is known; else the remote must say so.
-            heard = self._heard_for(entry)
+            # The undo is pending. Unless its 202 is in the ledger, only the service can report that.
+            heard = self._accepted_owners(entry)
             return (
-                IsStillThere() if tool.kind.unaware or all(owner in heard for owner in owners) else Inconclusive(None)
+                IsStillThere()
+                if tool.kind.hides_pending or all(owner in heard for owner in owners)
+                else Inconclusive(None)
             )
         arguments = decode_payload(entry.arguments)
         gone = pipeline.world.is_gone(tool, arguments, self._shown_before_ms(tool))
         if not gone and tool.kind.undo_later and pipeline.world.is_gone(tool, arguments, pipeline.schedule.now_ms):
-            return Inconclusive(None)  # what it shows is as of then, when it was still at it
+            return Inconclusive(None)  # the lagging read still shows the undo as pending
         return IsUndone() if gone else IsStillThere()
 
-    def _heard_for(self, entry: UndoEntry) -> set[str]:
-        """Whose requests for this undo the remote took, to do it later, as it stands on the ledger."""
+    def _accepted_owners(self, entry: UndoEntry) -> set[str]:
+        """Return the owners whose requests for this undo are recorded as accepted (202)."""
         ledger = self.pipeline.topics.ledger
         whole = self.pipeline.broker.whole(
             ledger, self.lane.partition
-        )  # a remote knows of itself what the ledger forgets
+        )  # the service still knows requests whose records have expired
         facts = (decoded(r.value) for r in whole[entry.started_offset :])
         return {
-            fact.owner
-            for fact in facts
-            if isinstance(fact, UndoEvent)
-            and (fact.step_id, fact.generation) == (entry.step_id, entry.generation)
-            and fact.error is not None
-            and fact.error.type == ACCEPTED
+            event.owner
+            for event in facts
+            if isinstance(event, UndoEvent)
+            and (event.step_id, event.generation) == (entry.step_id, entry.generation)
+            and event.error is not None
+            and event.error.type == ACCEPTED
         }
 
     def _probe(self, command: ProbeCommand) -> ProbeAnswer:
         pipeline = self.pipeline
-        if pipeline.happens(pipeline.mix.question_fails):
+        if pipeline.happens(pipeline.mix.query_fails):
             return ProbeAnswer(Decision.UNKNOWN, error=RESET)
         if not self._holds(command.started_offset):
             return ProbeAnswer(Decision.UNKNOWN, error=GONE)
         tool = pipeline.tools[command.tool_name]
         if pipeline.world.pending[command.key]:
             return ProbeAnswer(Decision.UNKNOWN)
-        deed = pipeline.world.happened(command.key, pipeline.schedule.now_ms)
-        if deed is not None and deed.landed_at_ms > (shown_before_ms := self._shown_before_ms(tool)):
-            if (
-                tool.kind.later
-            ):  # what it shows is as of then, when it was still at it: the past of one request, in order
+        applied = pipeline.world.happened(command.key, pipeline.schedule.now_ms)
+        if applied is not None and applied.landed_at_ms > (shown_before_ms := self._shown_before_ms(tool)):
+            if tool.kind.later:  # the lagging read still shows the request as pending
                 return ProbeAnswer(Decision.UNKNOWN)
-            deed = pipeline.world.happened(command.key, shown_before_ms)
+            applied = pipeline.world.happened(command.key, shown_before_ms)
         if AFTER_UNDO in command.attributes:  # like a seat map, the service no longer shows what was undone
             key = forward_key(command.step_id)  # a command for `verify` has the undo's key
-            deed = next((each for each in pipeline.world.deeds if each.reference == key and each.is_there), None)
-        deed = deed or pipeline.world.find_next_payment(command.key)
-        pipeline.schedule.say("world", f"probe of {command.tool_name}: {deed and deed.number}")
-        if deed is None:
+            applied = next((each for each in pipeline.world.effects if each.reference == key and each.remains), None)
+        applied = applied or pipeline.world.find_next_payment(command.key)
+        pipeline.schedule.log("service", f"probe of {command.tool_name}: {applied and applied.number}")
+        if applied is None:
             return probe_answer(Absent()) if pipeline.mix.lands_late else ProbeAnswer(Decision.ABSENT)
         started = self._started(command.started_offset)
-        output = deed.output
+        output = applied.output
         arguments = self._arguments(tool, started, output)
         if pipeline.mix.lands_late:
             evidence = "found by its arguments" if tool.kind.probes_by_arguments else f"found under {command.key}"
@@ -404,36 +404,36 @@ class WorkerProcess(Process):
         return ProbeAnswer(Decision.PRESENT, output_payload=encode_payload(output), undo_arguments=arguments)
 
     def _compare(self, effect: effects.Compare, owner: str) -> effects.Comparison:
-        """What the worker does with what the tool's capture reads: the real comparison, of what the ledger holds."""
+        """Compare the register's current value with the images in the ledger, using the production code."""
         pipeline, entry = self.pipeline, effect.entry
-        if pipeline.happens(pipeline.mix.question_fails):
+        if pipeline.happens(pipeline.mix.query_fails):
             return Inconclusive(RESET)
         if not self._holds(entry.started_offset) or not self._holds(max(entry.outcome_offset, entry.started_offset)):
             return Inconclusive(GONE)
         started = self._started(entry.started_offset)
-        outcome = self._fact(entry.outcome_offset) if entry.outcome_offset >= 0 else None
+        outcome = self._event_at(entry.outcome_offset) if entry.outcome_offset >= 0 else None
         assert outcome is None or isinstance(outcome, StepEvent | Resolution)
         step = step_from_facts(started, outcome, key="")
         image = pipeline.world.look(register_of(dict(step.input)), owner, pipeline.schedule.now_ms)
         return compare_with_images(step, started.contract, {"value": image})
 
     def _shown_before_ms(self, tool: Tool) -> int:
-        """A remote may show what it did a little later."""
+        """Return the time up to which the service's reads show its writes."""
         lag_ms = LAG_MAX_MS if tool.kind.lags or self.pipeline.happens(self.pipeline.mix.slow) else 0
         return self.pipeline.schedule.now_ms - lag_ms
 
     def _holds(self, offset: int) -> bool:
-        """Whether the ledger has not forgotten what stood there."""
+        """Whether the ledger still retains this offset."""
         return offset >= self.pipeline.broker.start(self.pipeline.topics.ledger, self.lane.partition)
 
-    def _fact(self, offset: int) -> Any:
+    def _event_at(self, offset: int) -> Any:
         record = self.pipeline.broker.read(self.pipeline.topics.ledger, self.lane.partition, offset, 1)[0]
         return decoded(record.value)
 
     def _started(self, offset: int) -> StepEvent:
-        fact = self._fact(offset)
-        assert isinstance(fact, StepEvent)
-        return fact
+        event = self._event_at(offset)
+        assert isinstance(event, StepEvent)
+        return event
 
     @staticmethod
     def _arguments(tool: Tool, started: StepEvent, output: dict[str, object]) -> bytes | None:
@@ -453,7 +453,7 @@ def _given(started: StepEvent) -> dict[str, Any]:
 
 
 def _ignore(answer: CallAnswer) -> None:
-    """Nobody waits for it any more."""
+    """Discard a response whose caller has stopped waiting."""
 
 
 def _described(command: UndoCommand | ProbeCommand | ResendCommand) -> str:

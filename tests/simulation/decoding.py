@@ -2,7 +2,7 @@
 
 An event is read by both owners of its partition, by each ownership check, by a resumed agent and by the invariant
 checker, while only a few checkpoints in a hundred are restored. Events and state are immutable, so readers can share
-them. The real codec still handles all restored state, and one record in every `LOOKED_AT_EACH`.
+them. The real codec still handles all restored state, and one record in every `VERIFY_EVERY`.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ from amends.schemas.serialization.codec import Record
 from amends.schemas.serialization.registry_framing import HasHeaders
 
 CONTRACTS_MAX = 65_536
-LOOKED_AT_EACH = 16
+VERIFY_EVERY = 16
 
 _contract = lru_cache(CONTRACTS_MAX)(codec.decode)
-_known: dict[bytes, Record] = {}  # of the run
-_read: dict[int, Fact] = {}  # by record: all of them live as long as the run
+_known: dict[bytes, Record] = {}  # cleared for each run
+_read: dict[int, Fact] = {}  # by `id(record)`, which is safe because records live as long as the run
 
 
 def encoded(record: Record) -> bytes:
-    """What `codec.encode` makes of it; what it will be decoded to is known from now on."""
+    """Encode a record, and cache it for `decoded`."""
     data = codec.encode(record)
-    if len(_known) % LOOKED_AT_EACH == 0:
+    if len(_known) % VERIFY_EVERY == 0:
         assert codec.decode(data) == record
     _known[data] = record
     return data
 
 
 def decoded(data: bytes | None, stored: HasHeaders | None = None) -> Record:
-    """What `codec.decode` makes of it. Here nothing is framed, so that headers say nothing of a value."""
+    """Decode with a cache. Simulated records are not framed, so their headers do not matter."""
     if data is None:
         return codec.decode(data, stored)
     found = _known.get(data)
@@ -51,8 +51,8 @@ def decoded(data: bytes | None, stored: HasHeaders | None = None) -> Record:
     return found
 
 
-def read_fact(record: LedgerRecord) -> Fact:
-    """What `reading.read_fact` makes of a record of the broker in memory."""
+def read_event(record: LedgerRecord) -> Fact:
+    """Call `reading.read_event` with a cache."""
     found = _read.get(id(record))
     if found is None:
         found = _read[id(record)] = reading.read_event(record)
@@ -88,7 +88,7 @@ def _lazily(encode: Callable[..., bytes], decode: Callable[[bytes], Any]) -> Cal
 
 
 def _lazy_records() -> SimpleNamespace:
-    """The records of the changelog as they are now, some of their rules perhaps taken away."""
+    """Return a lazy stand-in for the `changelog` module, including any mutation that is applied to it."""
     real = SimpleNamespace(**vars(changelog))
 
     def encode_partition(idle_gaps: Any, lanes_missing: Any, layout: int = changelog.LAYOUT) -> bytes:
@@ -107,7 +107,7 @@ def _lazy_records() -> SimpleNamespace:
 
 @contextmanager
 def shared_decoding() -> Iterator[None]:
-    """Let the fold, too, take what is read already, and keep its state as it is until it is restored."""
+    """Make the processor share decoded events, and encode its state only when that is restored."""
     _known.clear()
     _read.clear()
     lazy = _lazy_records()
@@ -115,9 +115,9 @@ def shared_decoding() -> Iterator[None]:
         (reading, "decode", decoded),
         (outbox, "encode_value", encoded),
         (contract_cache, "decode", _contract),
-        (apply, "read_event", read_fact),
-        (replay_queue, "read_event", read_fact),
-        (replay_pass, "read_event", read_fact),
+        (apply, "read_event", read_event),
+        (replay_queue, "read_event", read_event),
+        (replay_pass, "read_event", read_event),
         (partition, "changelog", lazy),
         (workflow_store, "changelog", lazy),
     )

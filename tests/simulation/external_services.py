@@ -34,7 +34,7 @@ SETTLE_MS = 1_000
 CALL_LEASE_MS = 4_000
 UNDO_LEASE_MS = 3_000
 LATER_MS = 6_000
-"""How long a remote that took a request (202) has, at most."""
+"""The longest time that a service needs for a request that it has accepted (202)."""
 ACCEPTED_MS = 8_000
 APPROVAL_MS = 6_000
 NEXT_PAYMENTS_FROM = 9_000
@@ -54,18 +54,18 @@ class Kind:
     verify: bool = False
     probe: bool = False
     from_input: bool = False  # the undo needs no output
-    keeps_refusals: bool = False  # under the key, as Stripe does
+    keeps_refusals: bool = False  # it stores a rejection under the idempotency key, as Stripe does
     lane: str = "default"
-    key_ttl_ms: int | None = None  # how long it remembers a key, on either side; None: for ever
+    key_ttl_ms: int | None = None  # the lifetime of call and undo keys; None is unlimited
     irreversible: bool = False
-    window_ms: int | None = None  # in which it can be undone
-    lags: bool = False  # shows what was done always a little later
-    compares: bool = False  # it sets a register that others set, too
-    later: bool = False  # it takes a call (202) and does it later, or not at all, and says so by a callback
-    undo_later: bool = False  # so it does with an undo
-    unaware: bool = False  # asked meanwhile it says "still there"; its tool declares that it does undos later
-    approval: bool = False  # a person approves each call
-    retry_within_ms: int | None = None  # its undo is given up on so long after its first failure
+    window_ms: int | None = None  # how long a call can be undone
+    lags: bool = False  # reads always lag behind writes
+    compares: bool = False  # it sets a register that other writers also set
+    later: bool = False  # it accepts a call (202), executes or drops it later, and sends a callback
+    undo_later: bool = False  # it treats undos in the same way
+    hides_pending: bool = False  # it reports a pending undo as "still there"; its tool declares deferred undos
+    approval: bool = False  # an operator approves each call
+    retry_within_ms: int | None = None  # how long an undo is retried after its first failure
     call_lands_late: bool = False  # an unanswered call may land long after `settle_ms`
     undo_lands_late: bool = False  # so may an undo, whose contract therefore declares no `settles_in`
     probes_by_arguments: bool = False  # its probe shows no key, and also finds the user's next payment
@@ -105,9 +105,9 @@ KINDS: tuple[Kind, ...] = (
     Kind(NEITHER, NEITHER),
     Kind(KEY, NATURAL, probe=True, verify=True),
 )
-"""Each kind of remote of the protocol on either side: takes a key, naturally idempotent, can be asked only, neither."""
+"""The basic services. A call or undo takes a key, is naturally idempotent, can only be queried, or is none of these."""
 
-ODD_KINDS: tuple[Kind, ...] = (
+SPECIAL_KINDS: tuple[Kind, ...] = (
     Kind(NATURAL, NATURAL, from_input=True, compares=True),
     Kind(NATURAL, NATURAL, from_input=True, compares=True, probe=True, lags=True),
     Kind(KEY, KEY, irreversible=True, probe=True),
@@ -120,11 +120,10 @@ ODD_KINDS: tuple[Kind, ...] = (
     Kind(KEY, NEITHER, verify=True, probe=True, lags=True),
     Kind(NEITHER, NATURAL, probe=True, verify=True, lags=True),
 )
-"""What is worth a layer of its own: keys that age, windows that close, registers others write to, what can't be undone,
-and remotes that always show late what they did."""
+"""Services with expiring keys, undo windows, shared registers, irreversible calls or lagging reads."""
 
 
-SLOW_KINDS: tuple[Kind, ...] = (
+DEFERRED_KINDS: tuple[Kind, ...] = (
     Kind(KEY, KEY, probe=True, later=True),
     Kind(NEITHER, KEY, probe=True, later=True, undo_later=True),
     Kind(NATURAL, NATURAL, from_input=True, probe=True, later=True, verify=True),
@@ -133,15 +132,18 @@ SLOW_KINDS: tuple[Kind, ...] = (
     Kind(NEITHER, NEITHER, probe=True, verify=True, undo_later=True),
     Kind(NATURAL, NATURAL, from_input=True, verify=True, undo_later=True),
 )
-"""Remotes that take a request and do it later. Where the 202 is lost nobody knows of it: there the remote takes
-a key, or says, asked by probe or verify, that it is at it; else `settle_ms` would have to be as long as it may take."""
+"""Services that accept a request and execute it later.
 
-GUARDED_KINDS: tuple[Kind, ...] = (
+If the 202 is lost, amends does not know that the request is pending. Each service therefore takes a key or reports
+pending work. Otherwise `settle_ms` would have to cover the whole delay.
+"""
+
+APPROVAL_KINDS: tuple[Kind, ...] = (
     Kind(KEY, KEY, approval=True),
     Kind(NEITHER, NATURAL, probe=True, approval=True),
     Kind(KEY, KEY, irreversible=True, probe=True, approval=True),
 )
-"""Calls that a person approves first."""
+"""Calls that an operator approves first."""
 
 PIVOT_KINDS: tuple[Kind, ...] = (
     Kind(KEY, KEY, irreversible=True, probe=True),
@@ -149,7 +151,7 @@ PIVOT_KINDS: tuple[Kind, ...] = (
     Kind(NEITHER, KEY, irreversible=True, probe=True),
     Kind(NEITHER, KEY, irreversible=True),
 )
-"""Calls that can't be undone, so that what comes after them may have to be finished."""
+"""Irreversible calls, after which a workflow may have to be finished instead of rolled back."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,19 +159,19 @@ class ToolExtras:
     """What a tool declares in addition to its service's capabilities."""
 
     failed_calls_max: int | None = None
-    covers: tuple[str, ...] = ()  # tools: what they did with what this one made is undone with it
-    agent_tool: str = ""  # with which an agent takes it back by itself
+    covers: tuple[str, ...] = ()  # this tool's undo also reverts the dependent calls of those tools
+    agent_tool: str = ""  # the tool with which an agent undoes the call itself
 
 
-PLAINLY = ToolExtras()
+NO_EXTRAS = ToolExtras()
 
 
 @lru_cache(65_536)
-def _declared(tool: str, kind: Kind, account: str, beside: ToolExtras) -> tuple[Contract, bytes]:
-    contract = replace(contract_of(tool, kind, account), failed_calls_max=beside.failed_calls_max)
-    if contract.undo is not None and (beside.covers or beside.agent_tool):
-        arguments = {"id": "output.id"} if beside.agent_tool or not kind.from_input else contract.undo.arguments
-        undo = replace(contract.undo, covers=beside.covers, agent_tool=beside.agent_tool, arguments=arguments)
+def _declared(tool: str, kind: Kind, account: str, extras: ToolExtras) -> tuple[Contract, bytes]:
+    contract = replace(contract_of(tool, kind, account), failed_calls_max=extras.failed_calls_max)
+    if contract.undo is not None and (extras.covers or extras.agent_tool):
+        arguments = {"id": "output.id"} if extras.agent_tool or not kind.from_input else contract.undo.arguments
+        undo = replace(contract.undo, covers=extras.covers, agent_tool=extras.agent_tool, arguments=arguments)
         contract = replace(contract, undo=undo)
     contract = with_landing_time(contract, declares_settles_in=not kind.undo_lands_late)
     return contract, encode(contract)
@@ -214,7 +216,7 @@ def _undo_of(tool: str, kind: Kind) -> UndoTerms:
         accepted_ms=ACCEPTED_MS,
         commutes=kind.undo is NATURAL and not kind.verify and not kind.compares,
         retry_within_ms=kind.retry_within_ms,
-        answers_later=kind.unaware,
+        answers_later=kind.hides_pending,
     )
 
 
@@ -224,28 +226,28 @@ class Tool:
 
     name: str
     kind: Kind
-    account: str = ""  # what it declares to touch, and touches
-    beside: ToolExtras = PLAINLY
+    account: str = ""  # the resource that it declares and changes
+    extras: ToolExtras = NO_EXTRAS
     contract: Contract = field(init=False)
     contract_bytes: bytes = field(init=False)
-    capture: Any = None  # only ever handed through: the agent's process reads the register
+    capture: Any = None  # a placeholder, because the agent process reads the register itself
 
     def __post_init__(self) -> None:
-        if self.kind.irreversible:  # nothing names its lane but its name
+        if self.kind.irreversible:  # without an undo, only the name can select the lane
             self.name = f"{self.kind.lane}.{self.name}"
-        self.contract, self.contract_bytes = _declared(self.name, self.kind, self.account, self.beside)
+        self.contract, self.contract_bytes = _declared(self.name, self.kind, self.account, self.extras)
         if self.kind.compares:
             self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}), predicts=None)
 
 
 @dataclass(slots=True)
-class Done:
+class AppliedUndo:
     """An undo that a service executed."""
 
     at_ms: int
     key: str
     by: str
-    of: int = -1  # the deed that was undone, and this one with it
+    of: int = -1  # the effect whose undo covered this one
 
 
 @dataclass(slots=True)
@@ -259,33 +261,33 @@ class AppliedEffect:
     attempt: str
     landed_at_ms: int
     account: str = ""
-    names: tuple[str, ...] = ()  # ids of the deeds that it was built on
+    names: tuple[str, ...] = ()  # ids of the effects that it depends on
     register: str = ""
-    took_back: int = -1  # the deed that an agent undid with this one
-    undone: list[Done] = field(default_factory=list)
-    replaced_at_ms: int | None = None  # when a late repeat of an older deed wrote its value over this one's
+    undid: int = -1  # the effect that an agent undid with this one
+    undone: list[AppliedUndo] = field(default_factory=list)
+    replaced_at_ms: int | None = None  # when a late repeat of an older effect wrote its value over this one's
 
     @property
     def id(self) -> str:
-        return f"deed-{self.number:04d}"
+        return f"deed-{self.number:04d}"  # this id is in the ledger, so changing it changes every run's records
 
     @property
     def call(self) -> str:
-        """Which call of which workflow it is of, in whatever epoch."""
+        """The workflow and call that made the effect, without the epoch."""
         return self.subject.partition("@")[0]
 
     @property
     def output(self) -> dict[str, object]:
-        """What the remote says of it."""
+        """The service's response."""
         return {"number": self.number, "id": self.id}
 
     @property
-    def is_there(self) -> bool:
+    def remains(self) -> bool:
         return self.gone_at_ms is None
 
     @property
     def gone_at_ms(self) -> int | None:
-        """Since when nothing is left of it."""
+        """When the effect was first undone or overwritten, if it was."""
         ends = [done.at_ms for done in self.undone[:1]]
         return min(ends if self.replaced_at_ms is None else [*ends, self.replaced_at_ms], default=None)
 
@@ -308,29 +310,29 @@ class World:
     """All simulated services. A request takes effect at the moment that a method is called."""
 
     def __init__(self) -> None:
-        self.deeds: list[AppliedEffect] = []
-        self.overwritten: list[str] = []  # newer values of others that an undo wrote over, though it could see them
+        self.effects: list[AppliedEffect] = []
+        self.overwritten: list[str] = []  # undos that overwrote a newer value that they could see
         self.on_set: Callable[[str], None] = lambda register: None
-        self.asked: dict[str, dict[str, object]] = {}  # what an undo was first asked for with, by its key
-        self.asked_otherwise: list[str] = []  # keys that came back with other arguments
+        self.asked: dict[str, dict[str, object]] = {}  # undo key -> the arguments of its first request
+        self.key_conflicts: list[str] = []  # keys that were reused with other arguments
         self._calls: dict[
             str, tuple[AppliedEffect | None, int]
-        ] = {}  # by forward key, since when; None is a kept refusal
-        self._undos: dict[str, tuple[ServiceReply, int]] = {}  # by undo key, since when
+        ] = {}  # call key -> (effect, time); None is a stored rejection
+        self._undos: dict[str, tuple[ServiceReply, int]] = {}  # undo key -> (reply, time)
         self._registers: dict[str, Written] = {}
-        self.pending: Counter[str] = Counter()  # what was taken and is neither done nor dropped, by forward key
-        self.undoing: dict[int, list[str]] = defaultdict(list)  # who asked for undos that were taken, by deed
-        self.reached: set[tuple[str, str]] = set()  # delivery and step: it asked a remote anything of that undo
+        self.pending: Counter[str] = Counter()  # call key -> accepted requests that are still pending
+        self.undoing: dict[int, list[str]] = defaultdict(list)  # effect -> owners of its pending undos
+        self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment
         self._hidden: set[int] = set()
-        self._looked: dict[str, int] = {}  # who is about to undo something, and when he looked last
+        self._looked: dict[str, int] = {}  # owner of an undo -> when it last read the register
 
     def call(
         self, tool: Tool, given: dict[str, Any], key: str, attempt: str, now_ms: int, *, refuse: bool
     ) -> AppliedEffect | None:
-        """Do it. None: refused, nothing was done."""
+        """Execute a call and return its effect, or None if it is rejected."""
         kind, subject = tool.kind, str(given["subject"])
         known = self._calls.get(key)
         if kind.call is KEY and known is not None and _remembered(kind, known[1], now_ms):
@@ -346,84 +348,85 @@ class World:
                 self._calls[key] = (None, now_ms)
             return None
         names = tuple(given.get("on", ()))
-        deed = AppliedEffect(
-            len(self.deeds), tool.name, subject, key, attempt, now_ms, str(given.get("account", "")), names
+        effect = AppliedEffect(
+            len(self.effects), tool.name, subject, key, attempt, now_ms, str(given.get("account", "")), names
         )
-        if "takes_back" in given and not self._take_back(deed, given["takes_back"], tool.beside.covers):
+        if "takes_back" in given and not self._apply_agent_undo(effect, given["takes_back"], tool.extras.covers):
             return None
-        self.deeds.append(deed)
+        self.effects.append(effect)
         if attempt in self.late_senders and key in self._mistaken:
-            self._hidden.add(deed.number)
-        self._calls[key] = (deed, now_ms)
+            self._hidden.add(effect.number)
+        self._calls[key] = (effect, now_ms)
         if kind.compares:
-            deed.register = register_of(given)
-            self._registers[deed.register] = Written(now_ms, deed.id)
-            self.on_set(deed.register)
-        return deed
+            effect.register = register_of(given)
+            self._registers[effect.register] = Written(now_ms, effect.id)
+            self.on_set(effect.register)
+        return effect
 
     def undo(
         self, tool: Tool, arguments: dict[str, object], key: str, by: str, now_ms: int, *, refuse: bool
     ) -> ServiceReply:
-        """Undo it, as the kind of remote has it."""
+        """Execute an undo, with the idempotency of this kind of service."""
         if self.asked.setdefault(key, arguments) != arguments:
-            self.asked_otherwise.append(f"{tool.name} was asked under {key} for {arguments}, not {self.asked[key]}")
+            self.key_conflicts.append(
+                f"{tool.name} received key {key} with {arguments}, but first with {self.asked[key]}"
+            )
         kind = tool.kind
         known = self._undos.get(key)
         if kind.undo is KEY and known is not None and _remembered(kind, known[1], now_ms):
             return known[0]
-        deed = self.target(tool, arguments)
+        effect = self.target(tool, arguments)
         if refuse:
             if kind.undo is KEY and kind.keeps_refusals:
                 self._undos[key] = (ServiceReply.REFUSED, now_ms)
             return ServiceReply.REFUSED
-        if deed is None or (kind.undo is NATURAL and not deed.is_there):
+        if effect is None or (kind.undo is NATURAL and not effect.remains):
             return ServiceReply.NOTHING
         if kind.compares:
-            self._put_back(deed, str(arguments["value"]), by, now_ms)
-        deed.undone.append(Done(now_ms, key, by))
-        self._undo_covered(tool.beside.covers, deed, deed.undone[-1])
+            self._put_back(effect, str(arguments["value"]), by, now_ms)
+        effect.undone.append(AppliedUndo(now_ms, key, by))
+        self._undo_covered(tool.extras.covers, effect, effect.undone[-1])
         self._undos[key] = (ServiceReply.DONE, now_ms)
         return ServiceReply.DONE
 
-    def _undo_covered(self, covers: tuple[str, ...], deed: AppliedEffect, done: Done) -> None:
-        for other in self.deeds if covers else ():
-            if other.tool in covers and deed.id in other.names and other.is_there:
-                other.undone.append(replace(done, of=deed.number))
+    def _undo_covered(self, covers: tuple[str, ...], effect: AppliedEffect, done: AppliedUndo) -> None:
+        for other in self.effects if covers else ():
+            if other.tool in covers and effect.id in other.names and other.remains:
+                other.undone.append(replace(done, of=effect.number))
 
-    def _take_back(self, deed: AppliedEffect, taken_id: str, covers: tuple[str, ...]) -> bool:
-        """An agent undoes by itself what it did, and what is covered with it. Where nothing is left of that, the remote
-        does nothing."""
-        taken = next((other for other in self.deeds if other.id == taken_id and other.is_there), None)
+    def _apply_agent_undo(self, effect: AppliedEffect, taken_id: str, covers: tuple[str, ...]) -> bool:
+        """Apply an agent's own undo, including the effects that it covers. Return False if nothing was left to undo."""
+        taken = next((other for other in self.effects if other.id == taken_id and other.remains), None)
         if taken is None:
             return False
-        taken.undone.append(Done(deed.landed_at_ms, BY_AGENT, deed.attempt))
+        taken.undone.append(AppliedUndo(effect.landed_at_ms, BY_AGENT, effect.attempt))
         self._undo_covered(covers, taken, taken.undone[-1])
-        deed.took_back = taken.number
+        effect.undid = taken.number
         return True
 
-    def undo_by_hand(self, deed: AppliedEffect, by: str, now_ms: int) -> None:
-        """A person does what no machine may."""
-        deed.undone.append(Done(now_ms, BY_HAND, by))
+    def undo_by_hand(self, effect: AppliedEffect, by: str, now_ms: int) -> None:
+        """Record that an operator undid an effect manually."""
+        effect.undone.append(AppliedUndo(now_ms, BY_HAND, by))
 
     def target(self, tool: Tool, arguments: dict[str, object]) -> AppliedEffect | None:
-        """Return what an undo with these arguments is about."""
+        """Return the effect that an undo with these arguments refers to."""
         if "id" in arguments:
-            effects = (*self.deeds, *self.next_payments.values())
+            effects = (*self.effects, *self.next_payments.values())
             return next((effect for effect in effects if effect.id == arguments["id"]), None)
         if "number" in arguments:
             number = arguments["number"]
             assert isinstance(number, int)
-            return self.next_payments.get(number) or self.deeds[number]
+            return self.next_payments.get(number) or self.effects[number]
         return self._find(tool, str(arguments["subject"]))
 
     def happened(self, key: str, shown_before_ms: int) -> AppliedEffect | None:
-        """Return what a call with this key did, as far as the remote shows it by then."""
-        return next((d for d in self.deeds if d.reference == key and d.landed_at_ms <= shown_before_ms), None)
+        """Return the effect of the call with this key, if it had landed by that time."""
+        return next((d for d in self.effects if d.reference == key and d.landed_at_ms <= shown_before_ms), None)
 
     def is_gone(self, tool: Tool, arguments: dict[str, object], shown_before_ms: int) -> bool:
-        """Whether the remote shows, by then, that nothing is left of it."""
-        deed = self.target(tool, arguments)
-        return deed is None or (bool(deed.undone) and deed.undone[0].at_ms <= shown_before_ms)
+        """Whether the effect never existed, or had been undone by that time."""
+        effect = self.target(tool, arguments)
+        return effect is None or (bool(effect.undone) and effect.undone[0].at_ms <= shown_before_ms)
 
     # --- the user's next payments -----------------------------------------------------------------------------------
 
@@ -456,31 +459,33 @@ class World:
         return self.read(register)
 
     def write_other(self, register: str, value: str, now_ms: int) -> None:
-        """Somebody else sets a register."""
+        """Set a register as a concurrent writer."""
         self._registers[register] = Written(now_ms, value)
 
-    def _set_again(self, register: str, deed: AppliedEffect, now_ms: int) -> None:
-        """A repeat of a call sets what it set. What another had set since is there no more, and was not undone: a call
-        that sets what others set, too, is declared to do nothing when it is repeated, and that is true of it alone."""
-        value = self.read(register)
-        for other in self.deeds:
-            is_later = other.register == register and other.number > deed.number  # whoever has written over it since
-            if other.is_there and (is_later or other.id == value):
-                other.replaced_at_ms = now_ms
-        deed.replaced_at_ms = None
-        self._registers[register] = Written(now_ms, deed.id)
+    def _set_again(self, register: str, effect: AppliedEffect, now_ms: int) -> None:
+        """Apply a repeated write, and mark the effects that it overwrites as replaced, not undone.
 
-    def _put_back(self, deed: AppliedEffect, value: str, by: str, now_ms: int) -> None:
-        there = self._registers[deed.register]
+        Such a write is declared idempotent, which holds only if nothing else wrote to the register in between.
+        """
+        value = self.read(register)
+        for other in self.effects:
+            is_later = other.register == register and other.number > effect.number  # even if overwritten since
+            if other.remains and (is_later or other.id == value):
+                other.replaced_at_ms = now_ms
+        effect.replaced_at_ms = None
+        self._registers[register] = Written(now_ms, effect.id)
+
+    def _put_back(self, effect: AppliedEffect, value: str, by: str, now_ms: int) -> None:
+        there = self._registers[effect.register]
         seen = there.at_ms <= self._looked.get(by, now_ms)
-        if there.value not in (deed.id, value) and seen:
+        if there.value not in (effect.id, value) and seen:
             self.overwritten.append(
-                f"{by} wrote over {there.value} in {deed.register}, which deed {deed.number} was not"
+                f"{by} overwrote {there.value} in {effect.register}, which effect {effect.number} had not written"
             )
-        self._registers[deed.register] = Written(now_ms, value)
+        self._registers[effect.register] = Written(now_ms, value)
 
     def _find(self, tool: Tool, subject: str) -> AppliedEffect | None:
-        found = (d for d in reversed(self.deeds) if d.tool == tool.name and d.subject == subject)
+        found = (d for d in reversed(self.effects) if d.tool == tool.name and d.subject == subject)
         return next(found, None)
 
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, fields, replace
 
 from tests.simulation.agent_behaviour import AgentKnowledge, CallOutcome, ReceivedReport
 from tests.simulation.eviction import CLOSED
-from tests.simulation.external_services import BY_AGENT, BY_HAND, AppliedEffect, Done, World
-from tests.simulation.ledger_history import Case, fold_one, instances_of
+from tests.simulation.external_services import BY_AGENT, BY_HAND, AppliedEffect, AppliedUndo, World
+from tests.simulation.ledger_history import Case, apply_with_replays, runs_of
 from tests.simulation.operators import EDITED_BY
 
 from amends.processors.aggregate.workflow import Workflow
@@ -27,149 +27,165 @@ from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.tools.errors import WorkflowTurned
 
 JITTER_MS = 20
-A_BUG = 0
+STATE_MACHINE_RAISED = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Broken:
-    """A violated guarantee. `A_BUG` means that the state machine raised, whatever else was violated."""
+class Violation:
+    """A violated guarantee. `STATE_MACHINE_RAISED` means that the state machine raised, whatever else was violated."""
 
-    promise: int
-    words: str
+    guarantee: int
+    message: str
 
     def __str__(self) -> str:
-        return f"promise {self.promise}: {self.words}"
+        return f"guarantee {self.guarantee}: {self.message}"
 
 
-def judge(
-    world: World, cases: Sequence[Case], beliefs: Sequence[dict[str, AgentKnowledge]], *, keeps_a1: bool
-) -> list[Broken]:
-    """Return what was broken, nothing if all promises are kept. Of each partition its case, and who believes what."""
-    broken = [Broken(2, words) for words in (*world.overwritten, *world.asked_otherwise)]
-    for deed in world.deeds:
-        case = next((case for case in cases if deed.reference in case.steps), None)
+def check_guarantees(
+    world: World, cases: Sequence[Case], knowledge_by_id: Sequence[dict[str, AgentKnowledge]], *, keeps_a1: bool
+) -> list[Violation]:
+    """Return the violations of a run. `cases` and `knowledge_by_id` have one entry for each partition."""
+    violations = [Violation(2, message) for message in (*world.overwritten, *world.key_conflicts)]
+    for effect in world.effects:
+        case = next((case for case in cases if effect.reference in case.steps), None)
         if case is None:
-            broken.append(Broken(1, f"deed {deed.number} of {deed.tool} has no intent on the ledger"))
+            violations.append(Violation(1, f"effect {effect.number} of {effect.tool} has no STARTED event"))
             continue
-        if not case.is_folded(case.steps[deed.reference]):
-            broken.append(Broken(1, f"deed {deed.number} of {deed.tool} belongs to no workflow"))
+        if not case.has_workflow(case.steps[effect.reference]):
+            violations.append(Violation(1, f"effect {effect.number} of {effect.tool} belongs to no workflow"))
             continue
-        broken.extend(_of_deed(case, world, deed, keeps_a1=keeps_a1))
-        broken.extend(_of_order(case, world, deed))
-        broken.extend(_of_edit(case, world, deed))
-        broken.extend(_of_abandoned(case, world, deed))
-    for case, believed in zip(cases, beliefs, strict=True):
-        broken.extend(_of_workflows(case, world, believed))
-    return broken
+        violations.extend(_check_effect(case, world, effect, keeps_a1=keeps_a1))
+        violations.extend(_check_undo_order(case, world, effect))
+        violations.extend(_check_edited_arguments(case, world, effect))
+        violations.extend(_check_abandoned_call(case, world, effect))
+    for case, partition_knowledge in zip(cases, knowledge_by_id, strict=True):
+        violations.extend(_check_workflows(case, world, partition_knowledge))
+    return violations
 
 
-def _of_workflows(case: Case, world: World, beliefs: dict[str, AgentKnowledge]) -> list[Broken]:
-    broken: list[Broken] = []
-    for workflow_id, belief in beliefs.items():
-        instances = case.instances(workflow_id)
-        broken.extend(Broken(2, f"{workflow_id}: {words}") for words in belief.doubled)
-        for workflow in instances:
-            if workflow.header.started_offset not in case.unknowable:
-                broken.extend(_of_end(case, workflow))
-            broken.extend(_of_containment(case, workflow))
-            broken.extend(_of_savepoints(case, workflow))
+def _check_workflows(case: Case, world: World, knowledge_by_id: dict[str, AgentKnowledge]) -> list[Violation]:
+    violations: list[Violation] = []
+    for workflow_id, knowledge in knowledge_by_id.items():
+        runs = case.runs(workflow_id)
+        violations.extend(Violation(2, f"{workflow_id}: {message}") for message in knowledge.duplicated_calls)
+        for workflow in runs:
+            if workflow.header.started_offset not in case.unrecoverable_runs:
+                violations.extend(_check_final_state(case, workflow))
+            violations.extend(_check_operator_rollback(case, workflow))
+            violations.extend(_check_savepoints(case, workflow))
             stale = case.stale[workflow.header.started_offset]
-            broken.extend(Broken(4, f"{workflow_id}: {words}") for words in stale)
-        if len(instances) == 1:
-            for heard in belief.stories:
-                broken.extend(_of_story(case, world, instances[0], heard))
-            broken.extend(_of_belief(case, world, instances[0], belief))
-    return broken
+            violations.extend(Violation(4, f"{workflow_id}: {message}") for message in stale)
+        if len(runs) == 1:
+            for report in knowledge.reports:
+                violations.extend(_check_rollback_report(case, world, runs[0], report))
+            violations.extend(_check_reported_outcomes(case, world, runs[0], knowledge))
+    return violations
 
 
-def _of_containment(case: Case, workflow: Workflow) -> list[Broken]:
-    """What a person asked to be undone, as it stood, is turned as a whole, a success too."""
+def _check_operator_rollback(case: Case, workflow: Workflow) -> list[Violation]:
+    """Check that a run is fully rolled back at an operator's request, even if it had succeeded."""
     header = workflow.header
-    is_asked = (header.workflow_id, header.started_offset) in case.contained
-    if not is_asked or any(turn.final for turn in header.rollbacks):
+    is_asked = (header.workflow_id, header.started_offset) in case.operator_rollbacks
+    if not is_asked or any(rollback.final for rollback in header.rollbacks):
         return []
-    return [Broken(1, f"{header.workflow_id} was to be undone, and is {header.phase}")]
+    return [Violation(1, f"an operator rolled back {header.workflow_id}, but it is {header.phase}")]
 
 
-def of_the_owner(
-    case: Case, owner: Partition, beliefs: dict[str, AgentKnowledge], *, gone: bool = False
-) -> list[Broken]:
-    """Whatever was killed, restored and fenced off: what is held follows from the ledger, and from nothing else.
-    `gone`: that ledger forgets its beginning, so nothing is known of what was closed there, once it is forgotten."""
-    broken: list[Broken] = []
-    for workflow_id in beliefs:
-        told = {workflow.header.started_offset: workflow for workflow in case.instances(workflow_id)}
+def check_processor_state(
+    case: Case, owner: Partition, knowledge_by_id: dict[str, AgentKnowledge], *, gone: bool = False
+) -> list[Violation]:
+    """Check that the processor's state equals a replay of the ledger, despite kills, restores and fencing.
+
+    `gone` means that ledger records expire, so the processor may know nothing of closed workflows.
+    """
+    violations: list[Violation] = []
+    for workflow_id in knowledge_by_id:
+        replayed = {workflow.header.started_offset: workflow for workflow in case.runs(workflow_id)}
         slots = owner._slots
-        there = {slot.started for slot in slots.of(workflow_id.encode())}
-        parent_links = (workflow.header.parent_link for started, workflow in told.items() if started not in there)
+        remaining = {slot.started for slot in slots.of(workflow_id.encode())}
+        parent_links = (
+            workflow.header.parent_link for started, workflow in replayed.items() if started not in remaining
+        )
         forgotten = {at for parent_link in parent_links if parent_link is not None for at in parent_link.announced}
         for held in [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]:
             if (
                 held.header.phase not in (*CLOSED, Phase.NONE) and not held.list_open_incidents()
-            ):  # of the unknowable, too
-                broken.append(Broken(6, f"its owner holds {workflow_id} {held.header.phase}, and nobody is told"))
-            expected = told.get(held.header.started_offset)
+            ):  # this also applies to runs that cannot be reconstructed
+                violations.append(
+                    Violation(6, f"the processor leaves {workflow_id} {held.header.phase} without an incident")
+                )
+            expected = replayed.get(held.header.started_offset)
             if expected is None or (gone and held.header.phase is Phase.NONE and expected.header.phase in CLOSED):
                 continue
-            if expected.header.started_offset in case.unknowable:
+            if expected.header.started_offset in case.unrecoverable_runs:
                 continue
-            header, known = _whenever_asked(held.header, forgotten), _whenever_asked(expected.header, forgotten)
+            header, known = (
+                _without_parent_request(held.header, forgotten),
+                _without_parent_request(expected.header, forgotten),
+            )
             if header != known or held.steps != expected.steps:
                 what = _difference(header, known) or "its steps"
-                broken.append(Broken(1, f"{workflow_id} is not what the ledger makes of it: {what}"))
-    for name, gate in case.fold._admission._tools.items() if not gone else ():
-        expected_breaker, breaker = replace(gate.breaker, announced=0), owner._admission.breaker(name)
+                violations.append(Violation(1, f"the state of {workflow_id} differs from a replay: {what}"))
+    for name, limiter in case.machine._admission._tools.items() if not gone else ():
+        expected_breaker, breaker = replace(limiter.breaker, announced=0), owner._admission.breaker(name)
         if replace(breaker, announced=0) != expected_breaker:
-            broken.append(Broken(6, f"the breaker of {name} is {breaker}; the ledger makes it {expected_breaker}"))
-    return broken
+            violations.append(
+                Violation(6, f"the circuit breaker of {name} is {breaker}, but {expected_breaker} in a replay")
+            )
+    return violations
 
 
-def of_the_ledger(case: Case, start: int, terms: PartitionConfig, beliefs: dict[str, AgentKnowledge]) -> list[Broken]:
-    """What is open follows from what a ledger that has forgotten its beginning still holds."""
-    anew = Partition(case.number, terms)
+def check_replay_after_expiry(
+    case: Case, start: int, terms: PartitionConfig, knowledge_by_id: dict[str, AgentKnowledge]
+) -> list[Violation]:
+    """Check that open workflows can be rebuilt from the records that the ledger still retains."""
+    rebuilt = Partition(case.number, terms)
     for record in case.ledger[start:] if start else ():
-        anew.recall(record)
-    anew.restored(start - 1)
+        rebuilt.recall(record)
+    rebuilt.restored(start - 1)
     for record in case.ledger[start:]:
-        fold_one(anew, record, case.ledger, start)
-    broken: list[Broken] = []
-    for workflow_id in beliefs:
-        held = {workflow.header.started_offset: workflow for workflow in instances_of(anew, workflow_id)}
-        for expected in case.instances(workflow_id):
-            if expected.header.phase in CLOSED or expected.header.started_offset in case.unknowable:
+        apply_with_replays(rebuilt, record, case.ledger, start)
+    violations: list[Violation] = []
+    for workflow_id in knowledge_by_id:
+        held = {workflow.header.started_offset: workflow for workflow in runs_of(rebuilt, workflow_id)}
+        for expected in case.runs(workflow_id):
+            if expected.header.phase in CLOSED or expected.header.started_offset in case.unrecoverable_runs:
                 continue
             found = held.get(expected.header.started_offset)
             if found is None:
-                broken.append(Broken(1, f"{workflow_id} is open, and the ledger that begins at {start} has lost it"))
+                violations.append(Violation(1, f"{workflow_id} is open, but a replay from offset {start} loses it"))
             elif (found.header, found.steps) != (expected.header, expected.steps):
                 what = _difference(found.header, expected.header) or "its steps"
-                broken.append(
-                    Broken(1, f"{workflow_id} is not what the ledger that begins at {start} makes of it: {what}")
-                )
-    return broken
+                violations.append(Violation(1, f"{workflow_id} differs in a replay from offset {start}: {what}"))
+    return violations
 
 
-def of_the_fold(dead_letters: Sequence[StoredRecord]) -> list[Broken]:
-    """All that stands on these ledgers can be read: what an owner put aside is a fact that its fold raised at."""
-    return [Broken(A_BUG, dict(letter.headers)["__dlq.errors.message"].decode()) for letter in dead_letters]
+def check_dead_letters(dead_letters: Sequence[StoredRecord]) -> list[Violation]:
+    """Report each dead letter as a bug. All simulated records are readable, so the state machine must have raised."""
+    return [
+        Violation(STATE_MACHINE_RAISED, dict(letter.headers)["__dlq.errors.message"].decode())
+        for letter in dead_letters
+    ]
 
 
-def of_budgets(case: Case, terms: PartitionConfig) -> list[Broken]:
-    """Where a partition kept its owner, no more undos are under way at once than a tool and a lane may have."""
+def check_concurrency_limits(case: Case, terms: PartitionConfig) -> list[Violation]:
+    """Check the concurrency limits of tools and lanes. They hold only if the partition had no failover."""
     tool_max, lane_max = terms.share(terms.tool_undos_max), terms.share(terms.lane_undos_max)
-    broken = [
-        Broken(6, f"{count} undos of {tool} were under way at once, {tool_max} may be")
-        for tool, count in case.most_under_way.items()
+    violations = [
+        Violation(6, f"{count} undos of {tool} ran at once, but the limit is {tool_max}")
+        for tool, count in case.peak_undos.items()
         if count > tool_max and tool
     ]
-    most = case.most_under_way.get("", 0)
-    return broken + [Broken(6, f"{most} undos were under way at once, {lane_max} may be")] * (most > lane_max)
+    most = case.peak_undos.get("", 0)
+    return violations + [Violation(6, f"{most} undos ran at once, but the lane's limit is {lane_max}")] * (
+        most > lane_max
+    )
 
 
-def _whenever_asked(header: Header, forgotten: Set[int]) -> Header:
-    """Return the header without what the parent's latest request set, if a forgotten instance shares its announcement.
+def _without_parent_request(header: Header, forgotten: Set[int]) -> Header:
+    """Return the header without what the parent's latest request set, if a forgotten run shares its announcement.
 
-    The held instance then receives the repeats of that request, whereas the reference fold forgets no instance.
+    The held run then receives the repeats of that request, whereas the checker's replay forgets no run.
     """
     if header.parent_link is None or forgotten.isdisjoint(header.parent_link.announced):
         return header
@@ -185,70 +201,73 @@ def _difference(held: Header, expected: Header) -> str:
     return ", ".join(f"{n} {getattr(held, n)!r}, not {getattr(expected, n)!r}" for n in names)
 
 
-def _of_deed(case: Case, world: World, deed: AppliedEffect, *, keeps_a1: bool) -> list[Broken]:
-    step_id = case.steps[deed.reference]
+def _check_effect(case: Case, world: World, effect: AppliedEffect, *, keeps_a1: bool) -> list[Violation]:
+    step_id = case.steps[effect.reference]
     workflow = case.workflow_of(step_id)
     step = workflow.find(step_id)
     assert step is not None
-    undone = _undone_by_us(case, deed)
+    undone = _undone_by_us(case, effect)
     phase, count = workflow.header.phase, len(undone)
-    broken: list[Broken] = []
-    absent_at_ms = None if deed.attempt in world.late_senders else case.absent.get(deed.attempt)
-    if absent_at_ms is not None and deed.landed_at_ms > absent_at_ms + JITTER_MS and keeps_a1:
-        words = (
-            f"deed {deed.number} of {deed.tool} landed {deed.landed_at_ms - absent_at_ms} ms after it was proven absent"
-        )
-        broken.append(Broken(5, words))
+    violations: list[Violation] = []
+    absent_at_ms = None if effect.attempt in world.late_senders else case.absent.get(effect.attempt)
+    if absent_at_ms is not None and effect.landed_at_ms > absent_at_ms + JITTER_MS and keeps_a1:
+        late_ms = effect.landed_at_ms - absent_at_ms
+        message = f"effect {effect.number} of {effect.tool} landed {late_ms} ms after it was declared absent"
+        violations.append(Violation(5, message))
     contract = workflow.contract_of(step)
     by_verify = contract is not None and contract.verify is not None
     if count > 1 and (keeps_a1 or not by_verify):
-        broken.append(Broken(2, f"deed {deed.number} of {deed.tool} was undone {count} times: {deed.undone}"))
-    broken.extend(
-        Broken(
-            6, f"{done.by} undid deed {deed.number} of {deed.tool}, which had been given to a person before it began"
+        violations.append(
+            Violation(2, f"effect {effect.number} of {effect.tool} was undone {count} times: {effect.undone}")
         )
+    violations.extend(
+        Violation(6, f"{done.by} undid effect {effect.number} of {effect.tool}, which was already left to an operator")
         for done in undone
         if (step_id, done.by) in case.begun_dead
     )
-    broken.extend(_of_fence(case, workflow, step, deed))
-    if contract is not None and contract.approval_ms is not None and not _is_approved(case, step.step_id, deed):
-        broken.append(Broken(8, f"deed {deed.number} of {deed.tool} was made, and nobody had approved it"))
+    violations.extend(_check_fence(case, workflow, step, effect))
+    if contract is not None and contract.approval_ms is not None and not _is_approved(case, step.step_id, effect):
+        violations.append(Violation(8, f"effect {effect.number} of {effect.tool} was made without approval"))
     marked = case.is_marked_step(workflow, step.step_id)
     if count and not marked:
-        words = f"deed {deed.number} of {deed.tool} was undone, and nothing says that it is to be (it is {phase})"
-        broken.append(Broken(4, words))
+        message = f"effect {effect.number} of {effect.tool} was undone outside any rollback (workflow: {phase})"
+        violations.append(Violation(4, message))
     lost = step.undo is not None and step.undo.state is UndoState.LOSS
-    told = (
+    reported = (
         lost
-        or (_is_incident(step) and phase is not Phase.COMPENSATED)
-        or (deed.attempt in world.late_senders and find_open_incident(step.incidents, "contradiction") is not None)
+        or (_has_open_incident(step) and phase is not Phase.COMPENSATED)
+        or (effect.attempt in world.late_senders and find_open_incident(step.incidents, "contradiction") is not None)
         or case.is_held_up(workflow, case.started[step_id])
-        or _waits_with_another(case, workflow, step)
-        or _waits_behind_later_write(case, world, workflow, deed, len(case.ledger))
+        or _waits_for_covering_undo(case, workflow, step)
+        or _waits_for_later_write(case, world, workflow, effect, len(case.ledger))
     )
-    is_within_a1 = keeps_a1 and not world.is_hidden(deed)
-    if marked and gone_at_ms(case, world, workflow, deed) is None and not told and is_within_a1:
-        words = f"deed {deed.number} of {deed.tool} is still there, and nobody is told (it is {phase})"
-        broken.append(Broken(1, words))
+    is_within_a1 = keeps_a1 and not world.is_hidden(effect)
+    if marked and gone_at_ms(case, world, workflow, effect) is None and not reported and is_within_a1:
+        message = f"effect {effect.number} of {effect.tool} remains without an incident (workflow: {phase})"
+        violations.append(Violation(1, message))
     if lost and phase is Phase.COMPENSATED and not count:
-        broken.append(Broken(1, f"deed {deed.number} of {deed.tool} is a loss, and its workflow is COMPENSATED"))
-    return broken
+        violations.append(
+            Violation(1, f"effect {effect.number} of {effect.tool} is a loss, but its workflow is COMPENSATED")
+        )
+    return violations
 
 
-def _of_abandoned(case: Case, world: World, deed: AppliedEffect) -> list[Broken]:
-    """An abandoned call is not undone from under a later call that is kept."""
-    step_id = case.steps[deed.reference]
+def _check_abandoned_call(case: Case, world: World, effect: AppliedEffect) -> list[Violation]:
+    """Check that an abandoned call is not undone if a call that is kept depends on it."""
+    step_id = case.steps[effect.reference]
     workflow = case.workflow_of(step_id)
-    is_ours = any(done.key not in (BY_HAND, BY_AGENT) for done in deed.undone)
+    is_ours = any(done.key not in (BY_HAND, BY_AGENT) for done in effect.undone)
     if step_id not in case.abandoned or not is_ours or case.is_rolled_back(workflow, step_id):
         return []
     return [
-        Broken(3, f"deed {deed.number} ({deed.tool}) was undone alone, and deed {other.number} is built on it")
-        for other in world.deeds
+        Violation(
+            3, f"effect {effect.number} ({effect.tool}) was undone alone, but effect {other.number} depends on it"
+        )
+        for other in world.effects
         if (later := case.steps.get(other.reference)) is not None and workflow.find(later) is not None
-        if case.position_of(step_id) < case.position_of(later) < case.abandoned[step_id] and other.took_back < 0
+        if case.position_of(step_id) < case.position_of(later) < case.abandoned[step_id] and other.undid < 0
         if not _was_missed(case, world, other)
-        if not case.is_marked_step(workflow, later) and (_is_built_on(other, deed) or step_id in case.told[later])
+        if not case.is_marked_step(workflow, later) and (_depends_on(other, effect) or step_id in case.declared[later])
     ]
 
 
@@ -262,10 +281,10 @@ def _is_reported_as_abandoned(workflow: Workflow, step_id: str) -> bool:
     return step is not None and any(incident.kind == ABANDONED_CALL for incident in step.incidents)
 
 
-def _undone_by_us(case: Case, deed: AppliedEffect) -> list[Done]:
-    """Return the undos of a deed; that of its agent only if amends must have known of it: it was begun before."""
-    step_id, found = case.steps[deed.reference], [done for done in deed.undone if done.key != BY_AGENT]
-    own = next((done for done in deed.undone if done.key == BY_AGENT), None)
+def _undone_by_us(case: Case, effect: AppliedEffect) -> list[AppliedUndo]:
+    """Return an effect's undos. The agent's own counts only if it started before the compensator's."""
+    step_id, found = case.steps[effect.reference], [done for done in effect.undone if done.key != BY_AGENT]
+    own = next((done for done in effect.undone if done.key == BY_AGENT), None)
     if own is None or not found:
         return found
     begun_at = case.attempted[own.by][1]
@@ -273,54 +292,56 @@ def _undone_by_us(case: Case, deed: AppliedEffect) -> list[Done]:
     return [own, *found] if knew else found
 
 
-def _waits_with_another(case: Case, workflow: Workflow, step: Step) -> bool:
-    """Whether a step waits for the undo of another, which undoes it, too, and a person is told of that one."""
+def _waits_for_covering_undo(case: Case, workflow: Workflow, step: Step) -> bool:
+    """Whether a step waits for a covering undo that in turn waits for an operator."""
     for other in workflow.steps:
         contract = workflow.contract_of(other)
         if contract is None or contract.undo is None or step.tool_name not in contract.undo.covers:
             continue
-        is_dead = other.undo is not None and other.undo.state is UndoState.DEAD and _is_incident(other)
+        is_dead = other.undo is not None and other.undo.state is UndoState.DEAD and _has_open_incident(other)
         if other.first_offset < step.first_offset and (is_dead or case.is_held_up(workflow, other.first_offset)):
             return True
     return False
 
 
-def _waits_behind_later_write(case: Case, world: World, workflow: Workflow, deed: AppliedEffect, as_of: int) -> bool:
+def _waits_for_later_write(case: Case, world: World, workflow: Workflow, effect: AppliedEffect, as_of: int) -> bool:
     """Whether, at an offset, an operator must decide about a later call that wrote to the same register.
 
     If another writer has changed that register, the calls that it was built on or shares an account with wait too.
     """
     undecided = case.waiting_at(workflow.header.started_offset, as_of)
     may_have_closed_since = as_of < len(case.ledger)
-    position = case.position_of(case.steps[deed.reference])
-    for each in world.deeds:
+    position = case.position_of(case.steps[effect.reference])
+    for each in world.effects:
         step = workflow.find(case.steps.get(each.reference, ""))
         if not each.register or step is None or step.step_id not in undecided:
             continue
-        if each.number <= deed.number and case.position_of(step.step_id) <= position:  # a later call may land first
+        if each.number <= effect.number and case.position_of(step.step_id) <= position:  # a later call may land first
             continue
         kinds = {t.kind for t in step.incidents if t.closed_at_ms is None or may_have_closed_since}
         if not kinds:
             continue
         is_changed = "changed_since" in kinds
-        is_related = deed.id in each.names or (deed.account and each.account == deed.account)
-        if each.register == deed.register or (is_changed and is_related):
+        is_related = effect.id in each.names or (effect.account and each.account == effect.account)
+        if each.register == effect.register or (is_changed and is_related):
             return True
     return False
 
 
-def gone_at_ms(case: Case, world: World, workflow: Workflow, deed: AppliedEffect) -> int | None:
-    """Return since when nothing is left of a deed. All that an agent's own undoing did was to undo another: where that
-    one is to be undone, nothing is left of the two."""
-    taken = None if deed.took_back < 0 else case.steps.get(world.deeds[deed.took_back].reference)
+def gone_at_ms(case: Case, world: World, workflow: Workflow, effect: AppliedEffect) -> int | None:
+    """Return when an effect ceased to exist, if it has.
+
+    An agent's own undo leaves nothing to compensate if the call that it undid is also marked for compensation.
+    """
+    taken = None if effect.undid < 0 else case.steps.get(world.effects[effect.undid].reference)
     if taken is not None and workflow.find(taken) is not None and case.is_marked_step(workflow, taken):
-        return deed.landed_at_ms
-    return deed.gone_at_ms
+        return effect.landed_at_ms
+    return effect.gone_at_ms
 
 
-def _of_edit(case: Case, world: World, deed: AppliedEffect) -> list[Broken]:
-    """An undo to which a person gave other arguments was asked for with these, and a ruling of his stands there."""
-    step = case.workflow_of(case.steps[deed.reference]).find(case.steps[deed.reference])
+def _check_edited_arguments(case: Case, world: World, effect: AppliedEffect) -> list[Violation]:
+    """Check that an undo was sent with the arguments that an operator gave it, and names that operator."""
+    step = case.workflow_of(case.steps[effect.reference]).find(case.steps[effect.reference])
     undo = None if step is None else step.undo
     if step is None or undo is None or undo.edited_offset == NOWHERE or undo.state in (UndoState.LOSS, UndoState.DEAD):
         return []
@@ -328,14 +349,16 @@ def _of_edit(case: Case, world: World, deed: AppliedEffect) -> list[Broken]:
     asked = world.asked.get(undo_key(step.step_id, undo.generation), given)
     if asked == given and undo.edited_by == given.get(EDITED_BY):
         return []
-    return [Broken(2, f"deed {deed.number} of {deed.tool} was to be undone with {given}, and was with {asked}")]
+    return [
+        Violation(2, f"the undo of effect {effect.number} of {effect.tool} was edited to {given}, but sent {asked}")
+    ]
 
 
-def _is_approved(case: Case, step_id: str, deed: AppliedEffect) -> bool:
-    """Whether a person had approved the call, for this epoch and for then, when it was sent, or first sent."""
-    if not deed.attempt.startswith("agent"):
-        return True  # what a compensator sends again is to be undone
-    last = case.began[deed.attempt][0]
+def _is_approved(case: Case, step_id: str, effect: AppliedEffect) -> bool:
+    """Whether this attempt or an earlier one had an unexpired approval for its epoch."""
+    if not effect.attempt.startswith("agent"):
+        return True  # a compensator resends a call only in order to undo it
+    last = case.began[effect.attempt][0]
     sends = [case.began[name] for name, (of, _) in case.attempted.items() if of == step_id]
     return any(
         at < offset <= last and epoch == for_epoch and at_ms < until_ms
@@ -344,198 +367,225 @@ def _is_approved(case: Case, step_id: str, deed: AppliedEffect) -> bool:
     )
 
 
-def _of_fence(case: Case, workflow: Workflow, step: Step, deed: AppliedEffect) -> list[Broken]:
-    """No trigger of its epoch stands before the STARTED of a call that can't be undone."""
-    started = case.attempted.get(deed.attempt)
+def _check_fence(case: Case, workflow: Workflow, step: Step, effect: AppliedEffect) -> list[Violation]:
+    """Check that no irreversible call was executed if its epoch had ended before its STARTED event."""
+    started = case.attempted.get(effect.attempt)
     if step.effect is not Effect.IRREVERSIBLE or started is None:
         return []
     epoch = next((e for e, at in case.starts[step.step_id] if at == started[1]), None)
     if epoch is not None and any(
         ended >= epoch and at < started[1] for ended, at in case.triggers[workflow.header.started_offset]
     ):
-        return [Broken(1, f"deed {deed.number} of {deed.tool}, irreversible, was begun after its epoch had ended")]
+        return [Violation(1, f"irreversible effect {effect.number} of {effect.tool} started after its epoch ended")]
     return []
 
 
-def _is_incident(step: Step) -> bool:
+def _has_open_incident(step: Step) -> bool:
     return any(t.closed_at_ms is None for t in step.incidents)
 
 
-def _of_order(case: Case, world: World, deed: AppliedEffect) -> list[Broken]:
-    """Nothing is undone before what was built on it, as far as the ledger knew when the undo started."""
-    if not deed.undone or deed.reference not in case.steps:
+def _check_undo_order(case: Case, world: World, effect: AppliedEffect) -> list[Violation]:
+    """Check that an effect is undone after its dependents, as far as the ledger showed them when the undo started."""
+    if not effect.undone or effect.reference not in case.steps:
         return []
-    step_id = case.steps[deed.reference]
-    done = deed.undone[0]
+    step_id = case.steps[effect.reference]
+    done = effect.undone[0]
     if done.key in (BY_HAND, BY_AGENT):
         return []
-    undone_id = step_id if done.of < 0 else case.steps[world.deeds[done.of].reference]  # the two with one undo
+    # the covering step, if there is one
+    undone_id = step_id if done.of < 0 else case.steps[world.effects[done.of].reference]
     starts = [offset for offset, owner, _ in case.undo_started[undone_id] if owner == done.by]
     if not starts:
-        if _was_set_again(case, deed, step_id, done.by):
+        if _was_set_again(case, effect, step_id, done.by):
             return []
-        return [Broken(2, f"{done.by} undid deed {deed.number} without a STARTED on the ledger")]
+        return [Violation(2, f"{done.by} undid effect {effect.number} without a STARTED in the ledger")]
     since = starts[-1]
     workflow = case.workflow_of(step_id)
-    instance = workflow.header.started_offset
-    policy = case.policies.get(instance, DEFAULT)
-    waiting = (later for later in case.waiting_at(instance, since) if case.halts(workflow, later))
-    given_up = case.given_up_at(instance, since).difference(waiting)
-    broken: list[Broken] = []
-    for other in world.deeds:
+    run_offset = workflow.header.started_offset
+    policy = case.policies.get(run_offset, DEFAULT)
+    waiting = (later for later in case.waiting_at(run_offset, since) if case.halts(workflow, later))
+    given_up = case.given_up_at(run_offset, since).difference(waiting)
+    violations: list[Violation] = []
+    for other in world.effects:
         later = case.steps.get(other.reference)
-        if other is deed or later is None or workflow.find(later) is None or later in given_up:
+        if other is effect or later is None or workflow.find(later) is None or later in given_up:
             continue
         if not case.position_of(step_id) < case.position_of(later) < since or other.landed_at_ms > done.at_ms:
             continue
         if _was_absent_at(case, later, since):
-            continue  # it was refused, and sent again behind the undo's STARTED
+            continue  # it was rejected, and resent only after the undo had started
         if _was_missed(case, world, other):
             continue
-        covering = {case.steps[base.reference] for base in world.deeds if _covers(case, base, other)}
-        is_apart = policy.parallel_undos or bool(covering)  # what is covered leaves the row, to go with the other
-        if is_apart and not (_is_built_on(other, deed) or step_id in case.told[later]):
+        covering = {case.steps[base.reference] for base in world.effects if _covers(case, base, other)}
+        is_apart = policy.parallel_undos or bool(covering)  # covered steps leave the sequential order
+        if is_apart and not (_depends_on(other, effect) or step_id in case.declared[later]):
             continue
         if covering & given_up:
-            continue  # it waits for a person with what covers it, and holds no more than that
-        if _waits_behind_later_write(case, world, workflow, other, since):
+            continue  # it waits for an operator with its covering step, and blocks no more than that step
+        if _waits_for_later_write(case, world, workflow, other, since):
             continue  # like an abandoned undo, it blocks no other step
-        if _is_a_circle(case, world, deed, other):
+        if _has_order_cycle(case, world, effect, other):
             continue
-        if not case.was_condemned(instance, later, since):
-            continue  # its agent went on beside what was given up on; a person had that tried again
+        if not case.was_marked(run_offset, later, since):
+            continue  # an operator retried an undo of an earlier rollback, which excludes this step
         gone_ms = gone_at_ms(case, world, workflow, other)
         if gone_ms is None or gone_ms > done.at_ms:
-            words = f"deed {deed.number} ({deed.tool}) was undone while deed {other.number} ({other.tool}) was there"
-            broken.append(Broken(3, words))
-    return broken
+            message = f"effect {effect.number} ({effect.tool}) was undone before effect {other.number} ({other.tool})"
+            violations.append(Violation(3, message))
+    return violations
 
 
-def _was_set_again(case: Case, deed: AppliedEffect, step_id: str, owner: str) -> bool:
-    """Whether another step made the same call over somebody else's value, and `owner` began the undo of that. To the
-    world both are one deed."""
+def _was_set_again(case: Case, effect: AppliedEffect, step_id: str, owner: str) -> bool:
+    """Whether `owner` started the undo of another step that made the same write.
+
+    The service sees one effect for both.
+    """
     workflow = case.workflow_of(step_id)
     first = workflow.find(step_id)
     assert first is not None
     equal = (step.step_id for step in workflow.steps if step.call_digest == first.call_digest)
-    return bool(deed.register) and any(by == owner for other in equal for _, by, _ in case.undo_started.get(other, ()))
+    return bool(effect.register) and any(
+        by == owner for other in equal for _, by, _ in case.undo_started.get(other, ())
+    )
 
 
 def _was_absent_at(case: Case, step_id: str, offset: int) -> bool:
-    """Whether each send of a step that stands before `offset` was known there to have done nothing."""
+    """Whether, at `offset`, every earlier attempt of a step was known to have had no effect."""
     sends = [name for name, (of, at) in case.attempted.items() if of == step_id and at < offset]
-    is_known = bool(sends) and all(case.sure[step_id].get(name, offset) < offset for name in sends)
+    is_known = bool(sends) and all(case.outcome_offsets[step_id].get(name, offset) < offset for name in sends)
     return is_known and not any(at < offset for at in case.present[step_id])
 
 
-def _is_a_circle(case: Case, world: World, deed: AppliedEffect, later: AppliedEffect) -> bool:
-    """Whether no order keeps both: the window of `later` had closed, so it can only go with what covers
-    it, and `deed` was built on that."""
+def _has_order_cycle(case: Case, world: World, effect: AppliedEffect, later: AppliedEffect) -> bool:
+    """Whether the undo order has a cycle.
+
+    The undo window of `later` has closed, so only its covering undo can revert it, and `effect` depends on that step.
+    """
     contract, step_id = _contract_of(case, later), case.steps[later.reference]
     step = case.workflow_of(step_id).find(step_id)
     if step is None or contract is None or contract.undo is None or contract.undo.window_ms is None:
         return False
-    had_closed = deed.undone[0].at_ms >= step.first_at_ms + contract.undo.window_ms
-    covering = (base for base in world.deeds if base.number < deed.number and _covers(case, base, later))
-    told = case.told[case.steps[deed.reference]]
-    return had_closed and any(_is_built_on(deed, base) or case.steps[base.reference] in told for base in covering)
+    had_closed = effect.undone[0].at_ms >= step.first_at_ms + contract.undo.window_ms
+    covering = (base for base in world.effects if base.number < effect.number and _covers(case, base, later))
+    declared = case.declared[case.steps[effect.reference]]
+    return had_closed and any(_depends_on(effect, base) or case.steps[base.reference] in declared for base in covering)
 
 
-def _covers(case: Case, base: AppliedEffect, deed: AppliedEffect) -> bool:
-    contract = _contract_of(case, base) if base.id in deed.names else None
-    return contract is not None and contract.undo is not None and deed.tool in contract.undo.covers
+def _covers(case: Case, base: AppliedEffect, effect: AppliedEffect) -> bool:
+    contract = _contract_of(case, base) if base.id in effect.names else None
+    return contract is not None and contract.undo is not None and effect.tool in contract.undo.covers
 
 
-def _is_built_on(later: AppliedEffect, base: AppliedEffect) -> bool:
-    """Whether the world shows that one deed was built on another: it names it, or both are of one account."""
+def _depends_on(later: AppliedEffect, base: AppliedEffect) -> bool:
+    """Whether one effect depends on another, because it uses its id or the same account."""
     return base.id in later.names or bool(base.account and base.account == later.account)
 
 
-def _of_savepoints(case: Case, workflow: Workflow) -> list[Broken]:
-    """Nobody goes back to a savepoint that was taken while a call was open or unknown."""
-    broken: list[Broken] = []
+def _check_savepoints(case: Case, workflow: Workflow) -> list[Violation]:
+    """Check that no rollback uses a savepoint that was taken while a call was open or unknown."""
+    violations: list[Violation] = []
     header = workflow.header
-    past_pivots = {at for _, at in case.triggers[header.started_offset]}  # there a turn goes back to itself
-    for turn in header.rollbacks:
-        if turn.offset in (NOWHERE, header.started_offset) or turn.offset in past_pivots or _only_abandons(turn):
+    # past a pivot, a rollback names its own offset
+    past_pivots = {at for _, at in case.triggers[header.started_offset]}
+    for rollback in header.rollbacks:
+        if (
+            rollback.offset in (NOWHERE, header.started_offset)
+            or rollback.offset in past_pivots
+            or _only_abandons(rollback)
+        ):
             continue
         for attempt, (step_id, at) in case.attempted.items():
             if workflow.find(step_id) is None:
                 continue
-            known_at = case.sure[step_id].get(attempt)
-            known = known_at is not None and known_at < turn.offset
-            if at < turn.offset and not known and not _was_sure(case, header.started_offset, step_id, turn.offset):
-                words = f"it went back to the savepoint at {turn.offset}, taken while attempt {attempt} was not known"
-                broken.append(Broken(5, words))
-    return broken
+            known_at = case.outcome_offsets[step_id].get(attempt)
+            known = known_at is not None and known_at < rollback.offset
+            if (
+                at < rollback.offset
+                and not known
+                and not _was_resolved(case, header.started_offset, step_id, rollback.offset)
+            ):
+                message = (
+                    f"the savepoint at {rollback.offset} was used, although attempt {attempt} was unresolved there"
+                )
+                violations.append(Violation(5, message))
+    return violations
 
 
 def _only_abandons(rollback: StoredRollback) -> bool:
     return rollback.epoch == NOWHERE and not rollback.final
 
 
-def _was_sure(case: Case, instance: int, step_id: str, offset: int) -> bool:
-    """Whether a step was known to be present, whatever became of another attempt, or was condemned by then: by a turn
-    that came after it, or, begun late in an ended epoch, by one before it."""
+def _was_resolved(case: Case, run_offset: int, step_id: str, offset: int) -> bool:
+    """Whether, at `offset`, a step was known to have taken effect or was marked for compensation."""
     known = any(at < offset for at in case.present[step_id])
-    return known or case.was_condemned(instance, step_id, offset)
+    return known or case.was_marked(run_offset, step_id, offset)
 
 
-def _of_story(case: Case, world: World, workflow: Workflow, heard: ReceivedReport) -> list[Broken]:
-    """What an agent is told was undone is not there, unless it is told that, too."""
-    turns = workflow.header.rollbacks
-    number = next((n for n, turn in enumerate(turns) if turn.epoch == heard.epoch - 1 and not turn.final), None)
+def _check_rollback_report(case: Case, world: World, workflow: Workflow, report: ReceivedReport) -> list[Violation]:
+    """Check that a rollback report lists every effect that the rollback has left in place."""
+    rollbacks = workflow.header.rollbacks
+    number = next(
+        (n for n, rollback in enumerate(rollbacks) if rollback.epoch == report.epoch - 1 and not rollback.final), None
+    )
     if number is None:
-        return []  # a turn of the whole came after it, which condemns all that this one did
-    broken: list[Broken] = []
-    for deed in world.deeds:
-        step_id = case.steps.get(deed.reference)
-        if step_id is None or workflow.find(step_id) is None or deed.landed_at_ms > heard.at_ms:
+        return []  # a full rollback has superseded this one
+    violations: list[Violation] = []
+    for effect in world.effects:
+        step_id = case.steps.get(effect.reference)
+        if step_id is None or workflow.find(step_id) is None or effect.landed_at_ms > report.at_ms:
             continue
-        before = any(case.condemned_by(turn, step_id) for turn in turns[:number])
-        if before or not case.condemned_by(turns[number], step_id) or step_id in heard.left:
+        before = any(case.is_in_rollback(rollback, step_id) for rollback in rollbacks[:number])
+        if before or not case.is_in_rollback(rollbacks[number], step_id) or step_id in report.left:
             continue
-        if _was_missed(case, world, deed):
+        if _was_missed(case, world, effect):
             continue
-        began_at = case.attempted.get(deed.attempt, (step_id, case.started[step_id]))[1]
-        if began_at > heard.as_of and not deed.attempt.startswith(f"{heard.who}/"):
-            continue  # another's late call of the ended epoch, of which the ledger said nothing when the story was told
-        gone_ms = gone_at_ms(case, world, workflow, deed)
-        if gone_ms is None or gone_ms > heard.at_ms:
-            words = f"deed {deed.number} of {deed.tool} was there when the agent was told that it was undone"
-            broken.append(Broken(7, words))
-    return broken
+        began_at = case.attempted.get(effect.attempt, (step_id, case.started[step_id]))[1]
+        if began_at > report.as_of and not effect.attempt.startswith(f"{report.who}/"):
+            continue  # another process's late call, which reached the ledger after the report
+        gone_ms = gone_at_ms(case, world, workflow, effect)
+        if gone_ms is None or gone_ms > report.at_ms:
+            message = f"effect {effect.number} of {effect.tool} was reported as undone while it remained"
+            violations.append(Violation(7, message))
+    return violations
 
 
-def _of_end(case: Case, workflow: Workflow) -> list[Broken]:
-    header, broken = workflow.header, []
-    told = bool(workflow.list_open_incidents())
-    if header.phase not in CLOSED and not told:
-        broken.append(Broken(6, f"{header.workflow_id} is {header.phase} for ever, and nobody is told"))
+def _check_final_state(case: Case, workflow: Workflow) -> list[Violation]:
+    header, violations = workflow.header, []
+    reported = bool(workflow.list_open_incidents())
+    if header.phase not in CLOSED and not reported:
+        violations.append(Violation(6, f"{header.workflow_id} is stuck in {header.phase} without an incident"))
     if header.phase in CLOSED:
         for step in workflow.steps:
-            if _has_open_undo(step) and not _is_a_persons_behind(case, workflow, step):
-                broken.append(Broken(6, f"{header.workflow_id} is {header.phase}, an undo of {step.tool_name} is open"))
+            if _has_open_undo(step) and not _is_late_undo_with_incident(case, workflow, step):
+                violations.append(
+                    Violation(6, f"{header.workflow_id} is {header.phase}, but an undo of {step.tool_name} is open")
+                )
             if call_status(step) is CallStatus.OPEN:
-                broken.append(Broken(6, f"{header.workflow_id} is {header.phase}, a call of {step.tool_name} is open"))
+                violations.append(
+                    Violation(6, f"{header.workflow_id} is {header.phase}, but a call of {step.tool_name} is open")
+                )
             surely = case.is_marked_step(workflow, step.step_id) or call_status(step) is not CallStatus.UNKNOWN
             surely = surely or (step.step_id in case.abandoned and _is_reported_as_abandoned(workflow, step.step_id))
-            if header.phase is Phase.SUCCEEDED and not surely and not _is_told_behind(case, workflow, step):
-                broken.append(Broken(5, f"{header.workflow_id} succeeded, {step.tool_name} is unknown"))
-    return broken
+            if header.phase is Phase.SUCCEEDED and not surely and not _is_late_call_with_incident(case, workflow, step):
+                violations.append(Violation(5, f"{header.workflow_id} succeeded, {step.tool_name} is unknown"))
+    return violations
 
 
 def _has_open_undo(step: Step) -> bool:
-    """Whether something of an undo is still to come. One that was given up on is over where the call proved absent."""
+    """Whether an undo is outstanding. A DEAD one is not, if its call had no effect and no incident is open."""
     if step.undo is None or step.undo.state not in (UndoState.DUE, UndoState.OPEN, UndoState.DEAD):
         return False
-    return step.undo.state is not UndoState.DEAD or call_status(step) is not CallStatus.ABSENT or _is_incident(step)
+    return (
+        step.undo.state is not UndoState.DEAD or call_status(step) is not CallStatus.ABSENT or _has_open_incident(step)
+    )
 
 
-def _is_a_persons_behind(case: Case, workflow: Workflow, step: Step) -> bool:
-    """Whether a call, or a child, of an epoch that is over was begun behind the success of its workflow, and a person
-    is told that its undo is theirs: what had succeeded stays so. So does it where a closed child began late, or
-    the success of a call is heard behind its undo. A success also awaits neither a recheck nor an abandoned call."""
+def _is_late_undo_with_incident(case: Case, workflow: Workflow, step: Step) -> bool:
+    """Whether a succeeded workflow may have this DEAD undo, because it has an incident and arose too late.
+
+    A success is not revoked by a call or child of an ended epoch that starts after it, by a closed child that starts
+    late, or by a result that arrives after its undo. A success also awaits neither a recheck nor an abandoned call.
+    """
     if workflow.header.phase is not Phase.SUCCEEDED or step.undo is None or step.undo.state is not UndoState.DEAD:
         return False
     succeeded_at = case.succeeded[workflow.header.started_offset]
@@ -544,106 +594,114 @@ def _is_a_persons_behind(case: Case, workflow: Workflow, step: Step) -> bool:
     was_not_awaited = case.has_late_requests and step.step_id in case.abandoned
     was_found_late = case.has_late_requests and _was_absent_at(case, step.step_id, succeeded_at + 1)
     if was_not_awaited or was_found_late:
-        return _is_incident(step)
-    return (step.first_offset > succeeded_at or was_closed or was_heard_late) and _is_incident(step)
+        return _has_open_incident(step)
+    return (step.first_offset > succeeded_at or was_closed or was_heard_late) and _has_open_incident(step)
 
 
-def _is_told_behind(case: Case, workflow: Workflow, step: Step) -> bool:
-    """Whether all that is unknown of a step was begun behind the success of its workflow, and a person is told.
+def _is_late_call_with_incident(case: Case, workflow: Workflow, step: Step) -> bool:
+    """Whether a step has an incident, and all its unknown attempts started after the workflow succeeded.
 
-    No fence stops a process that sleeps between its last look and its STARTED, so the protocol's table has an incident
-    for "SUCCEEDED, new STARTED". What that success said was known, and is: nothing was rounded. Of a call begun before
-    it none of this holds, whatever incident is open.
+    No fence stops a process that pauses between its status check and its STARTED event, so the processor opens an
+    incident. The success was correct when it was decided. An incident does not excuse an earlier attempt.
     """
     succeeded_at = case.succeeded[workflow.header.started_offset]
     unknown = (a for a in step.attempts if a.state is AttemptState.UNKNOWN and not a.absent)
-    return _is_incident(step) and all(case.attempted[a.name][1] > succeeded_at for a in unknown)
+    return _has_open_incident(step) and all(case.attempted[a.name][1] > succeeded_at for a in unknown)
 
 
-def _of_belief(case: Case, world: World, workflow: Workflow, belief: AgentKnowledge) -> list[Broken]:
-    """The agent was told the truth."""
-    header, broken = workflow.header, []
+def _check_reported_outcomes(
+    case: Case, world: World, workflow: Workflow, knowledge: AgentKnowledge
+) -> list[Violation]:
+    """Check that the outcomes reported to the agent were true."""
+    header, violations = workflow.header, []
     asked = header.workflow_id in case.asked
-    for _, end in belief.ends:
+    for _, end in knowledge.ends:
         if isinstance(end, lifecycle.Succeeded) and header.phase is not Phase.SUCCEEDED and not asked:
-            broken.append(
-                Broken(7, f"{header.workflow_id}: the agent was told that it succeeded; it is {header.phase}")
-            )
+            violations.append(Violation(7, f"{header.workflow_id} was reported as succeeded, but is {header.phase}"))
         if isinstance(end, lifecycle.Turned | WorkflowTurned) and all(map(_only_abandons, header.rollbacks)):
-            broken.append(Broken(7, f"{header.workflow_id}: the agent was told that it turned; it is {header.phase}"))
+            violations.append(Violation(7, f"{header.workflow_id} was reported as rolled back, but is {header.phase}"))
     if header.phase is not Phase.SUCCEEDED:
-        return broken
-    for call_id, told in belief.calls.items():
+        return violations
+    for call_id, reported in knowledge.calls.items():
         subject = f"{header.workflow_id}/{call_id}"
-        made = [d for d in world.deeds if d.call == subject]
+        made = [d for d in world.effects if d.call == subject]
         made = [d for d in made if not case.is_marked_step(workflow, case.steps[d.reference])]
-        there = [d for d in made if not d.undone]
-        was_done = there or any(d.undone[0].key == BY_AGENT for d in made)
-        if told is CallOutcome.DONE and not was_done and not _was_taken_back(case, world, workflow, subject, belief):
-            broken.append(Broken(7, f"{subject}: told that it was done, and it is not there"))
-        if told in (CallOutcome.REFUSED, CallOutcome.NOT_CALLED) and there and belief.processes == 1:
-            broken.append(Broken(7, f"{subject}: {told.value}, the agent was told, and it is there"))
-        unreported = [d for d in there if not _is_reported_as_abandoned(workflow, case.steps[d.reference])]
-        if call_id in belief.without_result and unreported and belief.processes == 1:
-            broken.append(Broken(1, f"{subject}: the agent went on without it, it is there, and nobody is told"))
-        # Processes that run one workflow side by side share a key within an epoch; between epochs nothing is atomic.
-        makers = {(d.attempt.rpartition("/")[0], case.epoch_of(d.reference)) for d in there}
-        apart = len({who for who, _ in makers}) == len({epoch for _, epoch in makers}) == len(there)
-        if belief.plans:
-            apart = not any(_knew(case, one, other) for one in there for other in there if one is not other)
-        if len(there) > 1 and not apart and any(_kind_of(case, d) is not Idempotency.NEITHER for d in there):
-            broken.append(Broken(2, f"{subject} was done {len(there)} times"))
-    return broken
+        remaining = [d for d in made if not d.undone]
+        was_done = remaining or any(d.undone[0].key == BY_AGENT for d in made)
+        if (
+            reported is CallOutcome.DONE
+            and not was_done
+            and not _was_rolled_back_by_another(case, world, workflow, subject, knowledge)
+        ):
+            violations.append(Violation(7, f"{subject} was reported as done, but has no effect"))
+        if reported in (CallOutcome.REFUSED, CallOutcome.NOT_CALLED) and remaining and knowledge.processes == 1:
+            violations.append(Violation(7, f"{subject} has an effect, but the agent was told: {reported.value}"))
+        unreported = [d for d in remaining if not _is_reported_as_abandoned(workflow, case.steps[d.reference])]
+        if call_id in knowledge.without_result and unreported and knowledge.processes == 1:
+            violations.append(Violation(1, f"{subject} was abandoned, and its effect remains without an incident"))
+        # Concurrent processes of a workflow share an idempotency key only within one epoch.
+        makers = {(d.attempt.rpartition("/")[0], case.epoch_of(d.reference)) for d in remaining}
+        apart = len({who for who, _ in makers}) == len({epoch for _, epoch in makers}) == len(remaining)
+        if knowledge.plans:
+            apart = not any(
+                _knew_of_equal_call(case, one, other) for one in remaining for other in remaining if one is not other
+            )
+        if len(remaining) > 1 and not apart and any(_kind_of(case, d) is not Idempotency.NEITHER for d in remaining):
+            violations.append(Violation(2, f"{subject} was done {len(remaining)} times"))
+    return violations
 
 
-def _was_taken_back(case: Case, world: World, workflow: Workflow, subject: str, belief: AgentKnowledge) -> bool:
-    """Whether another process of the workflow has had a call condemned since: who was told was told the truth."""
-    done = (d for d in world.deeds if d.call == subject)
-    return belief.processes > 1 and any(case.is_marked_step(workflow, case.steps[d.reference]) for d in done)
+def _was_rolled_back_by_another(
+    case: Case, world: World, workflow: Workflow, subject: str, knowledge: AgentKnowledge
+) -> bool:
+    """Whether another process of the workflow rolled the call back after it was reported as done."""
+    done = (d for d in world.effects if d.call == subject)
+    return knowledge.processes > 1 and any(case.is_marked_step(workflow, case.steps[d.reference]) for d in done)
 
 
-def _knew(case: Case, earlier: AppliedEffect, later: AppliedEffect) -> bool:
-    """Whether who made a planned call must have known of an equal one: it was its own, or known to be done before it
-    opened its scope. Between processes that run side by side the guard does what it can. Equal is what asks for the
-    same: a call built on an id that the process before had not been given yet is another, and so is one
-    that takes back another deed: what an agent took back it makes again, and takes that back."""
-    if (earlier.names, earlier.took_back) != (later.names, later.took_back):
+def _knew_of_equal_call(case: Case, earlier: AppliedEffect, later: AppliedEffect) -> bool:
+    """Whether the process that made `later` must have known of an equal, earlier call.
+
+    It must if it made that call itself, or if the call had succeeded before it opened its scope. Between concurrent
+    processes, deduplication is best effort. Calls that use different ids or undo different effects are not equal.
+    """
+    if (earlier.names, earlier.undid) != (later.names, later.undid):
         return False
-    makers = [deed.attempt.rpartition("/")[0] for deed in (earlier, later)]
+    makers = [effect.attempt.rpartition("/")[0] for effect in (earlier, later)]
     done = min(case.present[case.steps[earlier.reference]], default=None)
     if done is None or done > case.attempted.get(later.attempt, ("", -1))[1]:
         return False
     return makers[0] == makers[1] or done < case.opened.get(makers[1], -1)
 
 
-def of_the_living(case: Case, beliefs: dict[str, AgentKnowledge]) -> list[Broken]:
-    """No agent that lived and was heard is failed for its silence, not even after an outage of the ledger."""
-    broken: list[Broken] = []
-    for workflow_id, belief in beliefs.items():
-        instances = case.instances(workflow_id)
+def check_live_agents(case: Case, knowledge_by_id: dict[str, AgentKnowledge]) -> list[Violation]:
+    """Check that no healthy agent is failed for missed heartbeats, even after a ledger outage."""
+    violations: list[Violation] = []
+    for workflow_id, knowledge in knowledge_by_id.items():
+        runs = case.runs(workflow_id)
         if (
-            len(instances) != 1
-            or belief.disturbed
-            or not belief.ends
-            or not instances[0].header.rollback_reason.startswith("the agent went silent")  # its own, not its parent's
+            len(runs) != 1
+            or knowledge.disturbed
+            or not knowledge.ends
+            or not runs[0].header.rollback_reason.startswith("the agent went silent")  # its own, not its parent's
         ):
             continue
-        turned_at_ms = instances[0].header.rollback_at_ms
+        rollback_at_ms = runs[0].header.rollback_at_ms
         if all(
-            isinstance(end, lifecycle.Turned | WorkflowTurned) and at_ms > turned_at_ms - JITTER_MS
-            for at_ms, end in belief.ends
+            isinstance(end, lifecycle.Turned | WorkflowTurned) and at_ms > rollback_at_ms - JITTER_MS
+            for at_ms, end in knowledge.ends
         ):
-            broken.append(Broken(4, f"{workflow_id}: a live agent was failed: {instances[0].header.rollback_reason}"))
-    return broken
+            violations.append(Violation(4, f"{workflow_id}: a live agent was failed: {runs[0].header.rollback_reason}"))
+    return violations
 
 
-def _contract_of(case: Case, deed: AppliedEffect) -> Contract | None:
-    step_id = case.steps[deed.reference]
+def _contract_of(case: Case, effect: AppliedEffect) -> Contract | None:
+    step_id = case.steps[effect.reference]
     workflow = case.workflow_of(step_id)
     step = workflow.find(step_id)
     return workflow.contract_of(step) if step is not None else None
 
 
-def _kind_of(case: Case, deed: AppliedEffect) -> Idempotency | None:
-    contract = _contract_of(case, deed)
+def _kind_of(case: Case, effect: AppliedEffect) -> Idempotency | None:
+    contract = _contract_of(case, effect)
     return contract.call.idempotency if contract is not None else None

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import AppliedEffect, World
-from tests.simulation.invariants import Broken
+from tests.simulation.invariants import Violation
 from tests.simulation.ledger_history import Case
 
 from amends.processors.aggregate.workflow import Workflow
@@ -19,35 +19,35 @@ from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.late_requests import PROMPT_MS
 
 
-def of_late_requests(case: Case, world: World, workflow_ids: Iterable[str]) -> Iterator[Broken]:
+def check_late_requests(case: Case, world: World, workflow_ids: Iterable[str]) -> Iterator[Violation]:
     """Yield the violations in one partition."""
-    for effect in world.deeds:
+    for effect in world.effects:
         if effect.attempt in world.late_senders and effect.reference in case.steps:
-            yield from _of_late_effect(case, world, effect)
+            yield from _check_late_effect(case, world, effect)
     for payment in world.next_payments.values():
         if payment.undone and payment.reference in case.steps and _was_found_late(case, payment):
-            yield Broken(4, f"the user's next payment {payment.number} of {payment.tool} was undone")
+            yield Violation(4, f"the user's next payment {payment.number} of {payment.tool} was undone")
     for workflow_id in workflow_ids:
-        for workflow in case.instances(workflow_id):
+        for workflow in case.runs(workflow_id):
             if _waited_for_operator(case, workflow):
-                yield Broken(6, f"the success of {workflow_id} waited for an operator because of an abandoned call")
+                yield Violation(6, f"the success of {workflow_id} waited for an operator because of an abandoned call")
 
 
-def _of_late_effect(case: Case, world: World, effect: AppliedEffect) -> Iterator[Broken]:
+def _check_late_effect(case: Case, world: World, effect: AppliedEffect) -> Iterator[Violation]:
     """A late effect that no rollback concerns is in an incident, or is the one effect of a call that is kept."""
     step_id = case.steps[effect.reference]
     workflow = case.workflow_of(step_id)
-    if not effect.is_there or case.is_marked_step(workflow, step_id) or world.is_hidden(effect):
+    if not effect.remains or case.is_marked_step(workflow, step_id) or world.is_hidden(effect):
         return
     step = workflow.find(step_id)
     assert step is not None
     is_reported = any(incident.closed_at_ms is None for incident in step.incidents)
     if call_status(step) is CallStatus.UNKNOWN and workflow.header.phase is Phase.RUNNING:
         is_reported = bool(workflow.list_open_incidents())  # the call is probed once an operator ends the workflow
-    copies = [other for other in world.deeds if other.reference == effect.reference and other.is_there]
+    copies = [other for other in world.effects if other.reference == effect.reference and other.remains]
     is_wanted = len(copies) == 1 and bool(case.present[step_id])
     if not is_reported and not is_wanted:
-        yield Broken(1, f"effect {effect.number} of {effect.tool} landed late, is not wanted and has no incident")
+        yield Violation(1, f"effect {effect.number} of {effect.tool} landed late, is not wanted and has no incident")
 
 
 def _was_found_late(case: Case, payment: AppliedEffect) -> bool:
@@ -60,7 +60,7 @@ def _was_found_late(case: Case, payment: AppliedEffect) -> bool:
     sent_offset, attempt = max(each for each in attempts if each[1].startswith("agent"))
     agent = attempt.rpartition("/")[0]
     run_offset = case.workflow_of(step_id).header.started_offset
-    rollback_offsets = {offset for rollback, offset in case.turns[run_offset] if rollback.final}
+    rollback_offsets = {offset for rollback, offset in case.rollbacks[run_offset] if rollback.final}
     late_from_ms = math.inf
     for record in case.ledger[sent_offset:]:
         event = decoded(record.value)

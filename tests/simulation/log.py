@@ -26,7 +26,7 @@ class SeedBatch:
     spent_s: float
     commit: str
 
-    def in_words(self) -> str:
+    def describe(self) -> str:
         return (
             f"{self.runs} runs from seed {self.first}: {self.runs / self.took_s:.0f} runs/s, "
             f"{self.runs / self.spent_s:.0f} runs/s/core; broken: {', '.join(map(str, self.broken)) or 'none'}"
@@ -34,7 +34,7 @@ class SeedBatch:
 
 
 def read(file: Path) -> list[SeedBatch]:
-    """Return what was played; nothing where there is no log yet. A line that was cut off does not count."""
+    """Return the logged batches, if there is a log. A truncated line is skipped."""
     played: list[SeedBatch] = []
     for line in file.read_text().splitlines() if file.exists() else ():
         try:
@@ -50,13 +50,13 @@ def write(file: Path, played: SeedBatch) -> None:
 
 
 def left(first: int, runs: int, played: Iterable[SeedBatch]) -> Iterator[tuple[int, int]]:
-    """Yield the stretches of seeds that are still to be played, each as its first seed and how many."""
+    """Yield the first seed and the size of each batch that has yet to run."""
     done = {(each.first, each.runs) for each in played}
     return (stretch for stretch in _stretches(first, runs) if stretch not in done)
 
 
 def summed(first: int, runs: int, played: Iterable[SeedBatch]) -> str:
-    """Return in words what was played of a range of seeds."""
+    """Summarize the results for a range of seeds."""
     by_stretch = {(each.first, each.runs): each for each in played}
     mine = [by_stretch[stretch] for stretch in _stretches(first, runs) if stretch in by_stretch]
     count, spent_s = sum(each.runs for each in mine), sum(each.spent_s for each in mine)
@@ -79,8 +79,8 @@ def _stretches(first: int, runs: int) -> Iterator[tuple[int, int]]:
 
 
 def commit() -> str:
-    """Return the commit that is played, with a + where the tree differs from it; "" outside a repository."""
-    told = subprocess.run(
+    """Return the current commit, with a + if the tree is dirty, or an empty string outside a repository."""
+    result = subprocess.run(
         ["git", "describe", "--always", "--dirty=+", "--exclude", "*"], capture_output=True, text=True, check=False
     )
-    return told.stdout.strip()
+    return result.stdout.strip()

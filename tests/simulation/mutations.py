@@ -52,20 +52,20 @@ from amends.schemas.rules import approvals
 Break = Callable[[pytest.MonkeyPatch], None]
 
 
-def no_read_back(patch: pytest.MonkeyPatch) -> None:
+def no_ownership_check(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(execute_command, "check_undo_ownership", lambda *given: Owned())
 
 
-def undo_facts_without_identity(patch: pytest.MonkeyPatch) -> None:
+def undo_events_name_no_attempt(patch: pytest.MonkeyPatch) -> None:
     real = undo_attempts.apply_undo_event
 
-    def fold(step: Any, fact: Any, *rest: Any) -> Any:
+    def mutated(step: Any, event: Any, *rest: Any) -> Any:
         undo = step.undo
         if undo is not None:
-            fact = replace(fact, generation=undo.generation, attempt=undo.attempt, owner=undo.owner or fact.owner)
-        return real(step, fact, *rest)
+            event = replace(event, generation=undo.generation, attempt=undo.attempt, owner=undo.owner or event.owner)
+        return real(step, event, *rest)
 
-    patch.setattr(undo_attempts, "apply_undo_event", fold)
+    patch.setattr(undo_attempts, "apply_undo_event", mutated)
 
 
 def first_in_first_out(patch: pytest.MonkeyPatch) -> None:
@@ -74,7 +74,7 @@ def first_in_first_out(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DependencyGraph, "bases_of", built_on)
 
 
-def data_flow_is_not_looked_at(patch: pytest.MonkeyPatch) -> None:
+def data_flow_is_ignored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(dependency_graph, "claims_of", lambda step: frozenset({Claim(dependency_graph.ANY, ClaimRole.READS)}))
 
 
@@ -96,10 +96,10 @@ def _with_entry(patch: pytest.MonkeyPatch, change: Callable[[Any], Any]) -> None
 
 
 def an_owner_is_a_host(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(compensators.WorkerProcess, "next_owner", lambda worker: "the-only-host")
+    patch.setattr(compensators.CompensatorProcess, "next_owner", lambda worker: "the-only-host")
 
 
-def no_settle_wait(patch: pytest.MonkeyPatch) -> None:
+def no_visibility_delay(patch: pytest.MonkeyPatch) -> None:
     for module in (reconciliation, batches, compensation):
         patch.setattr(module, "settles_at_ms", lambda *given: 0)
 
@@ -107,14 +107,14 @@ def no_settle_wait(patch: pytest.MonkeyPatch) -> None:
 def evidence_speaks_for_every_attempt(patch: pytest.MonkeyPatch) -> None:
     real = call_attempts.apply_evidence
 
-    def fold(step: Any, fact: Any, *rest: Any) -> Any:
-        return real(step, replace(fact, attempts=tuple(a.name for a in step.attempts)), *rest)
+    def mutated(step: Any, event: Any, *rest: Any) -> Any:
+        return real(step, replace(event, attempts=tuple(a.name for a in step.attempts)), *rest)
 
-    patch.setattr(call_attempts, "apply_evidence", fold)
-    patch.setattr(late_findings, "apply_evidence", fold)
+    patch.setattr(call_attempts, "apply_evidence", mutated)
+    patch.setattr(late_findings, "apply_evidence", mutated)
 
 
-def new_steps_do_not_release(patch: pytest.MonkeyPatch) -> None:
+def new_steps_do_not_release_undos(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ownership, "_stale_plan_reason", lambda *given: None)
 
 
@@ -123,11 +123,11 @@ def failures_do_not_release(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         ownership,
         "_stale_plan_reason",
-        lambda fact, *given: None if isinstance(fact, UndoEvent) else real(fact, *given),
+        lambda event, *given: None if isinstance(event, UndoEvent) else real(event, *given),
     )
 
 
-def turns_do_not_release(patch: pytest.MonkeyPatch) -> None:
+def wider_rollbacks_do_not_release_undos(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ownership, "_may_widen_rollback", lambda *given: False)
 
 
@@ -153,7 +153,7 @@ def agents_have_no_fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tool_call, "fenced", open_fence)
 
 
-def claims_do_not_wait_for_pending_writes(patch: pytest.MonkeyPatch) -> None:
+def success_overtakes_pending_writes(patch: pytest.MonkeyPatch) -> None:
     real = Scope._looked_for
 
     def looked_for(self: Any, effect: Any) -> Any:
@@ -172,7 +172,7 @@ def success_by_self_report(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("tests.simulation.agent_behaviour.succeed_flow", claim)
 
 
-def outputs_only_when_a_change_is_seen(patch: pytest.MonkeyPatch) -> None:
+def no_output_after_a_restore(patch: pytest.MonkeyPatch) -> None:
     real = Partition.restored
 
     def restored(self: Any, folded_to: int) -> None:
@@ -186,7 +186,7 @@ def commands_are_sent_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(pipeline, "REPEAT_MS", 10**9)
 
 
-def neither_is_tried_again(patch: pytest.MonkeyPatch) -> None:
+def non_idempotent_undos_are_retried(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_attempts, "can_be_tried_again", lambda *given: True)
 
 
@@ -195,17 +195,17 @@ def open_attempts_do_not_block_the_undo(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(batches, "has_open_attempt", lambda step: False)
 
 
-def owners_of_ends_are_not_checked(patch: pytest.MonkeyPatch) -> None:
+def owners_of_outcomes_are_not_checked(patch: pytest.MonkeyPatch) -> None:
     real = undo_attempts.apply_undo_event
 
-    def fold(step: Any, fact: Any, *rest: Any) -> Any:
-        return real(step, replace(fact, owner=step.undo.owner or fact.owner) if step.undo else fact, *rest)
+    def mutated(step: Any, event: Any, *rest: Any) -> Any:
+        return real(step, replace(event, owner=step.undo.owner or event.owner) if step.undo else event, *rest)
 
-    patch.setattr(undo_attempts, "apply_undo_event", fold)
+    patch.setattr(undo_attempts, "apply_undo_event", mutated)
 
 
-def losers_release_and_their_word_counts(patch: pytest.MonkeyPatch) -> None:
-    owners_of_ends_are_not_checked(patch)
+def non_owners_can_release_an_undo(patch: pytest.MonkeyPatch) -> None:
+    owners_of_outcomes_are_not_checked(patch)
     real = execute_command._check_ownership
 
     def mutated(*given: Any) -> Any:
@@ -215,32 +215,32 @@ def losers_release_and_their_word_counts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(execute_command, "_check_ownership", mutated)
 
 
-def idle_gaps_extend_nothing(patch: pytest.MonkeyPatch) -> None:
+def idle_gaps_extend_no_lease(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(IdleGaps, "heartbeat_due_ms", lambda self, armed_at_ms, lease_ms, *rest: armed_at_ms + lease_ms)
 
 
-def turns_name_no_epoch(patch: pytest.MonkeyPatch) -> None:
-    """What was started behind a savepoint is condemned, in whatever epoch."""
+def rollbacks_name_no_epoch(patch: pytest.MonkeyPatch) -> None:
+    """Mark every step after a savepoint for compensation, whatever its epoch."""
 
-    def behind(step: Any, turns: Any) -> bool:
+    def is_marked(step: Any, rollbacks: Any) -> bool:
         return any(
-            (turn.offset == NOWHERE and turn.final) or any(a.started_offset > turn.offset for a in step.attempts)
-            for turn in turns
+            (each.offset == NOWHERE and each.final) or any(a.started_offset > each.offset for a in step.attempts)
+            for each in rollbacks
         )
 
-    patch.setattr("amends.processors.aggregate.workflow.is_marked", behind)
+    patch.setattr("amends.processors.aggregate.workflow.is_marked", is_marked)
 
 
-def condemned_by_phase(patch: pytest.MonkeyPatch) -> None:
+def only_full_rollbacks_mark_steps(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
-        "amends.processors.aggregate.workflow.is_marked", lambda step, turns: any(turn.final for turn in turns)
+        "amends.processors.aggregate.workflow.is_marked", lambda step, rollbacks: any(each.final for each in rollbacks)
     )
 
 
 def triggers_name_no_epoch(patch: pytest.MonkeyPatch) -> None:
     real = failure_detection.classify_event
     patch.setattr(
-        failure_detection, "classify_event", lambda header, fact: real(header, replace(fact, epoch=header.epoch))
+        failure_detection, "classify_event", lambda header, event: real(header, replace(event, epoch=header.epoch))
     )
 
 
@@ -263,36 +263,36 @@ def savepoints_move_with_their_repeats(patch: pytest.MonkeyPatch) -> None:
 
 
 def steps_survive_savepoints(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(KnownStep, "marked", lambda step, turns: False)
+    patch.setattr(KnownStep, "marked", lambda step, rollbacks: False)
 
 
-def agents_go_on_before_the_plan_is_closed(patch: pytest.MonkeyPatch) -> None:
+def agents_continue_during_a_rollback(patch: pytest.MonkeyPatch) -> None:
     def closed(status: Any, epoch: int, as_of: int) -> Any:
         return status.latest if status.latest is not None and status.latest.epoch > epoch else None
 
     patch.setattr(StatusTracker, "if_plan_closed", closed)
-    turns_do_not_release(patch)  # which holds much of it, too
+    wider_rollbacks_do_not_release_undos(patch)  # that rule would mask the mutation
 
 
-def older_echoes_say_that_all_is_undone(patch: pytest.MonkeyPatch) -> None:
+def stale_status_confirms_a_rollback(patch: pytest.MonkeyPatch) -> None:
     real = StatusTracker.if_plan_closed
     patch.setattr(StatusTracker, "if_plan_closed", lambda status, epoch, as_of: real(status, epoch, -1))
 
 
-def stories_say_that_all_is_undone(patch: pytest.MonkeyPatch) -> None:
+def reports_list_every_step_as_undone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(summaries, "fate", lambda workflow, step: "undone")
 
 
-def zombies_condemn_what_stood_before(patch: pytest.MonkeyPatch) -> None:
+def zombie_resends_mark_kept_steps(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(call_attempts, "_is_known", lambda step, contract: False)
 
 
-def only_who_knows_the_epoch_is_alive(patch: pytest.MonkeyPatch) -> None:
+def heartbeats_of_old_epochs_are_ignored(patch: pytest.MonkeyPatch) -> None:
     real = reducer._renews
 
-    def renews(workflow: Any, fact: Any, at_ms: int) -> bool:
-        return bool(real(workflow, fact, at_ms)) and (
-            fact.epoch == workflow.header.epoch or fact.status is WorkflowStatus.STARTED
+    def renews(workflow: Any, event: Any, at_ms: int) -> bool:
+        return bool(real(workflow, event, at_ms)) and (
+            event.epoch == workflow.header.epoch or event.status is WorkflowStatus.STARTED
         )
 
     patch.setattr(reducer, "_renews", renews)
@@ -302,15 +302,15 @@ def undos_write_over_others(patch: pytest.MonkeyPatch) -> None:
     _with_entry(patch, lambda entry: replace(entry, compares=False))
 
 
-def remotes_remember_keys_for_ever(patch: pytest.MonkeyPatch) -> None:
+def keys_are_assumed_never_to_expire(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.schemas.contract._reusable_ms", lambda *given: None)
 
 
-def what_cannot_be_undone_has_no_strict_fence(patch: pytest.MonkeyPatch) -> None:
+def irreversible_calls_have_no_strict_fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(intent, "is_strict", lambda contract, *, approved: False)
 
 
-def steps_of_two_lives_are_one(patch: pytest.MonkeyPatch) -> None:
+def runs_share_step_ids(patch: pytest.MonkeyPatch) -> None:
     real = keys.step_id
     patch.setattr(
         "amends.producers.deduplication.call_log.step_id",
@@ -318,7 +318,7 @@ def steps_of_two_lives_are_one(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-def late_facts_of_the_forgotten_are_nobodys(patch: pytest.MonkeyPatch) -> None:
+def events_of_evicted_runs_are_orphaned(patch: pytest.MonkeyPatch) -> None:
     real = routing.route_event
 
     def place(*given: Any) -> Any:
@@ -328,25 +328,25 @@ def late_facts_of_the_forgotten_are_nobodys(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.processors.state_machine.apply.route_event", place)
 
 
-def rulings_name_no_version(patch: pytest.MonkeyPatch) -> None:
+def decisions_name_no_version(patch: pytest.MonkeyPatch) -> None:
     real = operator_decisions.apply_undo_decision
     patch.setattr(
         operator_decisions,
         "apply_undo_decision",
-        lambda step, fact, *rest: real(step, replace(fact, version=None), *rest),
+        lambda step, event, *rest: real(step, replace(event, version=None), *rest),
     )
 
 
-def what_is_restored_knows_no_offset(patch: pytest.MonkeyPatch) -> None:
-    """The state of a workflow says no more up to where it was folded."""
+def restored_state_loses_its_offset(patch: pytest.MonkeyPatch) -> None:
+    """Drop the last applied offset from a restored workflow."""
     real = changelog.decode_header
     patch.setattr(changelog, "decode_header", lambda data: replace(real(data), folded_to=NOWHERE))
 
 
-# --- families -------------------------------------------------------------------------------------------------------
+# --- child workflows --------------------------------------------------------------------------------------------------
 
 
-def children_stand_in_no_order(patch: pytest.MonkeyPatch) -> None:
+def children_have_no_undo_order(patch: pytest.MonkeyPatch) -> None:
     real = DependencyGraph._claims
     nothing = frozenset({Claim(dependency_graph.ANY, ClaimRole.READS)})
 
@@ -357,53 +357,53 @@ def children_stand_in_no_order(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.processors.aggregate.workflow.STEPS_MAX", 0)
 
 
-def children_that_wait_for_people_are_undone(patch: pytest.MonkeyPatch) -> None:
+def waiting_children_count_as_undone(patch: pytest.MonkeyPatch) -> None:
     patch.setitem(parent_side._ENDS, Phase.TURNED.value, UndoState.UNDONE)
 
 
-def the_unborn_are_not_remembered(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(child_side, "is_placeholder_for", lambda header, fact: False)
+def unstarted_children_are_forgotten(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(child_side, "is_placeholder_for", lambda header, event: False)
 
 
 def a_childs_success_is_final(patch: pytest.MonkeyPatch) -> None:
-    """Finished stays finished, even if its parent fails."""
+    """Ignore a parent's rollback once the child has succeeded."""
     real = failure_detection.classify_event
 
-    def signal_of(header: Any, fact: Any) -> Any:
-        is_parents = getattr(fact, "writer", None) is Party.PARENT
-        return None if is_parents and header.phase is Phase.SUCCEEDED else real(header, fact)
+    def signal_of(header: Any, event: Any) -> Any:
+        is_parents = getattr(event, "writer", None) is Party.PARENT
+        return None if is_parents and header.phase is Phase.SUCCEEDED else real(header, event)
 
     patch.setattr(failure_detection, "classify_event", signal_of)
 
 
-# --- budgets --------------------------------------------------------------------------------------------------------
+# --- limits -----------------------------------------------------------------------------------------------------------
 
 
 def breakers_are_forgotten_at_a_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Admission, "restore", lambda self, tool, value: None)
 
 
-def nothing_bounds_what_is_under_way(patch: pytest.MonkeyPatch) -> None:
+def no_concurrency_limits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Admission, "admit", lambda self, slot, workflow, commands, *rest: commands)
 
 
-# --- what is done later, and what is approved -----------------------------------------------------------------------
+# --- deferred work and approvals --------------------------------------------------------------------------------------
 
 
-def accepted_later_is_done(patch: pytest.MonkeyPatch) -> None:
+def accepted_calls_count_as_done(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(outcome, "is_accepted", lambda *given: False)
 
 
-def what_was_taken_is_undone_again(patch: pytest.MonkeyPatch) -> None:
-    """A remote that took an undo and is not done with it is sent the undo anew."""
+def pending_undos_are_resent(patch: pytest.MonkeyPatch) -> None:
+    """Resend an undo that the service has accepted and not yet finished."""
     _with_entry(patch, lambda entry: replace(entry, polls=False))
 
 
-def approvals_are_not_looked_at_before_the_call(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(tool_call, "check_accepted", lambda started, echo: "")
+def approvals_are_not_checked(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(tool_call, "check_accepted", lambda started, status: "")
 
 
-def approvals_stand_for_ever(patch: pytest.MonkeyPatch) -> None:
+def approvals_never_expire(patch: pytest.MonkeyPatch) -> None:
     real = approvals.use_grant
     patch.setattr(
         approvals,
@@ -416,36 +416,36 @@ def approved_calls_have_no_strict_fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(intent, "is_strict", lambda contract, *, approved: False)
 
 
-# --- models that plan again, workflows that stand alone, containment ------------------------------------------------
+# --- repeated plans, detached workflows and bulk rollbacks ------------------------------------------------------------
 
 
 def calls_planned_again_are_new(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CallLog, "_equal", lambda self, call: None)
 
 
-def who_stands_alone_is_a_child(patch: pytest.MonkeyPatch) -> None:
+def detached_workflows_are_children(patch: pytest.MonkeyPatch) -> None:
     real_parent_link, announced = child_side.parent_link_from, parent_side.announced
-    patch.setattr(child_side, "parent_link_from", lambda fact: real_parent_link(replace(fact, detached=False)))
+    patch.setattr(child_side, "parent_link_from", lambda event: real_parent_link(replace(event, detached=False)))
     patch.setattr(
         parent_side,
         "announced",
-        lambda workflow, fact, *rest: announced(workflow, replace(fact, detached=False), *rest),
+        lambda workflow, event, *rest: announced(workflow, replace(event, detached=False), *rest),
     )
 
 
-def a_success_is_not_contained(patch: pytest.MonkeyPatch) -> None:
-    """Finished stays finished, whoever asks."""
+def operators_cannot_roll_back_a_success(patch: pytest.MonkeyPatch) -> None:
+    """Ignore an operator's rollback once the workflow has succeeded."""
     real = failure_detection.classify_event
 
-    def signal_of(header: Any, fact: Any) -> Any:
-        is_persons = getattr(fact, "writer", None) is Party.PERSON
-        return None if is_persons and header.phase is Phase.SUCCEEDED else real(header, fact)
+    def signal_of(header: Any, event: Any) -> Any:
+        is_operators = getattr(event, "writer", None) is Party.PERSON
+        return None if is_operators and header.phase is Phase.SUCCEEDED else real(header, event)
 
     patch.setattr(failure_detection, "classify_event", signal_of)
 
 
 def edits_keep_their_key(patch: pytest.MonkeyPatch) -> None:
-    """Other arguments go out in the old generation."""
+    """Send edited arguments under the old idempotency key."""
     real = operator_decisions.regrant_undo
     patch.setattr(undo_edits, "regrant_undo", lambda *given, fresh: real(*given, fresh=not fresh))
 
@@ -461,36 +461,36 @@ def failed_calls_are_not_counted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(failure_policy, "count_failed_call", lambda *given: None)
 
 
-def a_halt_holds_nothing(patch: pytest.MonkeyPatch) -> None:
-    _in_the_order_of_undoing(patch, around_waiting=Around.GO_ON, before_irreversible=Around.GO_ON)
+def halt_policy_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    _override_undo_policy(patch, around_waiting=Around.GO_ON, before_irreversible=Around.GO_ON)
 
 
-def one_order_is_not_kept(patch: pytest.MonkeyPatch) -> None:
-    _in_the_order_of_undoing(patch, parallel_undos=True)
+def sequential_policy_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    _override_undo_policy(patch, parallel_undos=True)
 
 
-def _in_the_order_of_undoing(patch: pytest.MonkeyPatch, **changes: Any) -> None:
+def _override_undo_policy(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     real = policy.policy_of
     patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **changes))
 
 
-# --- undone otherwise than by an undo of their own ------------------------------------------------------------------
+# --- covering undos, and agents' own undos ----------------------------------------------------------------------------
 
 
-def what_is_covered_is_undone_alone(patch: pytest.MonkeyPatch) -> None:
+def covered_steps_are_undone_alone(patch: pytest.MonkeyPatch) -> None:
     for module in ("aggregate.covered_steps", "aggregate.workflow"):
         patch.setattr(f"amends.processors.{module}.is_covered_by_another", lambda workflow, step: False)
 
 
-def nothing_is_kept_back(patch: pytest.MonkeyPatch) -> None:
+def covered_steps_block_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.processors.aggregate.workflow.Workflow.kept_back", lambda workflow: ())
 
 
-def nothing_covered_goes_alone(patch: pytest.MonkeyPatch) -> None:
+def covered_steps_are_never_undone_alone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.processors.aggregate.covered_order.with_alone_flag", lambda workflow, step, at_ms: step)
 
 
-def what_its_agent_undid_is_undone_again(patch: pytest.MonkeyPatch) -> None:
+def agent_undos_are_ignored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent_undo, "close_undone_by_agent", lambda *given: [])
 
 
@@ -508,7 +508,7 @@ def repeated_calls_are_abandoned(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CallResults, "abandoned", abandoned)
 
 
-def later_calls_are_not_looked_at(patch: pytest.MonkeyPatch) -> None:
+def dependents_of_abandoned_calls_are_ignored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(abandoned_steps, "_builds_on", lambda *given: False)
 
 
@@ -539,11 +539,11 @@ def successes_wait_for_abandoned_calls(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(abandoned_steps, "find_released", lambda workflow: set())
 
 
-# --- state that is built anew ---------------------------------------------------------------------------------------
+# --- rebuilt state ----------------------------------------------------------------------------------------------------
 
 
 def a_stale_command_is_obeyed(patch: pytest.MonkeyPatch) -> None:
-    """What stands between a command's `as_of` and one's own STARTED is not looked at."""
+    """Ignore the events between a command's `as_of` and the compensator's own STARTED."""
     real = ownership.check_undo_ownership
 
     def mutated(command: Any, *rest: Any) -> Any:

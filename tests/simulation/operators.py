@@ -20,58 +20,60 @@ from amends.schemas.payload.codec import encode_payload
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import decisions_for
 
-LOOKS_AFTER_MS = 4_000
-RULED_ON = frozenset({"undo_failed", "irreversible", "unknown", "window_closed", "changed_since", "arguments_missing"})
+DECIDES_AFTER_MS = 4_000
+DECIDED_KINDS = frozenset(
+    {"undo_failed", "irreversible", "unknown", "window_closed", "changed_since", "arguments_missing"}
+)
 
 EDITED_BY = "by"
-"""Argument that says who gave them: a remote has no eye for it."""
+"""The argument that names the operator who edited an undo. Services ignore it."""
 
 
 class Operator(Process):
     """Checks the services and decides undo incidents correctly, though sometimes twice or too late.
 
-    It acts `LOOKS_AFTER_MS` after an incident opens, when all requests in flight have arrived.
+    It acts `DECIDES_AFTER_MS` after an incident opens, when all requests in flight have arrived.
     """
 
-    def __init__(self, pipeline: Pipeline, beliefs: dict[str, AgentKnowledge]) -> None:
+    def __init__(self, pipeline: Pipeline, knowledge_by_id: dict[str, AgentKnowledge]) -> None:
         super().__init__("person", "alice")
         self._pipeline = pipeline
-        self._beliefs = beliefs
+        self._knowledge_by_id = knowledge_by_id
 
     def start(self) -> None:
         pipeline = self._pipeline
-        pipeline.broker.listeners.setdefault(pipeline.topics.incidents, []).append(self._came)
-        if pipeline.chance.random() < 0.6:
-            workflow_id = pipeline.chance.choice(list(self._beliefs))
+        pipeline.broker.listeners.setdefault(pipeline.topics.incidents, []).append(self._on_record)
+        if pipeline.rng.random() < 0.6:
+            workflow_id = pipeline.rng.choice(list(self._knowledge_by_id))
             pipeline.schedule.after(
-                pipeline.chance.randint(10, pipeline.chance.choice((100, 250, 8_000))), lambda: self._ask(workflow_id)
+                pipeline.rng.randint(10, pipeline.rng.choice((100, 250, 8_000))), lambda: self._ask(workflow_id)
             )
 
     def _ask(self, workflow_id: str) -> None:
-        fact = WorkflowEvent(
+        event = WorkflowEvent(
             workflow_id, 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="alice", reason="wrong order"
         )
-        if self._beliefs[workflow_id].processes:
-            self._pipeline.write(self, fact, lambda told: None)
+        if self._knowledge_by_id[workflow_id].processes:
+            self._pipeline.write(self, event, lambda result: None)
 
-    def _came(self, record: StoredRecord) -> None:
+    def _on_record(self, record: StoredRecord) -> None:
         incident = decoded(record.value)
         assert isinstance(incident, Incident)
-        if incident.state is IncidentState.OPEN and incident.step_id is not None and incident.kind in RULED_ON:
-            self._pipeline.schedule.after(LOOKS_AFTER_MS, lambda: self._rule(incident), self)
+        if incident.state is IncidentState.OPEN and incident.step_id is not None and incident.kind in DECIDED_KINDS:
+            self._pipeline.schedule.after(DECIDES_AFTER_MS, lambda: self._decide(incident), self)
 
-    def _rule(self, incident: Incident) -> None:
-        pipeline, chance = self._pipeline, self._pipeline.chance
+    def _decide(self, incident: Incident) -> None:
+        pipeline, rng = self._pipeline, self._pipeline.rng
         in_flight_ms = pipeline.slow_service.busy_until_ms - pipeline.schedule.now_ms
         if in_flight_ms > 0:
-            pipeline.schedule.after(in_flight_ms, lambda: self._rule(incident), self)
+            pipeline.schedule.after(in_flight_ms, lambda: self._decide(incident), self)
             return
         assert incident.step_id is not None
         reference = forward_key(incident.step_id)
-        there = [d for d in pipeline.world.deeds if d.reference == reference and d.is_there]
+        there = [d for d in pipeline.world.effects if d.reference == reference and d.remains]
         if there and incident.kind == "undo_failed":
-            decision = chance.choice((Decision.RETRY, Decision.RETRY, Decision.ACCEPT_LOSS))
-        elif there and incident.kind == "irreversible" and chance.random() < 0.5 and there[-1].took_back < 0:
+            decision = rng.choice((Decision.RETRY, Decision.RETRY, Decision.ACCEPT_LOSS))
+        elif there and incident.kind == "irreversible" and rng.random() < 0.5 and there[-1].undid < 0:
             pipeline.world.undo_by_hand(there[-1], "alice", pipeline.schedule.now_ms)
             decision = Decision.MARK_UNDONE
         elif there:
@@ -81,7 +83,7 @@ class Operator(Process):
         arguments = self._edited(incident, there)
         if arguments is not None:
             decision = Decision.EDIT_ARGS
-        fact = Resolution(
+        event = Resolution(
             incident.workflow_id,
             decision,
             Party.PERSON,
@@ -92,18 +94,20 @@ class Operator(Process):
             reason="looked at the remote",
             undo_arguments=arguments,
         )
-        for _ in range(chance.choice((1, 1, 2))):  # a second click
-            pipeline.write(self, fact, lambda told: None)
+        for _ in range(rng.choice((1, 1, 2))):  # a second click
+            pipeline.write(self, event, lambda result: None)
 
     def _edited(self, incident: Incident, there: list[AppliedEffect]) -> bytes | None:
-        """Now and then she gives the undo other arguments, which mean the same deed; chance of its own, so that what
-        else happens in a run stays as it was."""
+        """Sometimes return different undo arguments that refer to the same effect.
+
+        This uses its own random stream, so that it does not shift the rest of the run.
+        """
         tool = self._pipeline.tools.get(incident.tool_name)
         takes = Decision.EDIT_ARGS in decisions_for(incident.kind)
         if not there or not takes or tool is None or tool.kind.compares:
             return None
-        chance = Random(f"{incident.incident_id} {incident.version} {self._pipeline.schedule.now_ms}")
-        if chance.random() >= self._pipeline.mix.edits:
+        rng = Random(f"{incident.incident_id} {incident.version} {self._pipeline.schedule.now_ms}")
+        if rng.random() >= self._pipeline.mix.edits:
             return None
         meant = {"subject": there[-1].subject} if tool.kind.from_input else {"number": there[-1].number}
         return encode_payload(meant | {EDITED_BY: "alice", "at": self._pipeline.schedule.now_ms})
@@ -122,41 +126,41 @@ class ConcurrentWriter:
 
     def _seen(self, register: str) -> None:
         pipeline = self._pipeline
-        if not pipeline.calm and pipeline.chance.random() < self._rate:
-            delay_ms = pipeline.chance.choice((1, 10, 100, 1_000, 5_000))
+        if not pipeline.faults_stopped and pipeline.rng.random() < self._rate:
+            delay_ms = pipeline.rng.choice((1, 10, 100, 1_000, 5_000))
             pipeline.schedule.after(delay_ms, lambda: self._set(register))
 
     def _set(self, register: str) -> None:
         self._count += 1
         self._pipeline.world.write_other(register, f"theirs-{self._count}", self._pipeline.schedule.now_ms)
-        self._pipeline.schedule.say("somebody", f"sets {register}")
+        self._pipeline.schedule.log("other writer", f"sets {register}")
 
 
 class Approver(Process):
     """An operator who grants or denies approvals promptly, too late or never, and sometimes twice."""
 
-    def __init__(self, pipeline: Pipeline, chance: Random) -> None:
+    def __init__(self, pipeline: Pipeline, rng: Random) -> None:
         super().__init__("person", "bob")
         self._pipeline = pipeline
-        self._chance = chance
+        self._rng = rng
 
     def start(self) -> None:
         pipeline = self._pipeline
-        pipeline.broker.listeners.setdefault(pipeline.topics.incidents, []).append(self._came)
+        pipeline.broker.listeners.setdefault(pipeline.topics.incidents, []).append(self._on_record)
 
-    def _came(self, record: StoredRecord) -> None:
+    def _on_record(self, record: StoredRecord) -> None:
         incident = decoded(record.value)
         assert isinstance(incident, Incident)
         if incident.state is IncidentState.OPEN and incident.kind == APPROVAL_INCIDENT:
-            after_ms = self._chance.choice((10, 500, 500, 3_000, APPROVAL_MS - 200, APPROVAL_MS + 500))
-            self._pipeline.schedule.after(after_ms, lambda: self._rule(incident), self)
+            after_ms = self._rng.choice((10, 500, 500, 3_000, APPROVAL_MS - 200, APPROVAL_MS + 500))
+            self._pipeline.schedule.after(after_ms, lambda: self._decide(incident), self)
 
-    def _rule(self, incident: Incident) -> None:
-        chance, asked, now_ms = self._chance, incident.attributes, self._pipeline.schedule.now_ms
-        approves = chance.random() < self._pipeline.mix.approvals
-        if not approves and chance.random() < 0.3:
+    def _decide(self, incident: Incident) -> None:
+        rng, asked, now_ms = self._rng, incident.attributes, self._pipeline.schedule.now_ms
+        approves = rng.random() < self._pipeline.mix.approvals
+        if not approves and rng.random() < 0.3:
             return
-        fact = Resolution(
+        event = Resolution(
             incident.workflow_id,
             Decision.APPROVE if approves else Decision.REJECT,
             Party.PERSON,
@@ -166,11 +170,11 @@ class Approver(Process):
             version=int(asked["version"]),
             step_epoch=int(asked["epoch"]),
             argument_digest=asked["argument_digest"],
-            expires_at_ms=now_ms + chance.choice((100, 2_000, 20_000)),
+            expires_at_ms=now_ms + rng.choice((100, 2_000, 20_000)),
             reason="looked at it",
         )
-        for _ in range(chance.choice((1, 1, 2))):
-            self._pipeline.write(self, fact, lambda told: None)
+        for _ in range(rng.choice((1, 1, 2))):
+            self._pipeline.write(self, event, lambda result: None)
 
 
 class BulkRollbackOperator(Process):
@@ -179,16 +183,16 @@ class BulkRollbackOperator(Process):
     It also targets finished child workflows, which an operator can do by id.
     """
 
-    def __init__(self, pipeline: Pipeline, chance: Random) -> None:
+    def __init__(self, pipeline: Pipeline, rng: Random) -> None:
         super().__init__("person", "carol")
         self._pipeline = pipeline
-        self._chance = chance
+        self._rng = rng
 
     def start(self, times: int) -> None:
         for _ in range(times):
-            self._pipeline.schedule.after(self._chance.choice((200, 3_000, 12_000, 30_000)), self._contain, self)
+            self._pipeline.schedule.after(self._rng.choice((200, 3_000, 12_000, 30_000)), self._roll_back_all, self)
 
-    def _contain(self) -> None:
+    def _roll_back_all(self) -> None:
         pipeline, table = self._pipeline, LatestByKey(WorkflowEcho)
         for number in range(pipeline.mix.partitions):
             for record in pipeline.broker.read(pipeline.topics.workflows, number):
@@ -196,13 +200,13 @@ class BulkRollbackOperator(Process):
         rows = sorted(table.rows(), key=lambda row: row.workflow_id)
         if not rows:
             return
-        agent = self._chance.choice((None, *(row.agent_id for row in rows)))
-        since_ms = self._chance.choice((None, None, pipeline.schedule.now_ms - 5_000))
-        wanted = WorkflowFilter(UNDOABLE, agent, self._chance.random() < 0.2, started_since_ms=since_ms)
+        agent = self._rng.choice((None, *(row.agent_id for row in rows)))
+        since_ms = self._rng.choice((None, None, pipeline.schedule.now_ms - 5_000))
+        wanted = WorkflowFilter(UNDOABLE, agent, self._rng.random() < 0.2, started_since_ms=since_ms)
         request = OperatorRequest("carol", "a bad agent")
         for row in filter(wanted.wants, rows):
             self._ask(build_rollback_event(target_from_status(row), request, pipeline.schedule.now_ms))
 
-    def _ask(self, fact: WorkflowEvent) -> None:
-        """Written until it stands there, as she is told when it doesn't."""
-        self._pipeline.write(self, fact, lambda told: None if isinstance(told, StoredRecord) else self._ask(fact))
+    def _ask(self, event: WorkflowEvent) -> None:
+        """Write the request, and retry until it is acknowledged."""
+        self._pipeline.write(self, event, lambda result: None if isinstance(result, StoredRecord) else self._ask(event))

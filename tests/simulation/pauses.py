@@ -6,7 +6,7 @@ from collections.abc import Set
 from random import Random
 
 from tests.simulation.decoding import decoded, encoded
-from tests.simulation.invariants import Broken
+from tests.simulation.invariants import Violation
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
 
@@ -20,30 +20,30 @@ from amends.schemas.rules.operator_actions import Target
 class PausingOperator(Process):
     """Pauses a tool or lane for a while, sometimes twice, and presses "retry now" and "redrive" after failures."""
 
-    def __init__(self, pipeline: Pipeline, chance: Random) -> None:
+    def __init__(self, pipeline: Pipeline, rng: Random) -> None:
         super().__init__("person", "dave")
         self._pipeline = pipeline
-        self._chance = chance
+        self._rng = rng
         self._lane = min(pipeline.terms.lanes)
         self._decision_fields = {"by": "dave", "reason": "an outage", "now_ms": 0}
 
     def start(self) -> None:
-        pipeline, chance = self._pipeline, self._chance
-        pipeline.broker.listeners.setdefault(pipeline.topics.ledger, []).append(self._came)
-        target = chance.choice((Target("lane", self._lane), Target("tool", chance.choice(sorted(pipeline.tools)))))
+        pipeline, rng = self._pipeline, self._rng
+        pipeline.broker.listeners.setdefault(pipeline.topics.ledger, []).append(self._on_record)
+        target = rng.choice((Target("lane", self._lane), Target("tool", rng.choice(sorted(pipeline.tools)))))
         at_ms = 0
-        for version in range(0, 2 * chance.choice((1, 1, 2)), 2):
-            at_ms += chance.choice((1, 100, 300, 3_000))
+        for version in range(0, 2 * rng.choice((1, 1, 2)), 2):
+            at_ms += rng.choice((1, 100, 300, 3_000))
             self._write(at_ms, actions.build_pause(target, version, **self._decision_fields))
-            at_ms += chance.choice((50, 2_000, 10_000))
+            at_ms += rng.choice((50, 2_000, 10_000))
             self._write(at_ms, actions.build_resume(target, version + 1, **self._decision_fields))
 
-    def _came(self, record: StoredRecord) -> None:
+    def _on_record(self, record: StoredRecord) -> None:
         event = decoded(record.value)
         if isinstance(event, UndoEvent) and event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN):
             named = event.workflow_id, event.workflow_offset, event.step_id, event.generation, event.attempt + 1
-            self._write(self._chance.choice((1, 20, 500)), actions.build_retry_now(*named, **self._decision_fields))
-            if self._chance.random() < 0.2:
+            self._write(self._rng.choice((1, 20, 500)), actions.build_retry_now(*named, **self._decision_fields))
+            if self._rng.random() < 0.2:
                 self._write(1, actions.build_lane_redrive(self._lane, **self._decision_fields))
 
     def _write(self, after_ms: int, event: Resolution) -> None:
@@ -53,22 +53,22 @@ class PausingOperator(Process):
             if pipeline.schedule.now_ms < pipeline.outage_until_ms:
                 pipeline.schedule.after(pipeline.outage_until_ms - pipeline.schedule.now_ms + 1, append)
                 return
-            pipeline.schedule.say(self.name, f"decides {event.attributes}")
+            pipeline.schedule.log(self.name, f"decides {event.attributes}")
             for key, partition in actions.destinations(event, pipeline.mix.partitions):
                 number = pipeline.partition_of(event.workflow_id) if partition is None else partition
                 pipeline.broker.append(pipeline.topics.ledger, key=key, value=encoded(event), partition=number)
 
-        for again_ms in self._chance.choice(((0,), (0, 5), (0, 4_000))):  # a second click, or a stale page
+        for again_ms in self._rng.choice(((0,), (0, 5), (0, 4_000))):  # a second click, or a stale page
             pipeline.schedule.after(after_ms + again_ms, append)
 
 
-def of_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> list[Broken]:
+def check_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> list[Violation]:
     """An undo that starts during a pause reaches its service only if it overtook the withdrawal of its command."""
     events = [(record.offset, decoded(record.value)) for record in ledger]
     versions: dict[Target, int] = {}
     since: dict[Target, int] = {}
     seen: set[tuple[str, str]] = set()
-    broken = []
+    violations = []
     for offset, event in events:
         if isinstance(event, Resolution) and (target := actions.target_of(event)) and event.version:
             if event.version > versions.get(target, 0):
@@ -82,8 +82,8 @@ def of_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> list
                 continue
             withdrawn = (at for at, each in events if _withdraws(each, event.step_id) and at > since[paused[0]])
             if next(withdrawn, -1) < offset:
-                broken.append(Broken(6, f"the undo of {event.step_id} ran at {offset}, during a pause"))
-    return broken
+                violations.append(Violation(6, f"the undo of {event.step_id} ran at {offset}, during a pause"))
+    return violations
 
 
 def _withdraws(event: object, step_id: str) -> bool:

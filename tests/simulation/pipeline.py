@@ -8,7 +8,7 @@ from random import Random
 from tests.simulation.callbacks import DeferredWork
 from tests.simulation.decoding import encoded
 from tests.simulation.external_services import SETTLE_MS, Tool, World
-from tests.simulation.random_faults import Mishaps, Mix
+from tests.simulation.random_faults import FaultCounter, FaultMix
 from tests.simulation.schedule import Process, Schedule
 from tests.simulation.slow_service import SlowService
 
@@ -23,7 +23,7 @@ LANDS_MAX_MS = SETTLE_MS * 6 // 10
 LAG_MAX_MS = SETTLE_MS // 3
 GROUP = "amends"
 REPEAT_MS = 1_500
-CARRY_AGAIN_MS = 1_000
+SNAPSHOT_AGAIN_MS = 1_000
 
 
 class Broker(MemoryBroker):
@@ -40,23 +40,25 @@ class Broker(MemoryBroker):
         self._gone.setdefault((topic, partition), []).extend(r for r in records if r.offset < kept_from)
 
     def whole(self, topic: str, partition: int) -> list[StoredRecord]:
-        """Return all that ever stood on a topic, what was forgotten included."""
+        """Return all records of a partition, including expired ones."""
         return self._gone.get((topic, partition), []) + self.read(topic, partition)
 
-    def leave_behind(self, topics: Topics, partition: int) -> None:
-        """Forget what processors have kept of a partition, and how far they had come."""
+    def discard_state(self, topics: Topics, partition: int) -> None:
+        """Delete a partition's changelog and committed offset."""
         self.forget(topics.changelog(), partition, self.end(topics.changelog(), partition))
         self._committed.pop((GROUP, topics.ledger, partition), None)
 
 
 class Pipeline:
-    """What all processes of a run share."""
+    """The infrastructure that all processes of a run share."""
 
-    def __init__(self, schedule: Schedule, mix: Mix, chance: Random, tools: Iterable[Tool], mishaps: Mishaps) -> None:
+    def __init__(
+        self, schedule: Schedule, mix: FaultMix, rng: Random, tools: Iterable[Tool], fault_counter: FaultCounter
+    ) -> None:
         self.schedule = schedule
         self.mix = mix
-        self.mishaps = mishaps
-        self.chance = chance
+        self.fault_counter = fault_counter
+        self.rng = rng
         self.topics = Topics(lanes=("default",))
         self.terms = PartitionConfig(
             self.topics,
@@ -65,7 +67,7 @@ class Pipeline:
             grace_ms=mix.grace_ms,
             held_longer_ms=mix.held_longer_ms,
             carry_after_ms=mix.retention_ms // 4 or None,
-            carry_again_ms=CARRY_AGAIN_MS,
+            carry_again_ms=SNAPSHOT_AGAIN_MS,
             partitions=mix.partitions,
             status_shards=mix.status_shards,
             **mix.budgets,
@@ -74,66 +76,67 @@ class Pipeline:
         self.broker.partition_counts[self.topics.status] = mix.status_shards
         self.registry = MemoryRegistry(lambda: schedule.now_ms)
         self.world = World()
-        self.doors = DeferredWork(self)
+        self.deferred_work = DeferredWork(self)
         self.slow_service = SlowService(self)
         self.tools = {tool.name: tool for tool in tools}
-        self.outage_until_ms = 0  # the ledger takes nothing until then
-        self.had_uneven_outage = False  # what had waited out one outage was taken within the next
-        self.calm = False  # no more faults: what is left must come to its end
+        self.outage_until_ms = 0  # the ledger accepts no writes until then
+        self.had_uneven_outage = False  # a write that waited for one outage landed during the next
+        self.faults_stopped = False  # faults have stopped, and the remaining work must finish
 
     def _append_time_ms(self) -> int:
         jitter_ms = self.mix.jitter_ms
-        return self.schedule.now_ms + (self.chance.randint(-jitter_ms, jitter_ms) if jitter_ms else 0)
+        return self.schedule.now_ms + (self.rng.randint(-jitter_ms, jitter_ms) if jitter_ms else 0)
 
     def partition_of(self, workflow_id: str) -> int:
-        """Return where the facts of a workflow stand."""
+        """Return the ledger partition of a workflow."""
         partitions = self.mix.partitions
         return 0 if partitions == 1 else partition_for(workflow_id.encode(), partitions)
 
     def happens(self, rate: float) -> bool:
-        return not self.calm and rate > 0 and self.chance.random() < rate and self.mishaps.happen()
+        return not self.faults_stopped and rate > 0 and self.rng.random() < rate and self.fault_counter.happen()
 
     def delay_ms(self, high_ms: int = 4) -> int:
-        """Return how long a message is under way."""
+        """Draw the latency of a message."""
         if self.happens(self.mix.slow):
-            return self.chance.choice((self.chance.randint(20, 400), self.chance.randint(200, 2_500)))
-        return self.chance.randint(1, high_ms) if self.mix.slow else 1
+            return self.rng.choice((self.rng.randint(20, 400), self.rng.randint(200, 2_500)))
+        return self.rng.randint(1, high_ms) if self.mix.slow else 1
 
-    def _repeat(self, key: bytes, data: bytes, fact: Fact) -> None:
+    def _repeat(self, key: bytes, data: bytes, event: Fact) -> None:
         wait_ms = self.outage_until_ms - self.schedule.now_ms
-        if wait_ms > 0:  # the ledger takes nothing
-            self.schedule.after(wait_ms + self.delay_ms(), lambda: self._repeat(key, data, fact))
+        if wait_ms > 0:  # the ledger is unavailable
+            self.schedule.after(wait_ms + self.delay_ms(), lambda: self._repeat(key, data, event))
             return
         stored = self.broker.append(
-            self.topics.ledger, key=key, value=data, partition=self.partition_of(fact.workflow_id)
+            self.topics.ledger, key=key, value=data, partition=self.partition_of(event.workflow_id)
         )
-        self.schedule.say(self.ledger_name(stored.partition), f"{stored.offset}: again {in_words(fact)}")
+        self.schedule.log(self.ledger_name(stored.partition), f"{stored.offset}: duplicate of {describe(event)}")
 
     def ledger_name(self, partition: int) -> str:
-        """Return what a partition of the ledger is called in stories."""
+        """Return a ledger partition's name in the timeline."""
         return "ledger" if self.mix.partitions == 1 else f"ledger {partition}"
 
     def landing_ms(self, *, uncertain: bool) -> int:
-        """Return how long a request is under way to a remote: a remote shows an effect within `settle_ms` (A1)."""
-        if uncertain and self.chance.random() < 0.5:
-            return self.chance.randint(1, LANDS_MAX_MS)
+        """Draw a request's latency, short enough for its effect to be visible within `settle_ms` (assumption A1)."""
+        if uncertain and self.rng.random() < 0.5:
+            return self.rng.randint(1, LANDS_MAX_MS)
         return min(self.delay_ms(), LANDS_MAX_MS)
 
-    def write(self, process: Process, fact: Fact, told: Callable[[StoredRecord | bool], None]) -> None:
-        """Append a fact to the ledger and tell the sender: the record, or whether it is certain that none stands there.
+    def write(self, process: Process, event: Fact, on_written: Callable[[StoredRecord | bool], None]) -> None:
+        """Append an event to the ledger, and call back with the result.
 
-        What was sent first stands first; it stands there whether or not the sender lives to hear of it.
+        The result is the record, True if the write certainly failed, or False if its outcome is unknown. A process's
+        writes arrive in order, even if it has died since.
         """
         schedule, mix = self.schedule, self.mix
         if self.happens(mix.write_refused):
-            schedule.after(self.delay_ms(), lambda: told(True), process)
+            schedule.after(self.delay_ms(), lambda: on_written(True), process)
             return
         lost = self.happens(mix.ack_lost)
-        if lost and self.chance.random() < 0.5:
-            schedule.after(self.delay_ms(), lambda: told(False), process)
+        if lost and self.rng.random() < 0.5:
+            schedule.after(self.delay_ms(), lambda: on_written(False), process)
             return
-        data = encoded(fact)
-        key, partition = fact.workflow_id.encode(), self.partition_of(fact.workflow_id)
+        data = encoded(event)
+        key, partition = event.workflow_id.encode(), self.partition_of(event.workflow_id)
         at_ms = max(schedule.now_ms + self.delay_ms(), process.written_at_ms)
         waits = at_ms < self.outage_until_ms
         if waits:
@@ -144,35 +147,35 @@ class Pipeline:
         def arrive() -> None:
             self.had_uneven_outage |= waits and schedule.now_ms < self.outage_until_ms
             stored = self.broker.append(self.topics.ledger, key=key, value=data, partition=partition)
-            if schedule.tells:
-                schedule.say(self.ledger_name(partition), f"{stored.offset}: {in_words(fact)} (from {process.name})")
+            if schedule.is_tracing:
+                schedule.log(self.ledger_name(partition), f"{stored.offset}: {describe(event)} (from {process.name})")
             if not lost:
-                schedule.after(answer_ms, lambda: told(stored), process)
+                schedule.after(answer_ms, lambda: on_written(stored), process)
 
         schedule.after(at_ms - schedule.now_ms, arrive)
-        if self.happens(mix.repeated):  # at least once: a retry somewhere below, or a replay
-            again_ms = self.chance.choice(mix.late_ms)
-            schedule.after(at_ms - schedule.now_ms + again_ms, lambda: self._repeat(key, data, fact))
+        if self.happens(mix.repeated):  # at-least-once delivery: a client's retry, or a replay
+            again_ms = self.rng.choice(mix.late_ms)
+            schedule.after(at_ms - schedule.now_ms + again_ms, lambda: self._repeat(key, data, event))
         if lost:
-            schedule.after(answer_ms, lambda: told(False), process)
+            schedule.after(answer_ms, lambda: on_written(False), process)
 
 
-def in_words(fact: Fact) -> str:
-    """Return a fact as a line of the story."""
-    match fact:
+def describe(event: Fact) -> str:
+    """Format an event for the timeline."""
+    match event:
         case StepEvent():
-            what = f"{fact.call_id or 'step'} ({fact.tool_name}, {fact.step_id[:6]}) {fact.status}"
-            return f"{what}, attempt {fact.attempt}, epoch {fact.epoch}"
+            what = f"{event.call_id or 'step'} ({event.tool_name}, {event.step_id[:6]}) {event.status}"
+            return f"{what}, attempt {event.attempt}, epoch {event.epoch}"
         case WorkflowEvent():
-            to = f" {fact.savepoint}" if fact.savepoint else ""
-            return f"{fact.workflow_id} {fact.status}{to}, epoch {fact.epoch}"
+            to = f" {event.savepoint}" if event.savepoint else ""
+            return f"{event.workflow_id} {event.status}{to}, epoch {event.epoch}"
         case UndoEvent():
-            which = f"attempt {fact.generation}/{fact.attempt} by {fact.owner}"
-            return f"undo of {fact.tool_name} ({fact.step_id[:6]}) {fact.status}, {which}"
+            which = f"attempt {event.generation}/{event.attempt} by {event.owner}"
+            return f"undo of {event.tool_name} ({event.step_id[:6]}) {event.status}, {which}"
         case Resolution():
-            about = f"step {fact.step_id[:6]}" if fact.step_id else fact.workflow_id
-            return f"{fact.by} says {fact.decision} of {about} {', '.join(fact.attempts)}".rstrip()
+            about = f"step {event.step_id[:6]}" if event.step_id else event.workflow_id
+            return f"{event.by} decides {event.decision} for {about} {', '.join(event.attempts)}".rstrip()
         case Timeout():
-            return f"{fact.kind} of {fact.workflow_id} ran out, epoch {fact.epoch}"
+            return f"{event.kind} of {event.workflow_id} timed out, epoch {event.epoch}"
         case _:
-            return f"{type(fact).__name__} {fact.workflow_id}"
+            return f"{type(event).__name__} {event.workflow_id}"

@@ -16,11 +16,11 @@ from amends.processors.state_machine.partition import Partition
 SESSION_MS = 3_000
 
 
-def next_but_carries_ms(fold: Partition) -> int | None:
-    """Return when a fold has something to do that is not for ever: what is open is carried again and again."""
-    if fold._replays.is_wanted:
+def next_work_ms(machine: Partition) -> int | None:
+    """Return when the state machine next has work, ignoring snapshots, which recur as long as a workflow is open."""
+    if machine._replays.is_wanted:
         return 0
-    due = (fold._wakes.next_ms(), fold._leases.next_ms(), fold._admission.next_due_ms(fold._looked_at_ms))
+    due = (machine._wakes.next_ms(), machine._leases.next_ms(), machine._admission.next_due_ms(machine._looked_at_ms))
     return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
 
@@ -43,18 +43,18 @@ class ProcessorProcess(Process):
         self._sleeps = False
         self._owning: Generator[str | int, None, None] | None = None
         self._go_on: Callable[[], None]
-        pipeline.broker.listeners.setdefault(pipeline.topics.ledger, []).append(self._came)
+        pipeline.broker.listeners.setdefault(pipeline.topics.ledger, []).append(self._on_record)
 
     def _new_storage(self) -> MemoryStorage | None:
         rate = self._pipeline.mix.storage_full
         return None if rate is None else MemoryStorage(lambda: self._pipeline.happens(rate))
 
     def now_ms(self) -> int:
-        """What this machine's clock shows."""
+        """Return the time on this machine's skewed clock."""
         return self._pipeline.schedule.now_ms + self.skew_ms
 
     def take(self) -> None:
-        """Become the owner of the partition; whoever had it is a zombie from now on."""
+        """Take over the partition, which makes its previous owner a zombie."""
         self._sleeps = False
         self._owning = self._own()
         self._go_on = partial(self._step, self._owning)
@@ -67,35 +67,38 @@ class ProcessorProcess(Process):
         """Whether it owns the partition, is awake, and has nothing left to do or to wait for."""
         if not self._sleeps or not self.owns() or self.frozen_until_ms > self._pipeline.schedule.now_ms:
             return False
-        return next_but_carries_ms(self.partition()) is None
+        return next_work_ms(self.partition()) is None
 
     def is_at_work(self) -> bool:
-        """Whether it owns the partition, and neither it nor the ledger is asleep."""
+        """Whether it owns the partition, is not paused, and can reach the ledger."""
         now_ms = self._pipeline.schedule.now_ms
         return self.owns() and max(self.frozen_until_ms, self._pipeline.outage_until_ms) <= now_ms
 
     def partition(self) -> Partition:
-        fold = self.engine.tenure(self.number).state_machine
-        assert isinstance(fold, Partition)
-        return fold
+        machine = self.engine.tenure(self.number).state_machine
+        assert isinstance(machine, Partition)
+        return machine
 
     def _own(self) -> Generator[str | int, None, None]:
-        """Each yield is a point at which the process may die or freeze; a number is how long it sleeps at most."""
+        """Process the partition.
+
+        A string is a point at which a fault can hit, and a number is the longest sleep in ms.
+        """
         engine, pipeline = self.engine, self._pipeline
         yield "take"
         engine.take(self.number)
         while engine.holds(self.number):
-            yield "fold"
+            yield "apply"
             try:
                 folded = engine.fold_next(self.number)
             except LedgerHoleError:
                 if not self._is_fenced_off():
                     raise
-                engine.lose(self.number)  # it slept for longer than facts are kept, and ends itself
+                engine.lose(self.number)  # this zombie was paused for longer than the retention
                 return
             busy = folded
             if folded and pipeline.happens(0.3):
-                continue  # several facts before anything is sent
+                continue  # apply several events before sending anything
             if not folded:
                 engine.tick(self.number)
             while True:
@@ -104,8 +107,8 @@ class ProcessorProcess(Process):
                 if sent is None:
                     break
                 busy = True
-                if pipeline.schedule.tells:
-                    pipeline.schedule.say(self.name, f"sends to {sent.topic} {sent.offset}")
+                if pipeline.schedule.is_tracing:
+                    pipeline.schedule.log(self.name, f"sends to {sent.topic} {sent.offset}")
                 if pipeline.happens(pipeline.mix.duplicate):
                     self._again(sent)
             if not folded or pipeline.happens(0.3):
@@ -116,7 +119,7 @@ class ProcessorProcess(Process):
                 yield 600_000 if due_ms is None else max(1, due_ms - self.now_ms())
 
     def _is_fenced_off(self) -> bool:
-        """Whether somebody has taken the partition since this one did."""
+        """Whether another processor has since taken the partition."""
         current = self._pipeline.broker._epochs[self.engine._transactional_id(self.number)]
         return self.engine._held[self.number].epoch != current
 
@@ -127,19 +130,19 @@ class ProcessorProcess(Process):
         return engine.tenure(self.number).next_offset == pipeline.broker.end(pipeline.topics.ledger, self.number)
 
     def _again(self, sent: StoredRecord) -> None:
-        """A record that a retry of the client, or a replay, appends a second time."""
+        """Append a record a second time, as a client's retry or a replay would."""
 
         def append() -> None:
             self._pipeline.broker.append(
                 sent.topic, key=sent.key, value=sent.value, partition=sent.partition, headers=sent.headers
             )
 
-        self._pipeline.schedule.after(self._pipeline.chance.choice((1, 50, 3_000)), append)
+        self._pipeline.schedule.after(self._pipeline.rng.choice((1, 50, 3_000)), append)
 
     def _step(self, own: Generator[str | int, None, None]) -> None:
         pipeline = self._pipeline
         schedule = pipeline.schedule
-        if own is not self._owning:  # it has taken the partition anew since then
+        if own is not self._owning:  # left over from an earlier assignment
             return
         if pipeline.outage_until_ms > schedule.now_ms:
             schedule.after(pipeline.outage_until_ms - schedule.now_ms, self._go_on, self)
@@ -147,7 +150,7 @@ class ProcessorProcess(Process):
         try:
             atom = next(own)
         except StopIteration:
-            schedule.say(self.name, "is told that somebody else owns the partition")
+            schedule.log(self.name, "learns that another processor owns the partition")
             self.refused()
             return
         if isinstance(atom, int):
@@ -156,13 +159,13 @@ class ProcessorProcess(Process):
             schedule.after(atom, self._sleeper, self)
             return
         if schedule.passes(self, atom):
-            schedule.after(pipeline.chance.randint(0, 2) if pipeline.mix.slow else 0, self._go_on, self)
+            schedule.after(pipeline.rng.randint(0, 2) if pipeline.mix.slow else 0, self._go_on, self)
 
     def _wake(self, own: Generator[str | int, None, None]) -> None:
         if self._sleeps and own is self._owning:
             self._sleeps = False
             self._step(own)
 
-    def _came(self, record: StoredRecord) -> None:
+    def _on_record(self, record: StoredRecord) -> None:
         if self._sleeps and record.partition == self.number:
             self._pipeline.schedule.after(1, self._sleeper, self)

@@ -12,51 +12,51 @@ from unittest.mock import patch
 
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.agents import AgentProcess
-from tests.simulation.child_workflows import of_families
-from tests.simulation.compensators import Lane, WorkerProcess
+from tests.simulation.child_workflows import check_child_workflows
+from tests.simulation.compensators import CompensatorProcess, Lane
 from tests.simulation.decoding import shared_decoding
-from tests.simulation.eviction import unknowable
+from tests.simulation.eviction import unrecoverable_runs
 from tests.simulation.external_services import SETTLE_MS
 from tests.simulation.invariants import (
-    Broken,
-    judge,
-    of_budgets,
-    of_the_fold,
-    of_the_ledger,
-    of_the_living,
-    of_the_owner,
+    Violation,
+    check_concurrency_limits,
+    check_dead_letters,
+    check_guarantees,
+    check_live_agents,
+    check_processor_state,
+    check_replay_after_expiry,
 )
-from tests.simulation.late_requests import of_late_requests
+from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
-from tests.simulation.pauses import PausingOperator, of_pauses
+from tests.simulation.pauses import PausingOperator, check_pauses
 from tests.simulation.pipeline import GROUP, LAG_MAX_MS, LANDS_MAX_MS, Pipeline
-from tests.simulation.policies import of_policies
+from tests.simulation.policies import check_policies
 from tests.simulation.processors import SESSION_MS, ProcessorProcess
-from tests.simulation.random_faults import Chance, FaultsAt, Mix, RandomFaults
+from tests.simulation.random_faults import FastRandom, FaultMix, FaultsAt, RandomFaults
 from tests.simulation.schedule import Process, Schedule
 from tests.simulation.scripts import (
     Child,
     Independence,
     Script,
-    everybody,
+    all_scripts,
     script_of,
     with_abandoning,
+    with_agent_undos,
+    with_approvals,
     with_children,
     with_covering,
-    with_guarded_tools,
-    with_hurried_undos,
+    with_deferred_work,
+    with_detached_workflows,
+    with_hidden_pending_undos,
     with_late_requests,
-    with_odd_tools,
     with_plans,
     with_policies,
+    with_retry_deadlines,
     with_savepoints,
-    with_slow_tools,
-    with_some_alone,
-    with_taking_back,
-    with_unaware_remotes,
+    with_special_tools,
 )
-from tests.simulation.status_shards import of_status_shards
+from tests.simulation.status_shards import check_status_shards
 
 from amends.processors.model.config import BreakerConfig
 from amends.processors.store import workflow_store
@@ -65,10 +65,10 @@ from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import Succeeded
 from amends.producers.model.effects import Instant
 
-DISTURBED_MS = 40_000
+FAULT_PERIOD_MS = 40_000
 AHEAD_MAX_MS = SETTLE_MS - LANDS_MAX_MS - LAG_MAX_MS
 REST_MS = 600_000
-"""After the last disturbance everything must come to rest within ten minutes of virtual time."""
+"""After the last fault, all work must end within ten minutes of virtual time."""
 LATE_REST_MS = 3 * REST_MS
 """With late requests, a recheck and the wait for an unanswered undo may each take another ten minutes."""
 
@@ -78,140 +78,151 @@ class Scenario:
     """The agents' scripts and the fault rates of a run."""
 
     scripts: tuple[Script, ...]
-    mix: Mix
+    mix: FaultMix
     faults: RandomFaults | FaultsAt
     resumes: float = 0.5
 
 
 @dataclass(slots=True)
-class Verdict:
+class RunResult:
     """How a run ended."""
 
-    broken: list[Broken]
-    story: list[str]
+    violations: list[Violation]
+    timeline: list[str]
     events: int
     points: dict[str, int]
     phases: dict[str, str] = field(default_factory=dict)
 
 
-FAMILIES: dict[str, Callable[..., Mix]] = {
-    "drawn": Mix.drawn,
-    "hammered": Mix.hammered,
-    "haunted": Mix.haunted,
-    "usurped": Mix.usurped,
+FAMILIES: dict[str, Callable[..., FaultMix]] = {
+    "mixed": FaultMix.mixed,
+    "compensators": FaultMix.for_compensators,
+    "agents": FaultMix.for_agents,
+    "processors": FaultMix.for_processors,
 }
 
 
-LAYERS = {"savepoints": 0.4, "odd tools": 0.4, "forgetting": 0.4, "odd clocks": 0.4, "families": 0.25, "budgets": 0.2}
-LAYERS |= {"slow tools": 0.2, "approvals": 0.15, "plans": 0.2, "standing alone": 0.3, "containing": 0.1}
-LAYERS |= {"folding anew": 0.1, "editing": 0.1, "retention": 0.1, "unread": 0.1}
-LAYERS |= {"policies": 0.25, "covering": 0.15, "taking back": 0.15, "hurried undos": 0.1, "entangled": 0.7}
-LAYERS |= {"slow lanes": 0.05, "meeting again": 0.8, "unaware": 0.5, "abandoning": 0.25, "pausing": 0.3}
+LAYERS = {"savepoints": 0.4, "special tools": 0.4, "eviction": 0.4, "clock skew": 0.4, "children": 0.25, "limits": 0.2}
+LAYERS |= {"deferred work": 0.2, "approvals": 0.15, "plans": 0.2, "detached": 0.3, "bulk rollbacks": 0.1}
+LAYERS |= {"rebuilds": 0.1, "editing": 0.1, "retention": 0.1, "read failures": 0.1}
+LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadlines": 0.1, "covered dependencies": 0.7}
+LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2}
-"""What may come on top of a family of disturbances, and how often: each is drawn from a stream of its own."""
-SINCE = {"editing": 2_000_000, "retention": 3_000_000, "unread": 7_000_000}
-SINCE |= dict.fromkeys(("policies", "covering", "taking back", "hurried undos"), 20_000_000)
-SINCE |= dict.fromkeys(("entangled", "slow lanes"), 100_000_000)
-SINCE |= dict.fromkeys(("meeting again", "unaware"), 100_700_000)
+"""The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
+
+Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
+its layer's name, changes the runs of all regression seeds that use it.
+"""
+SINCE = {"editing": 2_000_000, "retention": 3_000_000, "read failures": 7_000_000}
+SINCE |= dict.fromkeys(("policies", "covering", "agent undos", "retry deadlines"), 20_000_000)
+SINCE |= dict.fromkeys(("covered dependencies", "slow lanes"), 100_000_000)
+SINCE |= dict.fromkeys(("child reports", "hidden pending undos"), 100_700_000)
 SINCE |= {"abandoning": 200_000_000, "pausing": 300_000_000}
 SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
 SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000}
-"""From which seed on a layer may be drawn: a new one begins behind those that are kept, which stay what they were."""
+"""The first seed that can draw each layer.
+
+Start a new layer above all regression seeds, so that they keep their runs.
+"""
 ALL_LAYERS_FROM = max(SINCE.values())
-LOOKS_MS = 1_000
-"""How often the ledger looks what is to go."""
+EXPIRY_INTERVAL_MS = 1_000
+"""How often the ledger deletes expired records."""
 
 
-def drawn(
+def draw_scenario(
     seed: int, *, family: str = "", layers: frozenset[str] | None = None, keeps_a1: bool = True
 ) -> tuple[Scenario, Random]:
-    """Return the scenario of a seed, of any family of disturbances or of the one named, with any layers or those."""
-    chance = Chance(seed)
-    chosen = chance.choice(("drawn", "drawn", "hammered", "haunted", "usurped"))
+    """Return a seed's scenario and random generator. `family` and `layers` override the seed's choices."""
+    rng = FastRandom(seed)
+    chosen = rng.choice(("mixed", "mixed", "compensators", "agents", "processors"))
     if layers is None:
         on_top = Random(f"{seed} layers")
         may = [] if family else [layer for layer in LAYERS if seed >= SINCE.get(layer, 0)]
         layers = frozenset(layer for layer in may if on_top.random() < LAYERS[layer])
     family = family or chosen
-    mix = FAMILIES[family](chance, keeps_a1=keeps_a1)
+    mix = FAMILIES[family](rng, keeps_a1=keeps_a1)
     if not keeps_a1:
-        mix.people = 0.0  # who rules on what a sleeper may still do, rules for it
-    hammered = family == "hammered"
-    count = 1 if hammered else chance.choice((1, 1, 1, 2))
+        mix.operator_acts = 0.0  # an operator cannot decide correctly while a paused process may still send
+    for_compensators = family == "compensators"
+    count = 1 if for_compensators else rng.choice((1, 1, 1, 2))
     flow = Random(f"{seed} data flow")
-    scripts = [script_of(f"w{number}", chance, flow, hammered=hammered) for number in range(count)]
+    scripts = [script_of(f"w{number}", rng, flow, for_compensators=for_compensators) for number in range(count)]
     if "savepoints" in layers:
         back = Random(f"{seed} savepoints")
         scripts = [with_savepoints(script, back) for script in scripts]
-    if "odd tools" in layers:
+    if "special tools" in layers:
         odd = Random(f"{seed} odd tools")
-        scripts = [with_odd_tools(script, odd) for script in scripts]
-        mix.others = odd.choice((0.0, 0.5, 0.9))
-    if "forgetting" in layers:
+        scripts = [with_special_tools(script, odd) for script in scripts]
+        mix.concurrent_writes = odd.choice((0.0, 0.5, 0.9))
+    if "eviction" in layers:
         late = Random(f"{seed} forgetting")
         mix.grace_ms = late.choice((200, 2_000, 10_000))
         mix.late_ms = (*mix.late_ms, 15_000, 30_000)
         mix.repeated = max(mix.repeated, late.choice((0.0, 0.05, 0.15)))
-        mix.lives = late.choice((0, 1, 2))
-    if "odd clocks" in layers:
+        mix.late_restarts = late.choice((0, 1, 2))
+    if "clock skew" in layers:
         odd = Random(f"{seed} odd clocks")
         mix.skew_ms = odd.choice((500, 4_000, 45_000))
-        mix.rollbacks = odd.choice((0, 1, 3))
-    if "slow tools" in layers:
+        mix.registry_reverts = odd.choice((0, 1, 3))
+    if "deferred work" in layers:
         slow = Random(f"{seed} slow tools")
-        scripts = [with_slow_tools(script, slow) for script in scripts]
-        scripts = [with_unaware_remotes(script) if "unaware" in layers else script for script in scripts]
+        scripts = [with_deferred_work(script, slow) for script in scripts]
+        scripts = [
+            with_hidden_pending_undos(script) if "hidden pending undos" in layers else script for script in scripts
+        ]
         mix.later_dropped = slow.choice((0.0, 0.2))
         mix.callback_lost = slow.choice((0.0, 0.3, 1.0))
     if "approvals" in layers:
         asked = Random(f"{seed} approvals")
-        scripts = [with_guarded_tools(script, asked) for script in scripts]
+        scripts = [with_approvals(script, asked) for script in scripts]
         mix.approvals = asked.choice((0.5, 0.9, 1.0))
     if "retention" in layers:
         gone = Random(f"{seed} retention")
         mix.retention_ms = gone.choice((12_000, 16_000, 24_000))
         mix.grace_ms = min(mix.grace_ms, gone.choice((200, 2_000)))
-        mix.skew_ms = min(mix.skew_ms, 500)  # a clock that is wrong by more than a retention carries too late
-        mix.anew = max(mix.anew, gone.choice((0, 1, 2)))
-        mix.lives = max(mix.lives, gone.choice((0, 0, 1)))
-        # A retention is to be longer than a parent, or a person, may want undone what has closed: that is not carried.
-        layers -= {"families", "containing"}
-    if "families" in layers:
-        bond = Random(f"{seed} families")
-        mix.partitions = bond.choice((1, 2, 2))
-        scripts = [with_children(script, bond) for script in scripts]
+        mix.skew_ms = min(mix.skew_ms, 500)  # a skew beyond the retention would make snapshots too late
+        mix.rebuilds = max(mix.rebuilds, gone.choice((0, 1, 2)))
+        mix.late_restarts = max(mix.late_restarts, gone.choice((0, 0, 1)))
+        # Closed workflows get no snapshot, so a parent or operator can roll them back only within the retention.
+        layers -= {"children", "bulk rollbacks"}
+    if "children" in layers:
+        children_rng = Random(f"{seed} families")
+        mix.partitions = children_rng.choice((1, 2, 2))
+        scripts = [with_children(script, children_rng) for script in scripts]
     if "plans" in layers:
         again = Random(f"{seed} plans")
         scripts = [with_plans(script, again) for script in scripts]
-    if "standing alone" in layers:
-        alone = Random(f"{seed} standing alone")
-        scripts = [with_some_alone(script, alone) for script in scripts]
+    if "detached" in layers:
+        independence = Random(f"{seed} standing alone")
+        scripts = [with_detached_workflows(script, independence) for script in scripts]
     if "policies" in layers:
         rules = Random(f"{seed} policies")
         scripts = [with_policies(script, rules) for script in scripts]
     if "covering" in layers:
         carts = Random(f"{seed} covering")
-        scripts = [with_covering(script, carts, entangled="entangled" in layers) for script in scripts]
-    if "taking back" in layers:
+        scripts = [
+            with_covering(script, carts, keeps_dependencies="covered dependencies" in layers) for script in scripts
+        ]
+    if "agent undos" in layers:
         regrets = Random(f"{seed} taking back")
-        scripts = [with_taking_back(script, regrets) for script in scripts]
+        scripts = [with_agent_undos(script, regrets) for script in scripts]
     if "abandoning" in layers:
         gives_up = Random(f"{seed} abandoning")
         scripts = [with_abandoning(script, gives_up) for script in scripts]
         mix.call_uncertain = max(mix.call_uncertain, gives_up.choice((0.2, 0.5)))
-    if "containing" in layers:
-        mix.containments = Random(f"{seed} containing").choice((1, 1, 2))
-    if "folding anew" in layers:
-        mix.anew = Random(f"{seed} folding anew").choice((1, 1, 2))
+    if "bulk rollbacks" in layers:
+        mix.bulk_rollbacks = Random(f"{seed} containing").choice((1, 1, 2))
+    if "rebuilds" in layers:
+        mix.rebuilds = Random(f"{seed} folding anew").choice((1, 1, 2))
     if "editing" in layers and keeps_a1:
         edits = Random(f"{seed} editing")
-        mix.edits, mix.people = edits.choice((0.3, 0.7, 0.9)), 1.0
+        mix.edits, mix.operator_acts = edits.choice((0.3, 0.7, 0.9)), 1.0
         mix.undo_refused, mix.undo_uncertain = edits.choice((0.4, 0.7)), edits.choice((0.0, 0.02, 0.1))
-    if "unread" in layers:
-        mix.unread = Random(f"{seed} unread").choice((0.1, 0.3, 0.6))
-    if "hurried undos" in layers:
+    if "read failures" in layers:
+        mix.read_fails = Random(f"{seed} unread").choice((0.1, 0.3, 0.6))
+    if "retry deadlines" in layers:
         hurry = Random(f"{seed} hurried undos")
-        scripts = [with_hurried_undos(script, hurry) for script in scripts]
+        scripts = [with_retry_deadlines(script, hurry) for script in scripts]
     if "late requests" in layers and not mix.retention_ms:  # a simulated retention ends before the first recheck
         overdue = Random(f"{seed} late requests")
         scripts = [with_late_requests(script, overdue) for script in scripts]
@@ -219,7 +230,7 @@ def drawn(
         mix.pays_again = overdue.choice((0.3, 0.9))
         mix.call_uncertain = max(mix.call_uncertain, 0.3)
         mix.undo_uncertain = max(mix.undo_uncertain, overdue.choice((0.0, 0.3)))
-    if "budgets" in layers:
+    if "limits" in layers:
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:
         mix.storage_full = Random(f"{seed} stored").choice((0.0, 0.0, 0.3))
@@ -228,22 +239,22 @@ def drawn(
     mix.pauses = "pausing" in layers
     mix.acquires = "acquiring" in layers
     if mix.acquires:  # a request that arrives again meets a live owner
-        mix.lives = max(mix.lives, Random(f"{seed} acquiring").choice((0, 1, 2)))
-    mix.children_tell = "meeting again" in layers
+        mix.late_restarts = max(mix.late_restarts, Random(f"{seed} acquiring").choice((0, 1, 2)))
+    mix.children_notify = "child reports" in layers
     if "slow lanes" in layers:
         mix.budgets["lane_undos_per_minute"] = 40
-    if seed >= SINCE["slow lanes"]:  # earlier ones stay what they were
+    if seed >= SINCE["slow lanes"]:  # earlier seeds must keep their runs
         mix.held_longer_ms = 2 * mix.jitter_ms
-    return Scenario(tuple(scripts), mix, RandomFaults(mix, chance), chance.choice((0.0, 0.5, 1.0))), chance
+    return Scenario(tuple(scripts), mix, RandomFaults(mix, rng), rng.choice((0.0, 0.5, 1.0))), rng
 
 
-def _budgets(chance: Random) -> dict[str, Any]:
-    """How many undos may be under way, how many may begin a minute, and when a tool is left alone."""
+def _budgets(rng: Random) -> dict[str, Any]:
+    """Draw the circuit breaker settings, and the concurrency and rate limits."""
     return {
-        "breaker": BreakerConfig(chance.choice((0, 1, 1, 2)), chance.choice((300, 1_500, 8_000)), 20_000, 3_000),
-        "tool_undos_max": chance.choice((1, 2, 1_000)),
-        "lane_undos_max": chance.choice((1, 1, 2, 1_000)),
-        "tool_undos_per_minute": chance.choice((None, None, 30)),
+        "breaker": BreakerConfig(rng.choice((0, 1, 1, 2)), rng.choice((300, 1_500, 8_000)), 20_000, 3_000),
+        "tool_undos_max": rng.choice((1, 2, 1_000)),
+        "lane_undos_max": rng.choice((1, 1, 2, 1_000)),
+        "tool_undos_per_minute": rng.choice((None, None, 30)),
     }
 
 
@@ -255,63 +266,63 @@ class PartitionProcesses:
     processors: list[ProcessorProcess]
     owner: ProcessorProcess
     lane: Lane
-    workers: list[WorkerProcess]
+    workers: list[CompensatorProcess]
 
 
 class Run:
     """All the processes and state of one run."""
 
-    def __init__(self, scenario: Scenario, chance: Random, *, tell: bool) -> None:
+    def __init__(self, scenario: Scenario, rng: Random, *, trace: bool) -> None:
         self.scenario = scenario
-        self.chance = chance
-        self.story: list[str] = []
-        self._tell = tell
-        self.schedule = Schedule(scenario.faults, self._say, tells=tell)
-        scripts = everybody(scenario.scripts)
+        self.rng = rng
+        self.timeline: list[str] = []
+        self._trace = trace
+        self.schedule = Schedule(scenario.faults, self._log, is_tracing=trace)
+        scripts = all_scripts(scenario.scripts)
         tools = [tool for script in scripts for tool in script.tools]
-        self.pipeline = Pipeline(self.schedule, scenario.mix, chance, tools, scenario.faults.mishaps)
+        self.pipeline = Pipeline(self.schedule, scenario.mix, rng, tools, scenario.faults.fault_counter)
         self.schedule.on_kill = self._killed
         self.schedule.on_freeze = self._frozen
-        self.beliefs = {script.workflow_id: AgentKnowledge(plans=script.plans) for script in scripts}
+        self.knowledge_by_id = {script.workflow_id: AgentKnowledge(plans=script.plans) for script in scripts}
         self.agents: list[AgentProcess] = []
-        self.sides = [self._side(number) for number in range(scenario.mix.partitions)]
-        self.person = Operator(self.pipeline, self.beliefs)
+        self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
+        self.operator = Operator(self.pipeline, self.knowledge_by_id)
         self._names = 10
 
-    def play(self) -> Verdict:
-        """Run to the end and judge."""
+    def play(self) -> RunResult:
+        """Run to the end, and check the guarantees."""
         is_stored = self.scenario.mix.storage_full is not None
         # Closed runs are stored at once, and as real bytes, which `shared_decoding` would not make.
         keeping = patch.multiple(workflow_store, HOT_MAX=0, RESTORE_BATCH=1) if is_stored else shared_decoding()
         with virtual_clock(lambda: self.schedule.now_ms), keeping:
-            for side in self.sides:
-                side.owner.take()
-                side.workers[0].take()
+            for group in self.groups:
+                group.owner.take()
+                group.workers[0].take()
             for script in self.scenario.scripts:
                 self.schedule.after(
-                    self.chance.randint(1, 200) if self.scenario.mix.slow else 1,
+                    self.rng.randint(1, 200) if self.scenario.mix.slow else 1,
                     partial(self._begin, script, resumes=False),
                 )
-            self._disturb()
+            self._schedule_faults()
             start_ms = self.schedule.now_ms
-            calm_ms = start_ms + DISTURBED_MS
-            self.schedule.run(None if self._is_random else self._at_rest, calm_ms)
-            self._calm()
+            faults_end_ms = start_ms + FAULT_PERIOD_MS
+            self.schedule.run(None if self._is_random else self._at_rest, faults_end_ms)
+            self._stop_faults()
             rest_ms = LATE_REST_MS if self.scenario.mix.lands_late else REST_MS
             rest = self.schedule.run(self._at_rest, self.schedule.now_ms + rest_ms)
-            return self._verdict(rest)
+            return self._check_run(rest)
 
     @property
     def _is_random(self) -> bool:
         return isinstance(self.scenario.faults, RandomFaults)
 
-    def _say(self, now_ms: int, who: str, what: str) -> None:
-        if self._tell:
-            self.story.append(f"{now_ms - 1_000_000:>8} {who:<14} {what}")
+    def _log(self, now_ms: int, who: str, what: str) -> None:
+        if self._trace:
+            self.timeline.append(f"{now_ms - 1_000_000:>8} {who:<14} {what}")
 
-    # --- who lives --------------------------------------------------------------------------------------------------
+    # --- processes ----------------------------------------------------------------------------------------------------
 
-    def _side(self, number: int) -> PartitionProcesses:
+    def _new_group(self, number: int) -> PartitionProcesses:
         processors = [self._processor(2 * number + n, number) for n in range(2)]
         lane = Lane(number)
         workers = [self._worker(2 * number + n, lane) for n in range(2)]
@@ -323,22 +334,27 @@ class Run:
         return process
 
     def _rejoin(self, process: ProcessorProcess) -> None:
-        """The group means this one, and a sleeper that was late to take the partition has fenced it off."""
-        if self.sides[process.number].owner is process and process.alive and not process.owns():
+        """Give the partition back to its assigned processor, after a delayed zombie has fenced that one off."""
+        if self.groups[process.number].owner is process and process.alive and not process.owns():
             process.take()
 
-    def _worker(self, number: int, lane: Lane) -> WorkerProcess:
-        return WorkerProcess(self.pipeline, lane, f"compensator-{number}")
+    def _worker(self, number: int, lane: Lane) -> CompensatorProcess:
+        return CompensatorProcess(self.pipeline, lane, f"compensator-{number}")
 
     def _agent(
-        self, script: Script, parent: ParentReference | None = None, alone: Independence | None = None, *, resumes: bool
+        self,
+        script: Script,
+        parent: ParentReference | None = None,
+        independence: Independence | None = None,
+        *,
+        resumes: bool,
     ) -> AgentProcess:
         name = f"agent-{script.workflow_id}-{len(self.agents)}"
-        belief = self.beliefs[script.workflow_id]
-        agent = AgentProcess(self.pipeline, script, belief, name, parent, alone, resumes=resumes)
+        knowledge = self.knowledge_by_id[script.workflow_id]
+        agent = AgentProcess(self.pipeline, script, knowledge, name, parent, independence, resumes=resumes)
         agent.begin_child = self._child
         agent.on_over = self._over
-        belief.processes += 1
+        knowledge.processes += 1
         self.agents.append(agent)
         agent.start()
         return agent
@@ -347,250 +363,259 @@ class Run:
         self._agent(script, resumes=resumes)
 
     def _child(self, child: Child, parent: ParentReference) -> AgentProcess:
-        """An agent begins a child, or again one that it, or who ran before it, had begun."""
-        resumes = self.beliefs[child.script.workflow_id].processes > 0
-        return self._agent(child.script, parent, child.alone, resumes=resumes)
+        """Start a child's agent, which resumes the workflow if it was started before."""
+        resumes = self.knowledge_by_id[child.script.workflow_id].processes > 0
+        return self._agent(child.script, parent, child.independence, resumes=resumes)
 
     def _again(self, process: AgentProcess, script: Script | None = None) -> None:
-        self._agent(script or process.script, process.parent, process.alone, resumes=True)
+        self._agent(script or process.script, process.parent, process.independence, resumes=True)
 
     def _over(self, process: AgentProcess) -> None:
-        """An agent has ended. Where another is to finish what it could not, that one begins."""
-        script, ends = process.script, self.beliefs[process.script.workflow_id].ends
+        """Start the successor of an agent that ended without success, if its script has one."""
+        script, ends = process.script, self.knowledge_by_id[process.script.workflow_id].ends
         if not script.successors or (ends and isinstance(ends[-1][1], Succeeded)):
             return
         left = script.successors - 1
         successor = replace(script, successors=left, fails_at_the_end=script.fails_at_the_end and left > 0)
-        self.schedule.after(self.chance.choice((100, 3_000, 9_000)), partial(self._again, process, successor))
+        self.schedule.after(self.rng.choice((100, 3_000, 9_000)), partial(self._again, process, successor))
 
     def _killed(self, process: Process) -> None:
         if isinstance(process, AgentProcess):
-            self.beliefs[process.script.workflow_id].disturbed = True
-            if self.chance.random() < self.scenario.resumes:
-                self.schedule.after(self.chance.choice((100, 3_000, 9_000)), lambda: self._again(process))
+            self.knowledge_by_id[process.script.workflow_id].disturbed = True
+            if self.rng.random() < self.scenario.resumes:
+                self.schedule.after(self.rng.choice((100, 3_000, 9_000)), lambda: self._again(process))
         else:
             self.schedule.after(SESSION_MS, self._heal)
 
     def _frozen(self, process: Process, duration_ms: int) -> None:
         if isinstance(process, AgentProcess):
-            self.beliefs[process.script.workflow_id].disturbed = True
-        noticed_ms = self.chance.choice((20, 300, SESSION_MS))  # it may have been silent for a while
+            self.knowledge_by_id[process.script.workflow_id].disturbed = True
+        noticed_ms = self.rng.choice((20, 300, SESSION_MS))  # its last heartbeat may already be old
         if not isinstance(process, AgentProcess) and duration_ms > noticed_ms:
-            self.schedule.after(noticed_ms, lambda: self._take_from(process))
-        if (
-            isinstance(process, AgentProcess)
-            and duration_ms > 2_000
-            and self.chance.random() < self.scenario.resumes / 2
-        ):
+            self.schedule.after(noticed_ms, lambda: self._fail_over(process))
+        if isinstance(process, AgentProcess) and duration_ms > 2_000 and self.rng.random() < self.scenario.resumes / 2:
             self.schedule.after(1_000, lambda: self._again(process))
 
-    def _take_from(self, process: Process) -> None:
-        """The group has not heard from a process: another takes over, and the sleeper is a zombie."""
+    def _fail_over(self, process: Process) -> None:
+        """Fail over from a paused process, which becomes a zombie."""
         if isinstance(process, ProcessorProcess):
-            side = self.sides[process.number]
-            if side.owner is process and process.alive:
-                self._new_owner(side)
-        elif isinstance(process, WorkerProcess) and process.lane.owner is process:
-            self._new_worker(self.sides[process.lane.partition])
+            group = self.groups[process.number]
+            if group.owner is process and process.alive:
+                self._new_owner(group)
+        elif isinstance(process, CompensatorProcess) and process.lane.owner is process:
+            self._new_worker(self.groups[process.lane.partition])
 
     def _heal(self) -> None:
-        """Dead processes are started anew, and what they owned is somebody's again."""
-        for side in self.sides:
-            if not side.owner.alive:
-                self._new_owner(side)
-            if side.lane.owner is None or not side.lane.owner.alive:
-                self._new_worker(side)
+        """Reassign the partitions and lanes of dead processes."""
+        for group in self.groups:
+            if not group.owner.alive:
+                self._new_owner(group)
+            if group.lane.owner is None or not group.lane.owner.alive:
+                self._new_worker(group)
 
-    def _new_owner(self, side: PartitionProcesses) -> None:
+    def _new_owner(self, group: PartitionProcesses) -> None:
         others = [
-            p for p in side.processors if p is not side.owner and p.alive and p.frozen_until_ms <= self.schedule.now_ms
+            p
+            for p in group.processors
+            if p is not group.owner and p.alive and p.frozen_until_ms <= self.schedule.now_ms
         ]
         if not others:
             self._names += 1
-            others = [self._processor(self._names, side.number)]
-            side.processors.append(others[0])
-        side.owner = others[0]
-        self.schedule.say(side.owner.name, "takes the partition")
-        side.owner.take()
+            others = [self._processor(self._names, group.number)]
+            group.processors.append(others[0])
+        group.owner = others[0]
+        self.schedule.log(group.owner.name, "takes the partition")
+        group.owner.take()
 
-    def _fold_anew(self, side: PartitionProcesses) -> None:
-        """Its processors are stopped, and one is started with `--refold`: what was kept is left behind."""
-        for processor in side.processors:
+    def _rebuild_state(self, group: PartitionProcesses) -> None:
+        """Stop a partition's processors and rebuild its state from the ledger, as `--refold` does."""
+        for processor in group.processors:
             processor.alive = False
-        self.schedule.say("operator", f"has partition {side.number} folded anew")
-        self.pipeline.broker.leave_behind(self.pipeline.topics, side.number)
-        self._new_owner(side)
+        self.schedule.log("operator", f"rebuilds the state of partition {group.number}")
+        self.pipeline.broker.discard_state(self.pipeline.topics, group.number)
+        self._new_owner(group)
 
-    def _new_worker(self, side: PartitionProcesses) -> None:
+    def _new_worker(self, group: PartitionProcesses) -> None:
         others = [
             w
-            for w in side.workers
-            if w is not side.lane.owner and w.alive and w.frozen_until_ms <= self.schedule.now_ms
+            for w in group.workers
+            if w is not group.lane.owner and w.alive and w.frozen_until_ms <= self.schedule.now_ms
         ]
         if not others:
             self._names += 1
-            others = [self._worker(self._names, side.lane)]
-            side.workers.append(others[0])
-        self.schedule.say(others[0].name, "takes the lane")
+            others = [self._worker(self._names, group.lane)]
+            group.workers.append(others[0])
+        self.schedule.log(others[0].name, "takes the lane")
         others[0].take()
 
-    # --- disturbance and rest ---------------------------------------------------------------------------------------
+    # --- faults and recovery ------------------------------------------------------------------------------------------
 
-    def _disturb(self) -> None:
+    def _schedule_faults(self) -> None:
         mix = self.scenario.mix
         for _ in range(mix.flushes):
             self.schedule.after(self._sometime_ms(), self._flush)
-        for _ in range(mix.rollbacks):
+        for _ in range(mix.registry_reverts):
             self.schedule.after(self._sometime_ms(), self._remember_registry)
-        for _ in range(mix.lives):
-            script, resumes = self.chance.choice(self.scenario.scripts), self.chance.random() < 0.5
+        for _ in range(mix.late_restarts):
+            script, resumes = self.rng.choice(self.scenario.scripts), self.rng.random() < 0.5
             again = partial(self._begin, script, resumes=resumes)
-            self.schedule.after(self.chance.randint(2_000, DISTURBED_MS - 1_000), again)
+            self.schedule.after(self.rng.randint(2_000, FAULT_PERIOD_MS - 1_000), again)
         if mix.skew_ms:
-            self._jump()
+            self._skew_clocks()
         for _ in range(mix.rebalances):
-            side = self.sides[0] if len(self.sides) == 1 else self.chance.choice(self.sides)
-            self.schedule.after(self._sometime_ms(), partial(self._new_worker, side))
-            self.schedule.after(self._sometime_ms(), partial(self._new_owner, side))
-        for _ in range(mix.anew):
-            self.schedule.after(self._sometime_ms(), partial(self._fold_anew, self.chance.choice(self.sides)))
+            group = self.groups[0] if len(self.groups) == 1 else self.rng.choice(self.groups)
+            self.schedule.after(self._sometime_ms(), partial(self._new_worker, group))
+            self.schedule.after(self._sometime_ms(), partial(self._new_owner, group))
+        for _ in range(mix.rebuilds):
+            self.schedule.after(self._sometime_ms(), partial(self._rebuild_state, self.rng.choice(self.groups)))
         for _ in range(mix.outages):
             self.schedule.after(self._sometime_ms(), self._outage)
         if mix.retention_ms:
-            for side in self.sides:
-                self._let_go(side, [])
-        if self.chance.random() < mix.people:
-            self.person.start()
+            for group in self.groups:
+                self._expire_records(group, [])
+        if self.rng.random() < mix.operator_acts:
+            self.operator.start()
         if mix.approvals:
-            Approver(self.pipeline, Random(self.chance.random())).start()
-        if mix.containments:
-            BulkRollbackOperator(self.pipeline, Random(self.chance.random())).start(mix.containments)
+            Approver(self.pipeline, Random(self.rng.random())).start()
+        if mix.bulk_rollbacks:
+            BulkRollbackOperator(self.pipeline, Random(self.rng.random())).start(mix.bulk_rollbacks)
         if mix.pauses:
-            PausingOperator(self.pipeline, Random(self.chance.random())).start()
-        if mix.others:
-            others = ConcurrentWriter(self.pipeline, mix.others)
+            PausingOperator(self.pipeline, Random(self.rng.random())).start()
+        if mix.concurrent_writes:
+            others = ConcurrentWriter(self.pipeline, mix.concurrent_writes)
             others.start()
 
     def _sometime_ms(self) -> int:
-        """Most of what matters happens early."""
-        return self.chance.randint(0, self.chance.choice((100, 1_000, 5_000, DISTURBED_MS)))
+        """Draw a time for a fault, favouring the start of the run, when most work happens."""
+        return self.rng.randint(0, self.rng.choice((100, 1_000, 5_000, FAULT_PERIOD_MS)))
 
     def _outage(self) -> None:
-        """Facts wait for the ledger, and so does its owner; whoever waits for it is told late."""
-        length_ms = self.chance.choice((500, 4_000, 7_500, 7_500, 20_000))
-        self.schedule.say("ledger", f"takes nothing for {length_ms} ms")
+        """Make the ledger unavailable for a while. Writers and the processor wait for it."""
+        length_ms = self.rng.choice((500, 4_000, 7_500, 7_500, 20_000))
+        self.schedule.log("ledger", f"is unavailable for {length_ms} ms")
         self.pipeline.outage_until_ms = max(self.pipeline.outage_until_ms, self.schedule.now_ms + length_ms)
 
     def _flush(self) -> None:
-        self.schedule.say("redis", "is flushed")
+        self.schedule.log("redis", "is flushed")
         self.pipeline.registry.flush()
 
-    def _let_go(self, side: PartitionProcesses, kept: list[int]) -> None:
-        """The ledger forgets what is older than its retention, but nothing that a processor has not had at least half
-        of that long, at work: that is what a retention is to be chosen for."""
+    def _expire_records(self, group: PartitionProcesses, kept: list[int]) -> None:
+        """Delete expired ledger records, but only after a processor has worked for half a retention since committing
+        them.
+
+        A real deployment must choose its retention so that this holds.
+        """
         broker, ledger, schedule = self.pipeline.broker, self.pipeline.topics.ledger, self.schedule
         retention_ms = self.scenario.mix.retention_ms
-        now = broker.committed(GROUP, ledger, side.number) or 0
-        if side.owner.is_at_work():
+        now = broker.committed(GROUP, ledger, group.number) or 0
+        if group.owner.is_at_work():
             kept.append(now)
-        looks = retention_ms // 2 // LOOKS_MS
+        looks = retention_ms // 2 // EXPIRY_INTERVAL_MS
         if len(kept) > looks:
-            old = broker.offset_at(ledger, side.number, schedule.now_ms - retention_ms)
-            start, before = broker.start(ledger, side.number), min(old, now, *kept[-looks - 1 :])
+            old = broker.offset_at(ledger, group.number, schedule.now_ms - retention_ms)
+            start, before = broker.start(ledger, group.number), min(old, now, *kept[-looks - 1 :])
             if before > start:
-                broker.forget(ledger, side.number, before)
-                schedule.say(self.pipeline.ledger_name(side.number), f"begins at {before} from now on")
-        schedule.after(LOOKS_MS, partial(self._let_go, side, kept))
+                broker.forget(ledger, group.number, before)
+                schedule.log(self.pipeline.ledger_name(group.number), f"deletes the records before offset {before}")
+        schedule.after(EXPIRY_INTERVAL_MS, partial(self._expire_records, group, kept))
 
     def _remember_registry(self) -> None:
         """Keep a copy of the registry, and bring it back later: a failover to a replica that lags."""
         entries = dict(self.pipeline.registry._entries)
-        later_ms = self.chance.choice((5, 200, 3_000))
+        later_ms = self.rng.choice((5, 200, 3_000))
         self.schedule.after(later_ms, lambda: self._roll_back(entries))
 
     def _roll_back(self, entries: dict[str, Any]) -> None:
-        self.schedule.say("redis", "falls back to an older state")
+        self.schedule.log("redis", "falls back to an older state")
         self.pipeline.registry._entries = entries
 
-    def _jump(self) -> None:
-        """The clocks of the processors' machines jump, now and then: back by anything, ahead by less than what is left
-        of `settle_ms` when a remote has shown its effect, for a probe is sent by that clock."""
+    def _skew_clocks(self) -> None:
+        """Make the processors' clocks jump from time to time.
+
+        A probe is timed by that clock, so it may lead by no more than the margin in `settle_ms`.
+        """
         skew_ms = self.scenario.mix.skew_ms
         for processor in self._processors():
-            processor.skew_ms = 0 if self.pipeline.calm else self.chance.randint(-skew_ms, min(skew_ms, AHEAD_MAX_MS))
-        if not self.pipeline.calm:
-            self.schedule.after(self.chance.randint(50, 15_000), self._jump)
+            processor.skew_ms = (
+                0 if self.pipeline.faults_stopped else self.rng.randint(-skew_ms, min(skew_ms, AHEAD_MAX_MS))
+            )
+        if not self.pipeline.faults_stopped:
+            self.schedule.after(self.rng.randint(50, 15_000), self._skew_clocks)
 
-    def _calm(self) -> None:
-        self.pipeline.calm = True
+    def _stop_faults(self) -> None:
+        self.pipeline.faults_stopped = True
         self.scenario.faults.stopped = True
         for processor in self._processors():
             processor.skew_ms = 0
         self._heal()
 
     def _processors(self) -> list[ProcessorProcess]:
-        return [processor for side in self.sides for processor in side.processors]
+        return [processor for group in self.groups for processor in group.processors]
 
     def _at_rest(self) -> bool:
         if self.schedule.now_ms < self.pipeline.slow_service.busy_until_ms:
             return False
-        for side in self.sides:
-            if not side.owner.idle():
+        for group in self.groups:
+            if not group.owner.idle():
                 return False
         if any(agent.alive and not agent.over for agent in self.agents) or len(self.agents) < len(
             self.scenario.scripts
         ):
             return False
-        workers = [(w, w is side.lane.owner) for side in self.sides for w in side.workers]
+        workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):
             return False
         end = self.pipeline.broker.end
         ledger = self.pipeline.topics.ledger
-        return all(s.owner.partition().folded_to == end(ledger, s.number) - 1 for s in self.sides)
+        return all(s.owner.partition().folded_to == end(ledger, s.number) - 1 for s in self.groups)
 
-    def _verdict(self, rest: bool) -> Verdict:
+    def _check_run(self, rest: bool) -> RunResult:
         pipeline, mix = self.pipeline, self.scenario.mix
         cases = [
             Case(
-                pipeline.broker.whole(pipeline.topics.ledger, side.number),
+                pipeline.broker.whole(pipeline.topics.ledger, group.number),
                 pipeline.terms,
                 pipeline.world.reached,
-                side.number,
+                group.number,
             )
-            for side in self.sides
+            for group in self.groups
         ]
         for case in cases:
             case.has_late_requests = mix.lands_late > 0
-        beliefs: list[dict[str, AgentKnowledge]] = [{} for _ in self.sides]
-        for workflow_id, belief in self.beliefs.items():
-            beliefs[pipeline.partition_of(workflow_id)][workflow_id] = belief
+        knowledge_by_id: list[dict[str, AgentKnowledge]] = [{} for _ in self.groups]
+        for workflow_id, knowledge in self.knowledge_by_id.items():
+            knowledge_by_id[pipeline.partition_of(workflow_id)][workflow_id] = knowledge
         if mix.retention_ms and rest:
-            for side, case, believed in zip(self.sides, cases, beliefs, strict=True):
-                case.unknowable = unknowable(case, side.owner.partition(), pipeline.terms, believed)
-        broken = judge(pipeline.world, cases, beliefs, keeps_a1=mix.keeps_a1)
-        broken.extend(of_families(pipeline.world, cases, pipeline.partition_of, keeps_a1=mix.keeps_a1))
-        for side, case, believed in zip(self.sides, cases, beliefs, strict=True):
-            broken.extend(of_the_fold(pipeline.broker.whole(pipeline.topics.ledger_dead_letters, side.number)))
-            broken.extend(of_policies(case, believed))
+            for group, case, partition_knowledge in zip(self.groups, cases, knowledge_by_id, strict=True):
+                case.unrecoverable_runs = unrecoverable_runs(
+                    case, group.owner.partition(), pipeline.terms, partition_knowledge
+                )
+        violations = check_guarantees(pipeline.world, cases, knowledge_by_id, keeps_a1=mix.keeps_a1)
+        violations.extend(check_child_workflows(pipeline.world, cases, pipeline.partition_of, keeps_a1=mix.keeps_a1))
+        for group, case, partition_knowledge in zip(self.groups, cases, knowledge_by_id, strict=True):
+            violations.extend(
+                check_dead_letters(pipeline.broker.whole(pipeline.topics.ledger_dead_letters, group.number))
+            )
+            violations.extend(check_policies(case, partition_knowledge))
             if mix.lands_late:
-                broken.extend(of_late_requests(case, pipeline.world, believed))
+                violations.extend(check_late_requests(case, pipeline.world, partition_knowledge))
             if mix.pauses:
-                broken.extend(of_pauses(case.ledger, pipeline.world.reached))
-            if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # else some were not heard
-                broken.extend(of_the_living(case, believed))
-            if "processor" not in mix.roles and not mix.rebalances and not mix.anew:
-                broken.extend(of_budgets(case, pipeline.terms))
+                violations.extend(check_pauses(case.ledger, pipeline.world.reached))
+            if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats
+                violations.extend(check_live_agents(case, partition_knowledge))
+            if "processor" not in mix.roles and not mix.rebalances and not mix.rebuilds:
+                violations.extend(check_concurrency_limits(case, pipeline.terms))
             if rest:
                 gone = bool(mix.retention_ms)
-                broken.extend(of_the_owner(case, side.owner.partition(), believed, gone=gone))
+                violations.extend(check_processor_state(case, group.owner.partition(), partition_knowledge, gone=gone))
             if mix.retention_ms:
-                start = pipeline.broker.start(pipeline.topics.ledger, side.number)
-                broken.extend(of_the_ledger(case, start, pipeline.terms, believed))
+                start = pipeline.broker.start(pipeline.topics.ledger, group.number)
+                violations.extend(check_replay_after_expiry(case, start, pipeline.terms, partition_knowledge))
         if mix.status_shards:
-            broken.extend(of_status_shards(pipeline))
+            violations.extend(check_status_shards(pipeline))
         if not rest:
-            broken.append(Broken(6, "long after the last disturbance something is still going on"))
-        return Verdict(broken, self.story, self.schedule.events, getattr(self.scenario.faults, "counts", {}))
+            violations.append(Violation(6, "the system is still busy long after the last fault"))
+        return RunResult(violations, self.timeline, self.schedule.events, getattr(self.scenario.faults, "counts", {}))
 
 
 @contextmanager
@@ -611,9 +636,9 @@ def play(
     *,
     family: str = "",
     layers: frozenset[str] | None = None,
-    tell: bool = False,
+    trace: bool = False,
     keeps_a1: bool = True,
-) -> Verdict:
+) -> RunResult:
     """Play the run of a seed."""
-    scenario, chance = drawn(seed, family=family, layers=layers, keeps_a1=keeps_a1)
-    return Run(scenario, chance, tell=tell).play()
+    scenario, rng = draw_scenario(seed, family=family, layers=layers, keeps_a1=keeps_a1)
+    return Run(scenario, rng, trace=trace).play()

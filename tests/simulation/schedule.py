@@ -35,7 +35,7 @@ class Faults(Protocol):
 
 @dataclass(eq=False)
 class Process:
-    """A simulated process with its own memory. `point` counts its operations."""
+    """A simulated process with its own memory. `points` counts its operations."""
 
     role: str
     name: str
@@ -43,28 +43,28 @@ class Process:
     frozen_until_ms: int = 0
     points: int = 0
     written_at_ms: int = 0  # its records reach the broker in the order they were sent
-    held_up: list[object] = field(default_factory=list[object])  # effects before which its tasks have frozen
+    held_up: list[object] = field(default_factory=list[object])  # the I/O requests at which it is paused
 
 
 class Schedule:
     """Runs scheduled actions in time order, and in order of submission when times are equal."""
 
-    def __init__(self, faults: Faults, say: Callable[[int, str, str], None], *, tells: bool = True) -> None:
-        self.tells = tells  # somebody hears what is said; words that cost something are made only then
+    def __init__(self, faults: Faults, log: Callable[[int, str, str], None], *, is_tracing: bool = True) -> None:
+        self.is_tracing = is_tracing  # costly timeline entries are formatted only if this is set
         self.now_ms = 1_000_000
         self.events = 0
         self.on_kill: Callable[[Process], None] = lambda process: None
         self.on_freeze: Callable[[Process, int], None] = lambda process, ms: None
         self._faults = faults
-        self._say = say
+        self._log = log
         self._count = 0
         self._due: list[tuple[int, int, Process | None, Callable[[], None]]] = []
 
-    def say(self, who: str, what: str) -> None:
-        self._say(self.now_ms, who, what)
+    def log(self, who: str, what: str) -> None:
+        self._log(self.now_ms, who, what)
 
     def after(self, delay_ms: int, do: Callable[[], None], process: Process | None = None) -> None:
-        """Do it then; for a process: when it is awake, and never once it is dead."""
+        """Schedule an action. It is postponed while `process` is paused, and dropped if that has died."""
         self._count += 1
         heappush(self._due, (self.now_ms + delay_ms, self._count, process, do))
 
@@ -88,16 +88,16 @@ class Schedule:
         return True
 
     def passes(self, process: Process, effect: object) -> bool:
-        """Let the faults decide at a point of `process`. False: it is dead. It may be frozen afterwards."""
+        """Inject any fault that is due before an operation. Return whether the process is alive; it may be paused."""
         process.points += 1
         fault = self._faults.at(process, effect)
         if fault is None:
             return True
         if isinstance(fault, Kill):
-            self.say(process.name, f"is killed before {described(effect)}")
+            self.log(process.name, f"is killed before {described(effect)}")
             self.kill(process)
             return False
-        self.say(process.name, f"freezes for {fault.duration_ms} ms before {described(effect)}")
+        self.log(process.name, f"freezes for {fault.duration_ms} ms before {described(effect)}")
         process.frozen_until_ms = self.now_ms + fault.duration_ms
         self.on_freeze(process, fault.duration_ms)
         return True
@@ -147,10 +147,10 @@ class Task:
 
 
 def described(effect: object) -> str:
-    """Return an effect in a few words."""
+    """Format an I/O request for the timeline."""
     if isinstance(effect, str):
         return effect
     found = getattr(effect, "fact", None) or getattr(effect, "facts", None) or ()
     facts = found if isinstance(found, tuple) else (found,)
-    words = [str(getattr(fact, "status", None) or getattr(fact, "decision", "")) for fact in facts]
+    words = [str(getattr(event, "status", None) or getattr(event, "decision", "")) for event in facts]
     return f"{type(effect).__name__}({', '.join(words)})" if words else type(effect).__name__

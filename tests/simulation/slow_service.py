@@ -26,9 +26,9 @@ class SlowService:
         pipeline = self._pipeline
         if not pipeline.happens(pipeline.mix.lands_late):
             return 0
-        delay_ms = pipeline.chance.choice(LANDS_AFTER_MS)
+        delay_ms = pipeline.rng.choice(LANDS_AFTER_MS)
         pipeline.world.late_senders.add(sender)
-        pipeline.schedule.say("world", f"queues the request of {sender} for {delay_ms} ms")
+        pipeline.schedule.log("service", f"queues the request of {sender} for {delay_ms} ms")
         self.busy_until_ms = max(self.busy_until_ms, pipeline.schedule.now_ms + delay_ms + 1)
         pipeline.schedule.after(delay_ms + 1, lambda: None)  # the run can end only at a scheduled action
         return delay_ms
@@ -38,10 +38,10 @@ class SlowService:
         pipeline = self._pipeline
         for key, tool in unanswered.items():
             if tool.kind.probes_by_arguments and pipeline.happens(pipeline.mix.pays_again):
-                delay_ms = pipeline.chance.choice(PAYS_AGAIN_AFTER_MS)
+                delay_ms = pipeline.rng.choice(PAYS_AGAIN_AFTER_MS)
                 pipeline.schedule.after(delay_ms, partial(self._pay_again, tool, key))
 
     def _pay_again(self, tool: Tool, key: str) -> None:
         schedule = self._pipeline.schedule
         payment = self._pipeline.world.pay_again(tool, key, schedule.now_ms)
-        schedule.say("user", f"repeats {tool.name} outside amends: {payment.number}")
+        schedule.log("user", f"repeats {tool.name} outside amends: {payment.number}")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from tests.simulation.decoding import decoded
-from tests.simulation.invariants import Broken
+from tests.simulation.invariants import Violation
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
 
@@ -40,7 +40,7 @@ class ShardReader:
         self._look_later()
         return lambda: self._followers.remove(follower)
 
-    def write(self, event: StepEvent | WorkflowEvent, told: Callable[[StoredRecord | bool], None]) -> None:
+    def write(self, event: StepEvent | WorkflowEvent, on_written: Callable[[StoredRecord | bool], None]) -> None:
         """Write an event, with this shard's number if it asks for status records."""
         is_start = event.status is WorkflowStatus.STARTED
         asks = isinstance(event, WorkflowEvent) and (is_start or RESOLVE in event.attributes)
@@ -51,7 +51,7 @@ class ShardReader:
             if isinstance(answer, StoredRecord) and is_answered(event):
                 self._followers.expect(answer.key or b"", answer.offset, self._now_s(), names_shard=asks and is_start)
                 self._look_later()
-            told(answer)
+            on_written(answer)
 
         self._pipeline.write(self._process, event, written)
 
@@ -93,7 +93,7 @@ class ShardReader:
         return self._pipeline.schedule.now_ms / 1000
 
 
-def of_status_shards(pipeline: Pipeline) -> list[Broken]:
+def check_status_shards(pipeline: Pipeline) -> list[Violation]:
     """Every status record of a run is also on the shard that its STARTED named, whoever computed it and from what."""
     broker, topics = pipeline.broker, pipeline.topics
     routed = {
@@ -101,7 +101,7 @@ def of_status_shards(pipeline: Pipeline) -> list[Broken]:
         for shard in range(pipeline.mix.status_shards)
         for record in broker.read(topics.status, shard)
     }
-    broken = []
+    violations = []
     for partition in range(pipeline.mix.partitions):
         ledger = broker.whole(topics.ledger, partition)
         for record in broker.read(topics.workflows, partition):
@@ -111,5 +111,5 @@ def of_status_shards(pipeline: Pipeline) -> list[Broken]:
             start = decoded(ledger[status.workflow_offset].value)
             shard = shard_named(start) if isinstance(start, WorkflowEvent) else None
             if shard is not None and (shard, record.value) not in routed:
-                broken.append(Broken(7, f"shard {shard} missed that {status.workflow_id} is {status.phase}"))
-    return broken
+                violations.append(Violation(7, f"shard {shard} missed that {status.workflow_id} is {status.phase}"))
+    return violations

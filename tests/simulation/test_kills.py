@@ -16,25 +16,25 @@ ORDERS_IN_CI = 4
 @pytest.mark.parametrize("kinds", tiered(orders(), in_make_test=1, in_ci=ORDERS_IN_CI))
 def test_a_kill_between_any_two_effects_breaks_no_promise(kinds: tuple[int, ...]) -> None:
     for faults in single_kills(kinds):
-        verdict = play_with(kinds, faults)
-        assert verdict.broken == [], f"{kinds} with {faults}"
+        result = play_with(kinds, faults)
+        assert result.violations == [], f"{kinds} with {faults}"
 
 
 @pytest.mark.parametrize("kinds", tiered(list(orders())[::4], in_make_test=0, in_ci=1))
-def test_a_kill_at_any_point_of_a_rollback_to_a_savepoint_breaks_no_promise(kinds: tuple[int, ...]) -> None:
-    """Whoever is killed on the way back to a savepoint, or after it: a resumed agent goes on in the epoch it finds."""
+def test_a_kill_at_any_point_of_a_rollback_to_a_savepoint_breaks_no_guarantee(kinds: tuple[int, ...]) -> None:
+    """A process is killed during or after the rollback, and a resumed agent continues in the current epoch."""
     for faults in single_kills(kinds, goes_back=True):
-        verdict = play_with(kinds, faults, goes_back=True)
-        assert verdict.broken == [], f"{kinds} with {faults}"
+        result = play_with(kinds, faults, goes_back=True)
+        assert result.violations == [], f"{kinds} with {faults}"
 
 
 @pytest.mark.parametrize("number", tiered(range(len(KINDS)), in_make_test=0, in_ci=ORDERS_IN_CI))
-def test_two_kills_break_no_promise_either(number: int) -> None:
-    """Every pair of points would be too many: each order of remotes takes its share of them."""
+def test_two_kills_break_no_guarantee_either(number: int) -> None:
+    """There are too many pairs of points, so each order of services tests a share of them."""
     kinds = list(orders())[number]
     for faults in double_kills(kinds, share=number, shares=SHARES):
-        verdict = play_with(kinds, faults)
-        assert verdict.broken == [], f"{kinds} with {faults}"
+        result = play_with(kinds, faults)
+        assert result.violations == [], f"{kinds} with {faults}"
 
 
 def test_the_orders_that_ci_runs_have_every_kind_of_service() -> None:

@@ -17,7 +17,7 @@ BREAKER = BreakerConfig(failures=1, pause_ms=1_500, pause_cap_ms=6_000, incident
 
 
 @pytest.mark.slow
-def test_tight_budgets_hold_undos_up_and_break_no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tight_budgets_hold_undos_up_and_break_no_guarantee(monkeypatch: pytest.MonkeyPatch) -> None:
     held_back, admit = 0, Admission.admit
 
     def counted(self: Admission, slot: object, workflow: object, commands: list[Command], *more: object) -> object:
@@ -31,5 +31,5 @@ def test_tight_budgets_hold_undos_up_and_break_no_promise(monkeypatch: pytest.Mo
         pipeline, "PartitionConfig", partial(PartitionConfig, breaker=BREAKER, tool_undos_max=1, lane_undos_max=1)
     )
     for seed in range(710_000, 710_000 + RUNS):
-        assert not play(seed).broken, f"seed {seed}"
+        assert not play(seed).violations, f"seed {seed}"
     assert held_back > RUNS / 4

@@ -56,7 +56,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def play(played: RollingRunner, order: Sequence[str], seed: int, at_once: int, between_s: float) -> list[Run]:
-    """Roll out and back under load; return every run, judged."""
+    """Upgrade and downgrade under load, and return the checked runs."""
     load = Load(played, seed, at_once)
     load.start()
     try:
@@ -76,19 +76,19 @@ def play(played: RollingRunner, order: Sequence[str], seed: int, at_once: int, b
 
 
 def report(played: RollingRunner, runs: list[Run], folder: Path) -> bool:
-    """Print what is wrong; return whether nothing is."""
+    """Print the problems, and return True if there are none."""
     failed = [run for run in runs if run.problems]
     (folder / "timeline").write_text("\n".join(played.lines) + "\n")
     for run in failed:
-        print(f"  {run.order}: {run.plan}; agent {run.report}: {'; '.join(run.problems)}", flush=True)
+        print(f"  {run.order}: {run.plan}; agent {run.agent_exit}: {'; '.join(run.problems)}", flush=True)
         with contextlib.suppress(subprocess.TimeoutExpired):
             write_evidence(played, run, folder)
-    for stray in played.strays():
-        print(f"  belongs to no order: {stray}")
+    for orphan in played.orphan_effects():
+        print(f"  belongs to no order: {orphan}")
     for crash in played.stage.crashed:
         print(f"  {crash}")
     print(f"  {len(runs) - len(failed)} passed, {len(failed)} failed; logs: {folder}", flush=True)
-    return not failed and not played.stage.crashed and not played.strays()
+    return not failed and not played.stage.crashed and not played.orphan_effects()
 
 
 def _parser() -> argparse.ArgumentParser:

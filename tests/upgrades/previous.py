@@ -27,10 +27,10 @@ RELEASES = {
     "0.4.0": "a384e6560f641814538da3978ac4041b07cd48cb",
     "0.5.0": "d93330966e96e45f095736bf3839c2646e83ba62",
 }
-"""Where a release stands in the history; a tag `v0.1.0` goes first, where there is one."""
+"""The commit of each release. A tag such as `v0.1.0` takes precedence."""
 
 
-class NoSuchVersion(Exception):  # noqa: N818 - what it is
+class NoSuchVersion(Exception):  # noqa: N818
     """The version is not in the local git history, or there is no history."""
 
 
@@ -84,7 +84,7 @@ def _write_distribution(checkout: Path) -> None:
 
 
 def path_of(checkout: Path) -> str:
-    """Return the PYTHONPATH on which the version in `checkout` stands before everything else."""
+    """Return a PYTHONPATH that puts the version in `checkout` first."""
     roots = sorted(folder.parent for folder in checkout.glob("*/amends") if folder.is_dir())
     # Without `site` the libraries have to be named; with it, today's editable install would be found first.
     return os.pathsep.join([*map(str, roots), str(checkout), str(Path(msgspec.__file__).parents[1])])

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.killing.components import READY_DEADLINE_MS, Components
-from tests.killing.external_services import gates
+from tests.killing.external_services import fault_proxies
 from tests.killing.kill_plans import plan_of
 from tests.killing.runner import ENGINE, PATIENCE, KillRunner, Run
 from tests.upgrades.previous import PreviousParts
@@ -29,9 +29,9 @@ from amends.schemas.topics import TRANSACTIONS
 OLD, NEW = "old", "new"
 PROCESSORS, COMPENSATORS = "processors", "compensators"
 NO_BROKER = 75
-"""How a part ends that finds no broker at its start."""
+"""The exit code of a component that finds no broker at startup."""
 STATE_UNREADABLE = 65
-"""How a processor ends that meets state which another version wrote."""
+"""The exit code of a processor that cannot read another version's state."""
 REFOLD = "--refold"
 
 
@@ -42,13 +42,13 @@ class RollingComponents(Components):
     versions: dict[str, ManagedProcesses] = field(default_factory=dict)
     rolled: dict[str, str] = field(default_factory=lambda: {PROCESSORS: OLD, COMPENSATORS: OLD})
     arguments: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """What processors are started with beyond the usual, by version."""
+    """Extra arguments for processors, by version."""
     _ports: dict[str, int] = field(default_factory=dict)
 
-    def _may_end(self, part: ManagedProcess, code: int | None) -> bool:
-        # One that folds anew does so once for each partition; what the other version wrote since, the next start does.
-        refolds = part.name.endswith(OLD) and REFOLD in self.arguments.get(OLD, ())
-        return super()._may_end(part, code) or (refolds and code == STATE_UNREADABLE)
+    def _may_end(self, component: ManagedProcess, code: int | None) -> bool:
+        # `--refold` rebuilds each partition once. If the other version writes state after that, a restart is needed.
+        refolds = component.name.endswith(OLD) and REFOLD in self.arguments.get(OLD, ())
+        return super()._may_end(component, code) or (refolds and code == STATE_UNREADABLE)
 
     def start(self) -> None:
         """Start all, one after the other, each when the last one answers. Raises ServerUnavailable."""
@@ -60,50 +60,49 @@ class RollingComponents(Components):
             self.await_ready(self.compensators)
 
     def roll(self, kind: str, version: str) -> None:
-        """Have every part of a kind replaced by one of `version`, one after the other, each when the last one answers.
+        """Replace each component of a kind with one of `version`, and wait until it is ready.
 
         Raises:
             ServerUnavailable: the new one ended, or does not answer.
         """
         self.rolled[kind] = version
         among = self.processors if kind == PROCESSORS else self.compensators
-        for part in list(among):
-            self.retire(part)
+        for component in list(among):
+            self.retire(component)
             self.await_ready(among)
 
     def await_ready(self, among: list[ManagedProcess]) -> None:
-        """Block until the newest of some parts answers; one that found no broker is started again, as wherever parts
-        run. Raises ServerUnavailable."""
+        """Wait until the newest component is ready, restarting it after an expected exit. Raises ServerUnavailable."""
         end = time.monotonic() + READY_DEADLINE_MS / 1000
         while time.monotonic() < end:
             with self._lock:
-                part = among[-1]
-            if answers(self._ports[part.name]):
+                component = among[-1]
+            if answers(self._ports[component.name]):
                 return
-            if not part.child.alive:
-                if not self._may_end(part, part.child.exit_code):
+            if not component.child.alive:
+                if not self._may_end(component, component.child.exit_code):
                     break
                 with self._lock:
-                    if self._leaves(part):
-                        self._replace(part)
+                    if self._leaves(component):
+                        self._replace(component)
             time.sleep(0.05)
-        raise ServerUnavailable(f"{part.name} did not start:\n{part.log_tail()}")
+        raise ServerUnavailable(f"{component.name} did not start:\n{component.log_tail()}")
 
     def stop(self) -> None:
         super().stop()
         for parts in self.versions.values():
             parts.stop()
 
-    def _start_part(self, what: str, among: list[ManagedProcess], *arguments: str) -> int:
+    def _start_component(self, what: str, among: list[ManagedProcess], *arguments: str) -> int:
         version = self.rolled[PROCESSORS if what == "processor" else COMPENSATORS]
         extra = self.arguments.get(version, ()) if what == "processor" else ()
         self._count += 1
         port = free_port()
         name = f"{what}-{self._count}-{version}"
-        part = self.versions[version].amends(name, what, *arguments, *extra, "--health-port", str(port))
+        component = self.versions[version].amends(name, what, *arguments, *extra, "--health-port", str(port))
         self._ports[name] = port
-        among.append(part)
-        self.told(f"started {part.name} (pid {part.pid})")
+        among.append(component)
+        self.log(f"started {component.name} (pid {component.pid})")
         return port
 
 
@@ -126,10 +125,10 @@ def rolling(
     old_arguments: tuple[str, ...] = (),
     engine: str = TRANSACTIONS,
 ) -> Iterator[RollingRunner]:
-    """Have topics, services and the parts of the version in `previous` for the length of a block.
+    """Provide topics, services and the components of the version in `previous` during the block.
 
     Args:
-        new_settings: what today's parts and agents are told beyond what both are told.
+        new_settings: what the current components and agents are told beyond what both are told.
         old_arguments: what processors of the previous version are started with when it is rolled back to.
         engine: that of the processors of both versions. 0.1.0 knows of none.
     """
@@ -140,7 +139,7 @@ def rolling(
         partitions=8,
         replication_factor=1,
     )
-    with demo_services() as outside, gates(outside) as passed:
+    with demo_services() as outside, fault_proxies(outside) as passed:
         shared = {**environment(settings, servers.redis.url), **passed.environment, **PATIENCE}
         if engine != TRANSACTIONS:
             shared[ENGINE] = engine
@@ -161,7 +160,7 @@ def rolling(
 
 
 def make_topics(parts: ManagedProcesses) -> None:
-    """Have a version make the topics, as whoever installed it did. Raises ServerUnavailable."""
+    """Create the topics with this version's CLI. Raises ServerUnavailable."""
     end = time.monotonic() + READY_DEADLINE_MS / 1000
     while time.monotonic() < end:
         making = parts.amends("topics", "topics", "create")
@@ -187,7 +186,7 @@ class Load:
             thread.start()
 
     def end(self) -> list[Run]:
-        """Begin nothing more, wait for what was begun, and return all."""
+        """Stop starting orders, wait for the running ones, and return all runs."""
         self._ending.set()
         for thread in self._threads:
             thread.join()

@@ -45,9 +45,9 @@ def test_no_promise_is_broken_while_a_release_is_rolled_out_over_another_and_bac
         old_arguments=ROLLBACK_ARGUMENTS[version],
     ) as played:
         runs = play(played, ORDERS[first], seed, at_once=3, between_s=1.0)
-        strays = played.strays()
+        orphans = played.orphan_effects()
     told = [f"{run.order}, {run.plan}: {problem}" for run in runs for problem in run.problems]
     assert told == []
-    assert strays == []
+    assert orphans == []
     assert played.stage.crashed == []
     assert {run.plan.seed % 2 for run in runs} == {0, 1}, "agents of one version only"

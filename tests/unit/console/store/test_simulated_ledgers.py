@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.simulation.ledger_history import Case
-from tests.simulation.run import ALL_LAYERS_FROM, Run, drawn
+from tests.simulation.run import ALL_LAYERS_FROM, Run, draw_scenario
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store import ledger_writer
@@ -19,7 +19,7 @@ def test_every_run_has_the_processors_phase_and_steps(database, first, open_stor
     compared = 0
     for seed in range(first, first + (10 if database == "sqlite" else 3)):
         monkeypatch.setattr(ledger_writer, "CACHED_MAX", 1_000 if seed % 3 else 1)
-        run = Run(*drawn(seed), tell=False)
+        run = Run(*draw_scenario(seed), trace=False)
         run.play()
         pipeline = run.pipeline
         store, topic = open_store(grace_ms=pipeline.terms.grace_ms), pipeline.topics.ledger
@@ -34,7 +34,7 @@ def test_every_run_has_the_processors_phase_and_steps(database, first, open_stor
                 continue
             case = Case(ledger, pipeline.terms, set(), number)
             for name in {record.key.decode() for record in ledger if not record.key.startswith(b"\0")}:
-                for expected in (each for each in case.instances(name) if each.header.started_offset in case.begun):
+                for expected in (each for each in case.runs(name) if each.header.started_offset in case.begun):
                     offset, compared = expected.header.started_offset, compared + 1
                     assert store.replay(name, offset).steps == expected.steps, seed
                     assert store.workflow(name, offset).row.phase is expected.header.phase, seed
@@ -51,7 +51,7 @@ def dump_rows(store):
 @pytest.mark.parametrize("database", ["sqlite"])
 @pytest.mark.parametrize("seed", range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + 8))
 def test_rows_that_follow_each_change_equal_rows_that_are_written_whole(seed, open_store):
-    run = Run(*drawn(seed), tell=False)
+    run = Run(*draw_scenario(seed), trace=False)
     run.play()
     pipeline, records = run.pipeline, []
     changed, whole = (open_store(grace_ms=pipeline.terms.grace_ms) for _ in range(2))
