@@ -1,5 +1,35 @@
 """The framework-neutral part of `protect`. An adapter connects it to one agent framework.
 
+A workflow needs a beginning, recorded steps and an outcome, and an agent framework provides none of them. Suppose that
+a model books a flight, fails to book the car, and apologises. The framework returns normally, although the task is half
+done. This package opens a workflow when the agent is invoked, records each tool call as a step, and judges the run when
+it ends. Here it finds a failure that no later call has recovered, and fails the workflow, so the flight is cancelled.
+
+A task is one workflow, and a run is one invocation of the agent. A task that pauses, as for an approval, takes several
+runs, which may be in different processes. A thread is a conversation, and has one task after another. To follow the
+common case, read `run.start`, `calls`, `run.end` and `ending`.
+
+The package has layers. A module imports only from the rows below its own, which `lint-imports` checks.
+
+| Layer | Its job |
+|---|---|
+| `subagents.agent_runs`, `subagents.inner_agents` | Connect inner agents to their protections. |
+| `protection` | Holds what all runs of one agent share. |
+| `run` | Opens the workflow of one run, and pauses or ends it. |
+| `calls` | Makes the tool calls of a run. |
+| `recovery`, `mcp_calls` | Choose retries and alternatives, and record calls through the MCP proxy. |
+| `invocation` | Follows one pass of a tool call through the framework. |
+| `observer` | Follows one step of that pass. |
+| `repeats`, `approvals` | Know which calls were already made, and which wait for an operator. |
+| `returned_errors` | Finds out whether a call that returned an error has changed anything. |
+| `journal` | Lists the attempts of a task. |
+| `conversation` | Deals with the thread's other tasks, and with the notes that a run leaves for the next. |
+| `toolbox`, `subagents.foreign_agents` | Decide how each tool is recorded, and warn of agents that are not. |
+| `options`, `subagents.credits` | Validate the options, and decide which calls of a sub-agent count for its parent. |
+| `adapter`, `ending`, `errors` and the rest | Define the shared types and rules. |
+
+Where a lower layer calls a higher one, it declares a protocol, such as `observer.Invocation`.
+
 The tool loop and every framework's `protect` are built on three classes in `amends.integrations.agents`:
 
 - An `Adapter` says what the framework's results and exceptions mean, as a `Verdict`.

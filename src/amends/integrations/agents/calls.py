@@ -15,10 +15,10 @@ from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdic
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
+from amends.integrations.agents.declarations import CALLED_AS
 from amends.integrations.agents.ending import INSTEAD, CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
 from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
-from amends.integrations.agents.journal import CALLED_AS
 from amends.integrations.agents.mcp_calls import client_hook
 from amends.integrations.agents.observer import error_for_control
 from amends.integrations.agents.options import Settings
@@ -44,8 +44,11 @@ from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner, 
 
 Invoke = Callable[[dict[str, Any]], Any]
 
-position: ContextVar[tuple[Any, ToolInvocation | None] | None] = ContextVar("amends_run", default=None)
-"""The `RunContext` that the code is in, and the tool call within it."""
+position: ContextVar[tuple[object, ToolInvocation | None] | None] = ContextVar("amends_run", default=None)
+"""The run that the code is in, and the tool call within it.
+
+This layer only passes the run on. The layers above read it with `run.context.find_position`.
+"""
 
 _NAME_CHARACTERS_MAX = 64  # of a name that a model has made up
 _ASK_USER = " If it is needed once more, ask the user to confirm that. It will run after their reply."
@@ -117,7 +120,7 @@ class Calls:
         answer: ToolInvocation | None = None
         while True:
             try:
-                wanted = flow.send(answer)
+                wanted = next(flow) if answer is None else flow.send(answer)
             except StopIteration as end:
                 return cast("ToolInvocation | Answer", end.value)
             if isinstance(wanted, Retry):
@@ -219,7 +222,8 @@ class Calls:
         async def wrapper(_: Mode, recorded: dict[str, Any]) -> Any:
             with outside_current_step():
                 await framework(mode, {**call.arguments, **recorded})
-            if isinstance(stopped := self.stopped, NotApproved) and not stopped.rejected:  # it interrupts the wrapper
+            stopped = self.stopped
+            if isinstance(stopped, NotApproved) and not stopped.rejected:  # it interrupts the wrapper
                 raise error_for_control(Verdict.CONTROL, tool.entry.tool.rules, self.handle)
             return passing.output()
 
@@ -242,8 +246,10 @@ class Calls:
                 )
                 passing.value = await mode.either(runner.call, runner.call_async, bound)
             elif route is not Route.BLOCKED:
-                if self.handle is not None and _needs_gate(tool) and (waiting := self.handle.gate_flow()) is not None:
-                    await mode.either(self.handle.run, self.handle.run_async, waiting)
+                if self.handle is not None and _needs_gate(tool):
+                    waiting = self.handle.gate_flow()
+                    if waiting is not None:
+                        await mode.either(self.handle.run, self.handle.run_async, waiting)
                 await framework(mode, dict(call.arguments))
             if (step := self._step_afterwards(tool, route, passing)) is not None:
                 await mode.enter(step)
@@ -272,12 +278,17 @@ class Calls:
         except AmendsError as error:
             self.stop(error)
             raise
-        is_later = self._invalid[0] and (call.turn is None or call.turn != self._invalid[1])
-        was_missing = is_later and not self._toolbox.is_essential(self.invalid_tool)
-        if is_later and (was_missing or tool.may_have_effects() or self._toolbox.is_alternative(tool)):
-            self._set_invalid("", None)
+        # Only a later response can make up for an invalid call, because the model has read the error by then.
+        invalid_tool, invalid_turn = self._invalid
+        is_later = invalid_tool and (call.turn is None or call.turn != invalid_turn)
+        if is_later:
+            was_missing = not self._toolbox.is_essential(self.invalid_tool)
+            makes_up_for_it = was_missing or tool.may_have_effects() or self._toolbox.is_alternative(tool)
+            if makes_up_for_it:
+                self._set_invalid("", None)
         not_run = self.journal.not_run.get(call.name)
-        if not_run is not None and (call.turn is None or call.turn != not_run._turn):
+        is_new_try = not_run is not None and (call.turn is None or call.turn != not_run._turn)
+        if is_new_try:
             self.journal.not_run.pop(call.name, None)
         route = tool.route
         if route is Route.BLOCKED:
@@ -286,7 +297,8 @@ class Calls:
         passing.paused_calls = self.paused_calls
         passing.is_chat = self._settings.is_chat and not self._settings.keep_open  # or else a reply is no new task
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
-        if self.is_enforced and (done := self.index.find_other(tool, passing.compared)) is not None:
+        done = self.index.find_other(tool, passing.compared) if self.is_enforced else None
+        if done is not None:
             passing.repeat(done)
         elif self.is_enforced:
             client_hook.tool_began(passing)
@@ -302,15 +314,19 @@ class Calls:
         """Return the step by which a required tool or an alternative counts as completed, if it has no other."""
         has_step = route is Route.BY_NAME and not passing.is_withdrawn
         counts = tool.is_required or (route is Route.UNRECORDED and self._toolbox.is_alternative(tool))
-        if not counts or has_step or route is Route.BLOCKED or self.stopped is not None:
+        needs_step = counts and not has_step and route is not Route.BLOCKED
+        if not needs_step or self.stopped is not None:
             return None
-        if passing.verdict is not Verdict.OK or passing.refusal is not None or passing.pending is not None:
+        has_completed = passing.verdict is Verdict.OK and passing.refusal is None and passing.pending is None
+        if not has_completed:
             return None
         name = tool.entry.tool.name
         records = passing.records
         names = {name, *(each.name for each in tool.tools)}
-        if any(each.tool in names or not (each.succeeded or each._is_request) for each in records):
-            return None
+        for each in records:
+            has_failed = not each.succeeded and not each._is_request  # a tool may handle the error of a request
+            if each.tool in names or has_failed:
+                return None
         step_id = passing.call.id or uuid4().hex
         turn = passing.call.turn
         self.journal.add(CallRecord(name, True, False, _effect=Effect.NONE, _step_id=step_id, _turn=turn))
@@ -321,9 +337,11 @@ class Calls:
 
     def _escaped(self, passing: ToolInvocation, error: Exception) -> None:
         """Handle an exception from recording. If it only stands for the framework's own outcome, drop it."""
-        if isinstance(error, NotRun | Interrupted) or (isinstance(error, NotApproved) and passing.pending is not None):
+        awaits_operator = isinstance(error, NotApproved) and passing.pending is not None
+        if isinstance(error, NotRun | Interrupted) or awaits_operator:
             return
-        if passing.verdict is not Verdict.OK or (passing.refusal is not None and isinstance(error, AmendsError)):
+        is_refusal = passing.refusal is not None and isinstance(error, AmendsError)
+        if passing.verdict is not Verdict.OK or is_refusal:
             return
         if isinstance(error, AmendsError):
             self.stop(error)
@@ -334,7 +352,8 @@ class Calls:
             raise error
 
     def _end(self, tool: KnownTool, route: Route, passing: ToolInvocation) -> ToolInvocation:
-        if self.handle is not None and tool.entry.effect is Effect.NONE and not passing.children:
+        may_hide_agent = tool.entry.effect is Effect.NONE and not passing.children
+        if self.handle is not None and may_hide_agent:
             warn_of_loaded_frameworks(self._adapter.name)
         if isinstance(passing.error, OutsideWorkflow):
             self.stop(passing.error)
@@ -347,9 +366,11 @@ class Calls:
         if passing.verdict is Verdict.INVALID:
             self.note_invalid(passing.call.name, passing.call.turn)
         passing.finish()
-        if (handled := passing.handle_errors()) and self.handle is not None:
+        handled = passing.handle_errors()
+        if handled and self.handle is not None:
             self.handle.handle_errors(handled)
-        if self.is_enforced and passing.records and passing.verdict is Verdict.OK and passing.refusal is None:
+        has_recorded_success = passing.records and passing.verdict is Verdict.OK and passing.refusal is None
+        if self.is_enforced and has_recorded_success:
             value = passing.output() if route is Route.DECORATED else passing.value
             self.index.of_task.note_success(tool, passing.compared, value, passing.records)
         return passing
@@ -377,7 +398,8 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
         return Answer(note=f"{last.call.name} was not run, because it has no contract and is blocked.", is_error=True)
     is_unanswered = last.result is NO_RESULT and last.error is None
     advice = _ASK_USER if last.skipped and last.is_chat else ""
-    if last.refusal is not None and (is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)):
+    lacks_result = is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)
+    if last.refusal is not None and lacks_result:
         answer = answer_to_refusal(last.call.name, last.refusal)
         return replace(answer, note=answer.note + advice) if answer.is_error else Answer(answer.text + advice)
     if isinstance(last.error, RolledBack) and last.error.workflow_id in last.sub_agents:
@@ -386,7 +408,8 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
     if last.error is not None:
         raise last.error
     # A tool that has also made new calls keeps its own result.
-    if last.skipped and last.skipped >= len(last.records) and last.verdict is Verdict.OK:
+    has_only_repeats = last.skipped and last.skipped >= len(last.records)
+    if has_only_repeats and last.verdict is Verdict.OK:
         note = f"{last.call.name} was not run again, because it has already succeeded with these arguments"
         if last.doubt:
             note += f"; {last.doubt}"

@@ -45,6 +45,7 @@ def is_from_framework(function: object) -> bool:
 
 
 def _search(value: object, agent_type: type, home: object, depth: int, seen: set[int]) -> Iterator[object]:
+    # The checks use `type`, because `isinstance` reads `__class__`, which can run a proxy object's code.
     owner: object = None
     if type(value) is functools.partial:
         value = value.func
@@ -53,13 +54,14 @@ def _search(value: object, agent_type: type, home: object, depth: int, seen: set
         value = value.__func__
     if type(value) is not FunctionType:
         yield from (each for each in (_attribute(value, "protection"), value) if issubclass(type(each), agent_type))
-        if depth < _DEPTH_MAX:
+        if depth < _DEPTH_MAX:  # a callable object is searched only if it is the tool itself
             return
         value, owner = _attribute(type(value), "__call__"), value
     if type(value) is not FunctionType or id(value) in seen:
         return
     seen.add(id(value))
-    if type(tool := value.__dict__.get("tool")) is Tool:
+    tool = value.__dict__.get("tool")
+    if type(tool) is Tool:
         if tool.effect is not Effect.NONE:
             yield tool
     elif depth and value.__module__ == home:  # the user's own helpers, not libraries

@@ -110,7 +110,8 @@ def find_unrecovered(
 
     def follows(later: CallRecord, failure: CallRecord) -> bool:
         is_same_response = later._turn is not None and later._turn == failure._turn
-        if later is failure or later._began < failure._ended or is_same_response:
+        could_see_failure = later._began >= failure._ended and not is_same_response
+        if later is failure or not could_see_failure:
             return False
         return later.tool == failure.tool or later.tool in alternatives.get(failure.tool, ())
 
@@ -120,7 +121,7 @@ def find_unrecovered(
         """Find a try for `failure`, moving other failures to other tries if necessary."""
         usable = [key for key, later in tries.items() if key not in visited and follows(later, failure)]
         visited.update(usable)
-        for key in sorted(usable, key=replacing.__contains__):
+        for key in sorted(usable, key=replacing.__contains__):  # the unassigned tries come first
             if key not in replacing or assign(replacing[key], visited):
                 replacing[key] = failure
                 return True
@@ -145,8 +146,8 @@ def find_unexplained(calls: Sequence[CallRecord]) -> list[CallRecord]:
 
 def _is_failure(call: CallRecord, optional: Collection[str]) -> bool:
     """The error of an alternative that amends tried does not count, nor does that of a request that was handled."""
-    is_excused = call.succeeded or call.tool in optional or INSTEAD in call._call_id or call._is_handled
-    return call._effect in _DECLARED and not is_excused
+    is_excused = call.tool in optional or INSTEAD in call._call_id or call._is_handled
+    return not call.succeeded and call._effect in _DECLARED and not is_excused
 
 
 def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[str]]) -> list[str]:

@@ -53,7 +53,8 @@ def find_id_form(workflow_id: str, thread: str | None, task: str | None) -> IdFo
     if not thread or not task:
         return None
     prefix, found, suffix = workflow_id.rpartition(task)
-    if not found or (thread not in prefix and thread not in suffix):
+    shows_thread = found and (thread in prefix or thread in suffix)
+    if not shows_thread:
         return None
     return IdForm(prefix, suffix, None if prefix == f"{thread}/" else len(task))
 

@@ -18,9 +18,10 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending, Hel
 from amends.integrations.agents.approvals.requests import HeldStep
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
+from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
-from amends.integrations.agents.journal import build_note, called_as, declared_effect
+from amends.integrations.agents.journal import build_note
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
 from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.repeats.other_agents import DoneCall
@@ -51,7 +52,10 @@ from amends.tools.runner import NO_OPTIONS, BoundCall, CallOptions
 
 logger = logging.getLogger(__name__)
 
-NO_RESULT: Any = object()
+NO_RESULT = object()
+
+_RESULT_NOT_KEPT = "result not kept"
+"""The code in `Rejected.which` for a repeat of a successful call whose result is not available."""
 
 
 class ToolInvocation(CallInterceptor):
@@ -174,9 +178,10 @@ class ToolInvocation(CallInterceptor):
             value = self.adapter.output(result)
             if reported_error(value, Source.AGENT_RESULT):
                 self.verdict = Verdict.ERROR
-            elif self._reads_text() and (error := error_in_text(value, self._rules_of(self.tool))) is not None:
-                self.verdict = Verdict.ERROR
-                self._text_error = error
+            elif self._reads_text():
+                self._text_error = error_in_text(value, self._rules_of(self.tool))
+                if self._text_error is not None:
+                    self.verdict = Verdict.ERROR
 
     def _reads_text(self) -> bool:
         """Return whether the tool is known to have side effects. If not, its text may be what it has read."""
@@ -258,14 +263,16 @@ class ToolInvocation(CallInterceptor):
         rules = self._rules_of(bound.tool)
         if self.is_wrapper and bound.tool is self.tool:
             return WrapperObserver(bound, self, self._handle, rules)
-        if self.paused_calls is not None and (conflict := self.paused_calls.find_conflict(bound)) is not None:
+        conflict = None if self.paused_calls is None else self.paused_calls.find_conflict(bound)
+        if conflict is not None:
             self.stop(conflict)
             raise conflict
         options = bound.options
         number = len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
-        if self.call.id and options.call_id is None and options.tool_call_id is None:
-            if equal is not None and equal.has_failed:
+        has_own_id = options.call_id is not None or options.tool_call_id is not None
+        if self.call.id and not has_own_id:
+            if equal is not None and equal.has_failed:  # a retry is another attempt at the same step
                 before = equal.bound.options
                 options = replace(options, call_id=before.call_id, tool_call_id=before.tool_call_id)
             elif equal is not None:  # the body asks for a second effect
@@ -274,7 +281,8 @@ class ToolInvocation(CallInterceptor):
                 own = f"{self.call.id}#{number}" if number else self.call.id
                 options = CallOptions(tool_call_id=own) if options is NO_OPTIONS else replace(options, tool_call_id=own)
             bound = replace(bound, options=options)
-        self._steps.append(step := StepObserver(bound, self, self._handle, rules))
+        step = StepObserver(bound, self, self._handle, rules)
+        self._steps.append(step)
         return step
 
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
@@ -288,7 +296,9 @@ class ToolInvocation(CallInterceptor):
 
     def withdraw_own_step(self, reason: str) -> None:
         """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
-        if self.own_step is None or self._handle is None or self.is_withdrawn or self._has_contract:
+        if self.own_step is None or self._handle is None:
+            return
+        if self.is_withdrawn or self._has_contract:
             return
         if self.journal.effect_of(self.own_step.attempt) is Effect.UNCLASSIFIED:
             self.is_withdrawn = True
@@ -321,7 +331,7 @@ class ToolInvocation(CallInterceptor):
         if contract.duplicates == REFUSE:
             self.refusal = AlreadyDone(message)
         elif done.arguments is None:
-            self.refusal = Rejected(message, which="result not kept")
+            self.refusal = Rejected(message, which=_RESULT_NOT_KEPT)
         else:
             self.value = to_json_value(done.value)
             self.doubt = "another agent made that call, and amends has not checked whether it still holds"
@@ -349,14 +359,19 @@ class ToolInvocation(CallInterceptor):
         """Note a call that amends rejected with `error`, or answered from the record."""
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
             error = OutcomeUnknown(error.message, step=error.step)  # its process has probably died
-        if isinstance(error, GateRejected) or (isinstance(error, AlreadyRunning) and not error.step):
+        is_taken_over = isinstance(error, AlreadyRunning) and not error.step  # it concerns the workflow, not one call
+        stops_run = isinstance(error, GateRejected) or is_taken_over
+        if error is not None and stops_run:
             self.stop(error)
             return
-        if isinstance(error, Rejected | AlreadyRunning | OutcomeUnknown) or (
-            isinstance(error, NotApproved) and error.rejected
-        ):
+        is_rejected_by_operator = isinstance(error, NotApproved) and error.rejected
+        if isinstance(error, Rejected | AlreadyRunning | OutcomeUnknown) or is_rejected_by_operator:
             self.refusal = error
-        elif isinstance(error, NotApproved) and (step := _find_waiting_step(handle, error)) is not None:
+        elif isinstance(error, NotApproved):
+            step = _find_waiting_step(handle, error)
+            if step is None:
+                self.stop(error)
+                return
             request = step.describe(call.contract.tool_name, decode_payload(encode_payload(dict(call.arguments))))
             self.hold({step: request}, has_waited=call.approval_within_ms != 0)
         elif error is not None:
@@ -373,7 +388,8 @@ class ToolInvocation(CallInterceptor):
         digest = handle.digest(call)
         self.doubt = self._doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)
-        if is_done and call.tool_call_id and self.journal.is_repeat(digest, self.call.id or call.tool_call_id):
+        is_repeat = is_done and call.tool_call_id and self.journal.is_repeat(digest, self.call.id or call.tool_call_id)
+        if is_repeat:
             self.note_skipped(called_as(call.contract))
         took_effect = None if isinstance(error, OutcomeUnknown) else is_done
         step_id = "" if took_effect is False else getattr(error, "step", "") or self.journal.find_step(digest)
@@ -386,13 +402,14 @@ class ToolInvocation(CallInterceptor):
         record._call_id = self.call.id or ""
         record._is_request = call.own_key is not None and not handle.config.is_upgrading
         self.records.append(self.journal.add(record))
+        # A rejected call has no event, so a resumed run would not know of its failure without a note.
         if took_effect is False and not record._is_request:
             save_notes(handle, lambda: [build_note(record)])
 
 
 def is_already_done(error: AmendsError) -> bool:
     """Return whether a call was rejected because an equal one has succeeded."""
-    return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == "result not kept")
+    return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == _RESULT_NOT_KEPT)
 
 
 def _find_waiting_step(handle: WorkflowHandle, error: NotApproved) -> HeldStep | None:

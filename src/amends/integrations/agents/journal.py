@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol
 
 from amends.integrations.agents.conversation.notes import CallWithoutStep, Note, read_note
+from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
-from amends.integrations.agents.repeats.own_calls import Changes
 from amends.producers.extension.model import qualified_name
 from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, LATE, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -17,23 +18,10 @@ from amends.schemas.rules.late_requests import PROMPT_MS, UNCHANGED
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
-CALLED_AS = "called_as"
-"""Attribute of a contract: the name by which the model and the options know a tool that the ledger names otherwise."""
-
 _NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
 _ERROR_TEXT = qualified_name(ErrorText)
 _WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
 _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN})
-
-
-def declared_effect(contract: Contract) -> Effect:
-    """Return the effect class that a tool declares, even if it counts as unclassified for lack of an undo."""
-    return Effect(contract.attributes[DECLARED]) if DECLARED in contract.attributes else contract.effect
-
-
-def called_as(contract: Contract) -> str:
-    """Return a tool's name in the run's call records."""
-    return contract.attributes.get(CALLED_AS, contract.tool_name)
 
 
 def build_note(call: CallRecord) -> Note:
@@ -42,16 +30,25 @@ def build_note(call: CallRecord) -> Note:
     return Note(call_without_step=saved)
 
 
+class AttemptListener(Protocol):
+    """Receives a journal's attempts with side effects, and its notes. `repeats.own_calls.Changes` implements it."""
+
+    def begin(self, event: StepEvent, contract: Contract) -> None: ...
+    def end(self, event: StepEvent) -> None: ...
+    def drop(self, attempt: str) -> None: ...
+    def load(self, note: Note) -> None: ...
+
+
 class Journal:
     """The attempts of one workflow. Each method is atomic enough for parallel calls, so there is no lock."""
 
-    def __init__(self) -> None:
+    def __init__(self, listener: AttemptListener) -> None:
         self._attempts: dict[str, CallRecord] = {}
         self._clock = itertools.count(1)
         self._dropped: set[str] = set()  # steps that a service accepted and never carried out
         self._given_up: set[str] = set()  # attempts whose result nobody waits for
         self._wrappers: dict[str, bool] = {}  # call id of a wrapper's own step -> whether it succeeded
-        self.changes = Changes()
+        self._listener = listener
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that was invalid or that an operator rejected
@@ -78,13 +75,16 @@ class Journal:
                 self.begin(event, _contract_of(event), name_turn(event.call_id))
             elif isinstance(event, StepEvent):
                 self.end(event)
-            elif isinstance(event, WorkflowEvent) and (event.status is WorkflowStatus.HEARTBEAT or not runs):
-                runs.add(event.instance or min(runs, default=""))  # a run that was refused writes no heartbeat
-                self._load_heartbeat(event, name_turn)
+            elif isinstance(event, WorkflowEvent):
+                is_of_accepted_run = event.status is WorkflowStatus.HEARTBEAT or not runs
+                if is_of_accepted_run:  # a run that was refused writes no heartbeat
+                    runs.add(event.instance or min(runs, default=""))
+                    self._load_heartbeat(event, name_turn)
         self.inherited = {call._step_id for call in self.calls()}
 
     def _load_heartbeat(self, event: WorkflowEvent, name_turn: Callable[[str], str | None]) -> None:
-        self.changes.load(note := read_note(event))
+        note = read_note(event)
+        self._listener.load(note)
         if note.call_without_step is not None:
             tool, succeeded, effect, digest, step_id, call_id = note.call_without_step
             why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
@@ -93,12 +93,16 @@ class Journal:
             record._call_id = call_id
         kept = steps_in(event.attributes, KEPT)
         abandoned = steps_in(event.attributes, ABANDONED)
-        for call in self.calls() if kept or abandoned or note.kept_open else ():
-            call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
-            call._is_handled = call._is_handled and call._step_id not in abandoned
-            call.from_earlier_turn |= note.kept_open
+        revises_calls = kept or abandoned or note.kept_open
+        if revises_calls:
+            for call in self.calls():
+                call.succeeded = call._step_id in kept or (call.succeeded and call._step_id not in abandoned)
+                call._is_handled = call._is_handled and call._step_id not in abandoned
+                call.from_earlier_turn |= note.kept_open
         for step_id in event.handled:
-            for call in [call for call in self.calls() if call._step_id == step_id][-1:]:
+            attempts = [call for call in self.calls() if call._step_id == step_id]
+            if attempts:
+                call = attempts[-1]
                 call._is_left = call._is_error_text
                 call._is_handled = not call._is_error_text
 
@@ -114,24 +118,26 @@ class Journal:
         record._is_slow = contract.probe is not None and contract.call.settle_ms > PROMPT_MS
         self._attempts.setdefault(event.attempt, record)
         if effect is not Effect.NONE:
-            self.changes.begin(event, contract)
+            self._listener.begin(event, contract)
 
     def end(self, event: StepEvent) -> CallRecord | None:
         """Apply a later event of an attempt. Return the attempt if the event is its outcome and it was made."""
         record = self._attempts.get(event.attempt)
         status = event.status
         error = event.error
-        if status is StepStatus.NOT_EXECUTED or (error is not None and error.type in _NOT_FAILURES):
+        is_control_flow = error is not None and error.type in _NOT_FAILURES
+        if status is StepStatus.NOT_EXECUTED or is_control_flow:
             self._attempts.pop(event.attempt, None)
-            self.changes.drop(event.attempt)
+            self._listener.drop(event.attempt)
             return None
         if record is None or status not in _OUTCOMES:
             return None
-        self.changes.end(event)
+        self._listener.end(event)
         record.took_effect = None if status is StepStatus.UNKNOWN else status is StepStatus.SUCCEEDED
         if UNCHANGED in event.attributes:  # it keeps its place among the calls, and settles the repeats that it held up
             for attempt, held in list(self._attempts.items()):
-                if attempt.startswith("#") and held._step_id == event.step_id and held.took_effect is None:
+                is_repeat = attempt.startswith("#") and held._step_id == event.step_id  # `add` makes these keys
+                if is_repeat and held.took_effect is None:
                     held.took_effect = False
             return record
         if error is not None and error.type == _ERROR_TEXT:
@@ -193,7 +199,8 @@ class Journal:
     def resolve(self, took_effect: Mapping[str, bool | None]) -> None:
         """Apply what has been found out about steps with unknown outcomes."""
         for call in self.calls():
-            if call.took_effect is None and (found := took_effect.get(call._step_id)) is not None:
+            found = took_effect.get(call._step_id)
+            if call.took_effect is None and found is not None:
                 call.took_effect = found
                 if call.succeeded and not found:
                     call.succeeded = False
@@ -237,7 +244,7 @@ class Journal:
 def _contract_of(started: StepEvent) -> Contract:
     try:
         contract = decode_as(Contract, started.contract or b"")
-        declared_effect(contract)
+        declared_effect(contract)  # raises ValueError for an effect class that this release does not know
     except (UnreadableRecord, ValueError):
         return Contract(started.tool_name, Effect.NONE, attributes={DECLARED: started.side_effect_classification})
     return contract

@@ -29,6 +29,7 @@ from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.arguments.error_results import Source, find_error, find_text, reported_error
 from amends.tools.definition.agent_rules import AgentRules
+from amends.tools.definition.tool import Tool
 from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
 
@@ -38,7 +39,7 @@ class Invocation(Protocol):
 
     call: ToolCall
     adapter: Adapter
-    tool: Any
+    tool: Tool
     index: CallIndex
     journal: Journal
     running: set[str]
@@ -70,7 +71,8 @@ def error_for_control(verdict: Verdict, rules: AgentRules, handle: WorkflowHandl
     """Return the exception to record for a call that was interrupted, declined or given invalid arguments."""
     # An agent of release 0.3.0 could not resume an interrupted step.
     is_recordable = handle is not None and handle.is_enforced and not handle.config.is_upgrading
-    if verdict is Verdict.CONTROL and is_recordable and not rules.interrupts_before_acting:
+    may_have_acted = verdict is Verdict.CONTROL and not rules.interrupts_before_acting
+    if may_have_acted and is_recordable:
         return Interrupted("the tool paused the run, and may have acted before that")
     return NotRun(verdict.value)
 
@@ -92,7 +94,8 @@ def note_event(
     invocation.running.discard(event.attempt)
     if (record := invocation.journal.end(event)) is not None:
         invocation.records.append(record)
-        if record._is_error_text and _needs_operator(contract) and not handle.config.is_upgrading:
+        is_left_to_operator = record._is_error_text and _needs_operator(contract)
+        if is_left_to_operator and not handle.config.is_upgrading:
             record._is_left = True
         if record.took_effect is None and contract.call.idempotency is Idempotency.NEITHER:
             invocation.is_repeatable = False
@@ -112,9 +115,8 @@ class StepObserver:
         self._handle = handle
         self._rules = rules
         self.has_failed = False
-        self._is_by_name = (
-            bound.tool is invocation.tool and bound.tool.wrapper is None
-        )  # the invocation judges its result
+        # The invocation judges the result of a tool that is recorded by name.
+        self._is_by_name = bound.tool is invocation.tool and bound.tool.wrapper is None
         self._control: BaseException | None = None
         self._reported: list[Any] = []  # the value for the caller, if an exception is recorded in its place
 
@@ -122,7 +124,8 @@ class StepObserver:
         self._invocation.stop(error)
 
     def prepare(self, call: Call) -> Call:
-        if call.approval_within_ms is None and not self._invocation.may_wait and self._needs_approval(call):
+        pauses_instead_of_waiting = call.approval_within_ms is None and not self._invocation.may_wait
+        if pauses_instead_of_waiting and self._needs_approval(call):
             call = replace(call, approval_within_ms=0)
         self._call = self._invocation.index.identify(call, self._invocation.call.turn)
         return self._call
@@ -184,11 +187,14 @@ class StepObserver:
         error: Exception | None = None
         wrapper = self.bound.tool.wrapper
         has_paused = self._invocation.call.has_paused
-        if has_paused is not None and wrapper is not None and wrapper is self._invocation.tool.wrapper and has_paused():
+        is_models_tool = wrapper is not None and wrapper is self._invocation.tool.wrapper
+        has_paused_run = is_models_tool and has_paused is not None and has_paused()
+        if has_paused_run:
             error = error_for_control(Verdict.CONTROL, self._rules, self._handle)
         elif not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules
             error = error_in_text(value, self._rules)
-        if error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT):
+        is_error_object = error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT)
+        if is_error_object:
             error = ToolError(value)
         if error is not None:
             self._reported.append(value)
@@ -204,7 +210,8 @@ class StepObserver:
         if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
             self._control = error
             raise Refused(str(error)) from None
-        if (verdict := self._invocation.adapter.judge_error(error)) in (Verdict.CONTROL, Verdict.REJECTED):
+        verdict = self._invocation.adapter.judge_error(error)
+        if verdict in (Verdict.CONTROL, Verdict.REJECTED):
             self._control = error
             raise error_for_control(verdict, self._rules, self._handle) from None
 
@@ -244,4 +251,6 @@ class _ThreadTask(asyncio.Task[Any]):
 
     def cancel(self, msg: Any | None = None) -> bool:
         # A loop that shuts down cancels from outside any task, and may reach this task before its caller.
-        return False if self in self._detached or asyncio.current_task(self.get_loop()) is None else super().cancel(msg)
+        if self in self._detached or asyncio.current_task(self.get_loop()) is None:
+            return False
+        return super().cancel(msg)

@@ -80,6 +80,7 @@ class Options(TypedDict, total=False):
     resolve_within: Duration
     report_within: Duration
     workflow_id: str | Callable[[str | None, str | None], str]
+    # The argument is a `Run`, which a higher layer defines. A protocol here would reject a function that takes a `Run`.
     on_end: Callable[[Any], None]
     agent_name: str
     on_existing: Literal["refuse", "resume"]
@@ -164,16 +165,18 @@ def read_options(options: Options) -> Settings:
     if inspect.iscoroutinefunction(given.get("keep_open")):
         raise TypeError("keep_open must be a plain function, not an `async` one")
     retries = given.get("retries", 0)
-    if not all(type(n) is int and n >= 0 for n in (retries.values() if isinstance(retries, Mapping) else [retries])):
+    counts = retries.values() if isinstance(retries, Mapping) else [retries]
+    if not all(type(count) is int and count >= 0 for count in counts):  # `isinstance` would accept a bool
         raise ValueError(f"retries must be a number from 0, or such a number for each tool name, not {retries!r}")
     of_workflow = {name: given[name] for name in _OF_WORKFLOW if name in given}
     of_workflow["agent"] = given.get("agent_name")
-    workflow("validation", **of_workflow)
+    workflow("validation", **of_workflow)  # its constructor checks these options, and it is never entered
     for name in of_workflow.keys() & {"lease", "deadline", "confirm_within"}:
         _duration(given, name, "")
     is_chat = given.get("chat", False)
     if not isinstance(is_chat, bool):
         raise TypeError(f"chat must be True or False, not {is_chat!r}")
+    # The first choice is the default.
     overlaps = ("refuse", "allow") if is_chat or "keep_open" in given else ("allow", "refuse")
     return Settings(
         unclassified=Unclassified.parse(given.get("unclassified", "record")),

@@ -13,10 +13,11 @@ from amends.integrations.agents.calls import position
 from amends.integrations.agents.conversation.messages import join_turn
 from amends.integrations.agents.conversation.notices import Notice
 from amends.integrations.agents.conversation.open_tasks import OpenTasks
+from amends.integrations.agents.ending import Ending
 from amends.integrations.agents.errors import NotProtected, RolledBack, build_busy_error
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run
-from amends.integrations.agents.run.context import list_enclosing
+from amends.integrations.agents.run.context import find_position, list_enclosing
 from amends.integrations.agents.run.states import Request
 from amends.integrations.agents.subagents.foreign_agents import warn_of_foreign_agents
 from amends.integrations.agents.subagents.tools import AgentTools
@@ -148,19 +149,24 @@ class Protection:
         """
         return self._end_task(workflow_id, reason or "the application ended the task", succeeded=None, raises=False)
 
-    def _end_task(self, workflow_id: str, failure: str, **rule: Any) -> Run:
-        """Resume a paused task only to end it by `rule`. Without a `failure`, it must have been kept open."""
+    def _end_task(
+        self, workflow_id: str, failure: str, *, succeeded: Callable[[Ending], bool] | None, raises: bool
+    ) -> Run:
+        """Resume a paused task only to end it. Without a `failure`, it must have been kept open."""
         check_id(workflow_id)
         options = {**self._settings.of_workflow, "parent": None, "detached": True}
-        settings = replace(self._settings, keep_open=None, requires=(), of_workflow=options, **rule)
+        settings = replace(
+            self._settings, keep_open=None, requires=(), of_workflow=options, succeeded=succeeded, raises=raises
+        )
         runtime = recording_runtime(options.get("runtime"))
         paused_by = None
         if runtime is not None and runtime.settings.mode == "enforce":
             paused_by = OpenTasks(runtime, []).find_pause(workflow_id, must_be_kept=not failure)
         request = Request(resuming=True, workflow_id=workflow_id, paused_by=paused_by)
         run = Run(self, self._adapter, settings, self._toolbox, request)
+        expected = [RolledBack] if failure else []
         try:
-            with suppress(*[RolledBack] if failure else []), run:
+            with suppress(*expected), run:
                 run.give_up(failure)
         except AlreadyRunning:
             raise build_busy_error(workflow_id) from None
@@ -189,8 +195,9 @@ class Protection:
         Raises:
             NotProtected: There is none.
         """
-        run: Run | None = next((each.run for each in list_enclosing() if each.toolbox is self._toolbox), None)
-        if run is None:
+        # The copies from `for_child` share the toolbox, so it identifies the agent.
+        run = next((each.run for each in list_enclosing() if each.toolbox is self._toolbox), None)
+        if not isinstance(run, Run):
             raise NotProtected(
                 f"{self._adapter.name} called a tool outside a protected run, so the tool was not run. Invoke the "
                 "object that protect() returned, and use `contextvars.copy_context().run(...)` in your own threads."
@@ -212,10 +219,12 @@ def find_parent(adapter: type[Adapter]) -> Protection | None:
     There is none in another framework's run, and in a tool with declared side effects, whose own undo must cover all
     that it does.
     """
-    run, call = position.get() or (None, None)
-    if run is None or run.has_ended or not isinstance(run.adapter, adapter):
+    run, call = find_position()
+    if run is None or run.has_ended:
+        return None
+    if not isinstance(run.adapter, adapter):
         return None
     if call is not None and call.has_own_undo():
         return None
-    protection: Protection | None = run.protection
-    return protection
+    assert isinstance(run.protection, Protection)
+    return run.protection

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
-from typing import Any
 
 from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord, in_brackets
@@ -40,7 +39,7 @@ class Resolve:
     """Wait for unknown outcomes to be resolved."""
 
 
-RecoveryFlow = Generator[Retry | Resolve | ToolCall, Any, ToolInvocation | Answer]
+RecoveryFlow = Generator[Retry | Resolve | ToolCall, ToolInvocation, ToolInvocation | Answer]
 """Yields a `ToolCall` to have an alternative called. Returns the invocation whose result or error the model gets."""
 
 
@@ -68,8 +67,10 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
         failures = find_failures(last)
     if not retries and not others:
         return last
-    while find_failures(last) and last.refusal is None and tries <= retries:
-        if not last.is_repeatable:
+    while find_failures(last) and tries <= retries:
+        if last.refusal is not None:  # amends has rejected the call, so there is no tool error to retry
+            break
+        if not last.is_repeatable:  # a retry could duplicate the effect of an attempt whose outcome is unknown
             yield Resolve()
             if any(each.took_effect is None for each in failures):
                 break
@@ -85,10 +86,12 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
             return recorded
     if last.refusal is not None and tries == 1:  # an alternative must not bypass a check
         return last
-    what = f"{name} failed{f' {tries} times' if tries > 1 else ''}{in_brackets(failures[0].error)}"
+    how_often = f" {tries} times" if tries > 1 else ""
+    what = f"{name} failed{how_often}{in_brackets(failures[0].error)}"
     if any(each.took_effect is not False for each in failures):
         return Answer(note=f"{what}, and it may still have taken effect.", is_error=True)
-    return (yield from _try_alternatives(what, others if not any(each.succeeded for each in last.records) else []))
+    is_partly_done = any(each.succeeded for each in last.records)  # an alternative could do that part again
+    return (yield from _try_alternatives(what, [] if is_partly_done else others))
 
 
 def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
@@ -97,7 +100,8 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
         other: ToolInvocation = yield call
         if other.verdict is Verdict.CONTROL:
             return other
-        if other.verdict is Verdict.OK and other.refusal is None and not find_failures(other):
+        has_succeeded = other.verdict is Verdict.OK and other.refusal is None and not find_failures(other)
+        if has_succeeded:
             return answer_of_alternative(what, other)
         if any(each.took_effect is None for each in other.records):
             yield Resolve()

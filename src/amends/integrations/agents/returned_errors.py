@@ -64,9 +64,12 @@ class ReturnedErrors:
     def note_outcome(self, call: Call, started: StepEvent, outcome: StepEvent) -> None:
         """Apply the outcome of one of the run's attempts."""
         if outcome.status is StepStatus.SUCCEEDED:
-            if self.unsettled or self._rechecked or self._above:
+            may_affect_findings = self.unsettled or self._rechecked or self._above
+            if may_affect_findings:
                 self._note_write(started, outcome.written or started.written)
-        elif _can_compare(call, outcome) and started.captured and not self._handle.config.is_beside_0_5:
+        elif _can_compare(call, outcome) and started.captured:
+            if self._handle.config.is_beside_0_5:  # that release does not recheck a provisional finding
+                return
             self.unsettled[outcome.attempt] = _Unsettled(call, started, outcome, started.captured)
 
     def _note_write(self, write: StepEvent, written: bytes | None) -> None:
@@ -138,7 +141,9 @@ def _can_compare(call: Call, outcome: StepEvent) -> bool:
     contract = call.contract
     is_returned = outcome.status is StepStatus.UNKNOWN and outcome.error is not None and outcome.error.type in _RETURNED
     is_all_captured = contract.effect is Effect.REVERSIBLE and contract.restores == COMPARE and call.capture is not None
-    return is_returned and is_all_captured and contract.probe is None and contract.call.settle_ms <= PROMPT_MS
+    if not is_returned or not is_all_captured:
+        return False
+    return contract.probe is None and contract.call.settle_ms <= PROMPT_MS
 
 
 def _explains_change(write: StepEvent, refused: StepEvent, expected: bytes | None) -> bool:

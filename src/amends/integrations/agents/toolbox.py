@@ -23,9 +23,9 @@ from uuid import uuid4
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.declarations import declared_effect
 from amends.integrations.agents.delegation import find_delegates, is_from_framework
 from amends.integrations.agents.ending import INSTEAD
-from amends.integrations.agents.journal import declared_effect
 from amends.integrations.agents.options import Convert, Settings
 from amends.integrations.agents.subagents.tools import AgentTools, delegating_tool, is_stand_in
 from amends.schemas.contract import ALLOW, Contract, Effect
@@ -118,13 +118,16 @@ class Toolbox:
             self._add_inner(agent)
         self._warn_of_unclassified(self._all())
         named = {name for each in self._tools for name in self._ledger_names(each)}
-        if self._tools and (unknown := sorted(settings.tool_names() - named)):
+        unknown = sorted(settings.tool_names() - named) if self._tools else []
+        if unknown:
             logger.warning("the options of protect() name tools that the agent does not have: %s", ", ".join(unknown))
         self.build_gate()  # reports invalid checks now
 
     def _add_inner(self, agent: AgentTools) -> None:
-        if (caller := self._tools.get(agent.caller or "")) and declares_effects(caller.entry.contract):
-            self.stopped_callers += [caller.entry.name] if agent.needs_child and agent.functions else []
+        caller = self._tools.get(agent.caller or "")
+        if caller and declares_effects(caller.entry.contract):  # its own undo must cover the inner agent
+            if agent.needs_child and agent.functions:
+                self.stopped_callers.append(caller.entry.name)
             return
         self.add_gated(agent.gated)
         for name, function in agent.functions.items():
@@ -157,8 +160,11 @@ class Toolbox:
         known = self._tools.get(call.name)
         if known is not None and call.function is known.function:
             return known
-        if known is not None and call.function is None and not is_stand_in(known.function):
-            return known
+        if known is not None:
+            # A stand-in is no default, because a user's tool can have the name of a framework's own.
+            takes_default = call.function is None and not is_stand_in(known.function)
+            if takes_default:
+                return known
         # Two agents of one run may have different tools of one name, and some frameworks rebuild tools for each call.
         key = _key_of(call.name, call.function)
         if (found := self._namesakes.get(key)) is None:
@@ -166,7 +172,7 @@ class Toolbox:
             if known is None or is_stand_in(known.function):
                 self._warn_of_unclassified([found])
             if known is None or known.function is None:
-                self._tools = {**self._tools, call.name: found}
+                self._tools = {**self._tools, call.name: found}  # a copy, because another thread may be iterating
         return found
 
     def needs_hook(self, name: str) -> bool:
@@ -183,12 +189,20 @@ class Toolbox:
             rules = self._catalog.resolve(tool.name, None, tool.wrapper).tool.rules if is_named else tool.rules
         return rules
 
+    def _resolve_stand_in(self, name: str, schema: Any) -> ToolEntry:
+        """Return the entry of a framework's own tool, which has no effect unless a contract has its exact name."""
+        if name in self._catalog.locations:
+            entry = self._catalog.resolve(name, schema)
+            if entry.has_contract:
+                return entry
+        return _catalog_without_effects().resolve(name)
+
     def _resolve(self, name: str, function: Callable[..., Any] | None, schema: Any = None) -> KnownTool:
         schema = schema or self._schemas.get(name)
-        if not is_stand_in(function):
+        if is_stand_in(function):
+            entry = self._resolve_stand_in(name, schema)
+        else:
             entry = self._catalog.resolve(name, schema, function)
-        elif name not in self._catalog.locations or not (entry := self._catalog.resolve(name, schema)).has_contract:
-            entry = _catalog_without_effects().resolve(name)
         tools: tuple[Tool, ...] = (entry.tool,)
         is_open = not entry.decorated and (not entry.has_contract or entry.effect is Effect.NONE)
         delegates = find_delegates(function, self._agent_type) if is_open else []
@@ -284,16 +298,16 @@ class Toolbox:
 
     def alternative_calls(self, call: ToolCall, *, can_await: bool) -> Iterator[ToolCall]:
         """Yield the calls that amends can make in place of a failed one."""
-        for wanted, convert in (
-            self._declared_alternatives(call.name).items() if self._settings.try_alternatives else ()
-        ):
-            name = (
-                wanted
-                if wanted in self._tools
-                else next((n for n in self._tools if wanted in self._ledger_names(n)), "")
-            )
+        if not self._settings.try_alternatives:
+            return
+        for wanted, convert in self._declared_alternatives(call.name).items():
+            name = wanted
+            if wanted not in self._tools:  # it may be the name that a tool has in the ledger
+                name = next((each for each in self._tools if wanted in self._ledger_names(each)), "")
             other = self._tools.get(name)
-            if other is None or other.function is None or other.route is Route.BLOCKED or name in self._gated:
+            if other is None or other.function is None:
+                continue
+            if other.route is Route.BLOCKED or name in self._gated:  # a direct call would bypass that check
                 continue
             if is_stand_in(other.function):
                 continue
@@ -302,7 +316,8 @@ class Toolbox:
             except Exception as error:  # the model's arguments may be anything; its message may quote a secret
                 logger.warning("cannot convert the arguments of %s for %s: %s", call.name, name, type(error).__name__)
                 continue
-            if (can_await or not inspect.iscoroutinefunction(other.function)) and _fits(other, arguments):
+            is_callable_here = can_await or not inspect.iscoroutinefunction(other.function)
+            if is_callable_here and _fits(other, arguments):
                 yield ToolCall(name, arguments, f"{call.id or uuid4().hex}{INSTEAD}{name}", other.function)
 
     def _declared_alternatives(self, name: str) -> dict[str, Convert]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.approvals.requests import (
@@ -139,11 +138,9 @@ class HeldCalls:
     def find_unused_grants(self, made: Collection[str]) -> list[ApprovalRequest]:
         """Return the approved requests from before the resume that were neither declined nor `made`. Blocks."""
         own_id = self._handle.config.workflow_id
-        left = (
-            self._judge(request)
-            for step, request in self._recorded.items()
-            if step not in self._withdrawn and not (step.workflow_id == own_id and step.step_id in made)
-        )
+        unwithdrawn = (request for step, request in self._recorded.items() if step not in self._withdrawn)
+        unmade = (each for each in unwithdrawn if each.step.workflow_id != own_id or each.step.step_id not in made)
+        left = map(self._judge, unmade)
         return [request for request in left if request.state == "approved"]
 
     def _judge(self, request: RecordedRequest) -> ApprovalRequest:
@@ -176,7 +173,8 @@ class HeldCalls:
             ApprovalPending: It has been postponed.
         """
         is_other = id in self._fresh and self._asked[id] != _identify(asked)  # a later response reuses the id
-        if not is_other and (call := self.release(id)) is not None and id in self._postponed:
+        call = None if is_other else self.release(id)
+        if call is not None and id in self._postponed:
             self._postponed.discard(id)
             raise build_pending(self._handle.config.workflow_id, call.steps, has_waited=False)
         return not asked.id or asked.id not in self._declined
@@ -185,7 +183,8 @@ class HeldCalls:
         """Return the call of an earlier run that is about to be made again under these ids, if there is one."""
         call = self._inherited.get(id)
         is_same = call is not None and bool(own_id) and call.own_id == own_id
-        return call if is_same and id not in self._fresh and id not in self._postponed else None
+        is_resumed = is_same and id not in self._fresh and id not in self._postponed
+        return call if is_resumed else None
 
     def decline(self, id: str, *, is_replaced: bool = False) -> None:
         """Withdraw a call's requests and any grants, and roll back the child workflows that wait for them. Blocks.
@@ -210,18 +209,22 @@ class HeldCalls:
 
     def save(self) -> None:
         """Record which calls wait, for a process that waits for their decisions or resumes the run. Never waits."""
-        if (calls := self.calls()) or self._declined or self._has_list:
+        calls = self.calls()
+        needs_list = calls or self._declined or self._has_list  # even an empty list must replace an earlier one
+        if needs_list:
             save_notes(self._handle, lambda: [build_list(calls, self._declined)], is_last=True)
 
     def _may_be_open(self, step: HeldStep) -> bool:
         """Return whether a step's request can still lead to a call. A new one may not be in the status yet."""
         approvals = () if self._handle.status is None else self._handle.status.approvals
         state = next((each.state for each in approvals if each.step_id == step.step_id), None)
-        return state in (ApprovalState.REQUESTED, ApprovalState.GRANTED) or (not state and step not in self._recorded)
+        is_new = not state and step not in self._recorded
+        return is_new or state in (ApprovalState.REQUESTED, ApprovalState.GRANTED)
 
     def _withdraw(self, request: RecordedRequest) -> None:
         event = request.event
-        if not isinstance(write := self._ledger.write(build_withdrawal(event, clock.wall_ms())), Acknowledged):
+        write = self._ledger.write(build_withdrawal(event, clock.wall_ms()))
+        if not isinstance(write, Acknowledged):
             subject = f"withdrawal of the approval request for {event.tool_name}"
             raise not_written(subject, write, "REQUESTED", "The tool was not called.")
         # Otherwise an equal call could take the old request for its own.
@@ -239,5 +242,5 @@ def _identify(call: ToolCall | None) -> str:
     return "" if call is None else digest([call.name, dict(call.arguments)])
 
 
-def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, Any, None]:
+def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, object, None]:
     yield AwaitProcessed(offset, within_ms)

@@ -125,7 +125,9 @@ def judge_request(recorded: RecordedRequest, status: WorkflowEcho | StatusView |
     is_running = status.workflow_offset == event.workflow_offset and status.phase is Phase.RUNNING
     if published is not None and published.state == ApprovalState.REJECTED:
         return replace(request, state="rejected", by=published.by, reason=published.reason)
-    if published is None or not is_running or published.state == ApprovalState.USED or not published.until_ms:
+    if published is None or not is_running:
+        return replace(request, state="obsolete")
+    if published.state == ApprovalState.USED or not published.until_ms:  # the call was made or declined
         return replace(request, state="obsolete")
     if published.until_ms <= now_ms:
         return replace(request, state="expired")

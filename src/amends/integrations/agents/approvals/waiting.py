@@ -101,8 +101,10 @@ class _Watch:
 
     def __init__(self, workflow_id: str, within: Duration | None, runtime: Runtime | None) -> None:
         check_id(workflow_id)
-        within_ms = None if within is None else 0 if within == 0 else duration_ms(within)
-        self._until_ms = None if within_ms is None else clock.elapsed_ms() + within_ms
+        self._until_ms: int | None = None
+        if within is not None:
+            within_ms = 0 if within == 0 else duration_ms(within)  # a duration must be positive
+            self._until_ms = clock.elapsed_ms() + within_ms
         self._id = workflow_id
         self._runtime = recording_runtime(runtime)
         self._recorded: list[RecordedRequest] = []
@@ -139,7 +141,9 @@ class _Watch:
 
     def close(self) -> None:
         with self._lock:
-            following, self._following, self.is_closed = self._following, ExitStack(), True
+            following = self._following
+            self._following = ExitStack()
+            self.is_closed = True
         following.close()
         self.changed.announce()
 
@@ -155,15 +159,16 @@ class _Watch:
         return tuple(judge_request(each, self._statuses.get(each.step.workflow_id), now_ms) for each in self._recorded)
 
     def is_over(self) -> bool | None:
+        """Return True if the wait is over, and otherwise None, on which `SharedCondition` goes on waiting."""
         return self.is_closed or all(request.state != "pending" for request in self.requests()) or None
 
     def next_wait_ms(self) -> int:
         """Return how long to wait for the next change, which is not positive if the wait is over."""
         if self.is_over():
             return 0
-        return min(
-            _EXPIRY_CHECK_MS, _EXPIRY_CHECK_MS if self._until_ms is None else self._until_ms - clock.elapsed_ms()
-        )
+        if self._until_ms is None:
+            return _EXPIRY_CHECK_MS
+        return min(_EXPIRY_CHECK_MS, self._until_ms - clock.elapsed_ms())
 
     def wait(self) -> Requests:
         while (left_ms := self.next_wait_ms()) > 0:

@@ -50,8 +50,11 @@ class CallIds:
 
     def for_call(self, id: str, turn: str | None, branch: str = "") -> str:
         """Return the id under which to record a call of the response `turn`."""
-        if self._recorded and self._first_turns.setdefault(branch, turn) != turn and self._was_recorded(id):
-            self._claim(id, _UNKNOWN)
+        if self._recorded:
+            # Only the first response after a resume can be the one that recorded the id.
+            first_turn = self._first_turns.setdefault(branch, turn)
+            if turn != first_turn and self._was_recorded(id):
+                self._claim(id, _UNKNOWN)
         return self._claim(id, digest(turn))
 
     def for_child(self, call_id: str, number: int, tool: str, arguments: Mapping[str, Any]) -> str:
@@ -64,7 +67,8 @@ class CallIds:
         for id in (call_id, *(call_id[:end] for end in reversed(ends))):
             reused, _, claimant = id.rpartition("~")
             is_reuse = claimant.isalnum() and digest(reused) in self._owners
-            if (owner := self._owners.get(digest(id), claimant if is_reuse else None)) is not None:
+            owner = self._owners.get(digest(id), claimant if is_reuse else None)
+            if owner is not None:
                 return None if owner == _UNKNOWN else owner
         return None
 

@@ -29,7 +29,10 @@ class CallNames:
     def rename(self, call: ToolCall) -> ToolCall:
         """Return the call with an id that no other response of the workflow has used."""
         turn = _qualify(self.message, call.turn)
-        if not call.id or (own := self.ids.for_call(call.id, turn, call.branch)) == call.id:
+        if not call.id:
+            return call
+        own = self.ids.for_call(call.id, turn, call.branch)
+        if own == call.id:
             return call
         self.save()
         return dataclasses.replace(call, id=own)
@@ -37,7 +40,8 @@ class CallNames:
     def find_turn(self, call_id: str) -> str | None:
         """Return what identifies the response in which an earlier run made a step, or None if that is unknown."""
         owner = self.ids.find_owner(call_id)
-        return None if any(owner == digest(_qualify(each, None)) for each in range(self.message + 1)) else owner
+        is_unnamed_turn = any(owner == digest(_qualify(each, None)) for each in range(self.message + 1))
+        return None if is_unnamed_turn else owner
 
     def name_child(self, call: ToolCall, tool: KnownTool, number: int) -> str:
         """Return the last part of the id of a call's child workflow. No secret argument is a part of it."""

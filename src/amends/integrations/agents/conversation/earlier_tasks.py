@@ -26,7 +26,7 @@ from weakref import WeakValueDictionary
 
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
-from amends.integrations.agents.conversation.turns import REASON
+from amends.integrations.agents.conversation.turns import is_kept_open
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.identity import IdForm
 from amends.producers import Story
@@ -128,11 +128,12 @@ class EarlierTasks:
             LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
         """
         self._previous_id = previous_id
-        for status in () if form is None else self._ledger.recent_statuses(form.prefix):
-            if form is not None and form.matches(status.workflow_id) and not status.parent_workflow_id:
-                self._statuses[status.workflow_id] = status
-            elif status.parent_workflow_id:
-                self._children.append(status)
+        if form is not None:
+            for status in self._ledger.recent_statuses(form.prefix):
+                if form.matches(status.workflow_id) and not status.parent_workflow_id:
+                    self._statuses[status.workflow_id] = status
+                elif status.parent_workflow_id:
+                    self._children.append(status)
         if (own := self._statuses.get(self._id)) is not None:  # a resumed task has not seen those that began later
             self._overlapping.update(
                 id for id, it in self._statuses.items() if it and it.started_at_ms > own.started_at_ms
@@ -142,14 +143,19 @@ class EarlierTasks:
                 self._settle(id, None)
         self._overlapping.update(self._watched)
         # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
-        ended = (each for each in self._statuses.values() if each and (each.steps or each.phase is Phase.SUCCEEDED))
+        known = filter(None, self._statuses.values())
+        ended = (each for each in known if each.steps or each.phase is Phase.SUCCEEDED)
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
-        if latest is not None and latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone:
-            self._undone.append(latest.workflow_id)
+        if latest is not None:
+            is_unlisted_rollback = latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone
+            if is_unlisted_rollback:
+                self._undone.append(latest.workflow_id)
         others = (each for id, each in self._statuses.items() if each and id != self._id)
         last = max(others, key=lambda each: each.started_at_ms, default=None)
-        if last is not None and last.phase is Phase.RUNNING and PAUSED in last.attributes:
-            self._paused_id = last.workflow_id
+        if last is not None:
+            is_paused = last.phase is Phase.RUNNING and PAUSED in last.attributes
+            if is_paused:
+                self._paused_id = last.workflow_id
         return list(self._watched)
 
     def list_undone(self) -> dict[str, Story]:
@@ -193,7 +199,10 @@ class EarlierTasks:
 
     def warn_of_overlap(self) -> None:
         """Before an effect, warn once if another task of the thread is running."""
-        if not self._has_warned and (running := sorted(self._overlapping.intersection(self._watched))):
+        if self._has_warned:
+            return
+        running = sorted(self._overlapping.intersection(self._watched))
+        if running:
             self._has_warned = True
             logger.warning(
                 "workflow %r acts while the thread's task %r is running, and neither model sees the other's calls. To "
@@ -231,19 +240,25 @@ class EarlierTasks:
 
         Only the previous task's report is quoted. Another application may use the same thread id for other people.
         """
-        note = self._describe_tasks(previous_id)
+        previous = self._read_previous(previous_id)
+        is_previous_open = previous is not None and previous.phase is Phase.RUNNING
+        if is_previous_open and not self._undone:
+            return _PAUSED
+        note = self._describe_rollbacks(previous)
         # A framework that has saved nothing of a paused task names an older task, or none.
-        if self._paused_id is not None and self._paused_id not in self._watched and note != _PAUSED:
+        if self._paused_id is not None and self._paused_id not in self._watched:
             return f"{note} {_PAUSED}".lstrip()
         return note
 
-    def _describe_tasks(self, previous_id: str | None) -> str:
-        if previous_id is not None and previous_id != self._id and previous_id not in self._watched:
-            status = self._read_status(previous_id)
-            if status is not None and status.phase in TURNED_PHASES:
-                return f"The previous {_FAILED} {status.story}"
-            if status is not None and status.phase is Phase.RUNNING and not self._undone:
-                return _PAUSED
+    def _read_previous(self, id: str | None) -> WorkflowEcho | None:
+        """Return the status of the previous task, unless that is this task or is in the middle of a run."""
+        if id is None or id == self._id:
+            return None
+        return None if id in self._watched else self._read_status(id)
+
+    def _describe_rollbacks(self, previous: WorkflowEcho | None) -> str:
+        if previous is not None and previous.phase in TURNED_PHASES:
+            return f"The previous {_FAILED} {previous.story}"
         if not self._undone:
             return ""
         statuses = [status for id in self._undone if (status := self._statuses[id]) is not None]
@@ -264,12 +279,13 @@ class EarlierTasks:
             return
         status = self._read_status(id)
         has_overlapped = id in self._watched  # this message was sent before the user could see that pause
-        if self.ends_pauses and not has_overlapped and self._is_of_conversation(status) and self._end_pause(status):
+        may_end_pause = self.ends_pauses and not has_overlapped and self._is_of_conversation(status)
+        if may_end_pause and self._end_pause(status):
             self.ended_pauses.append(id)
             self._await_end_of_pause(id)
             status = self._statuses[id]
         state = judge_status(status)
-        if status is not None and status.attributes.get(PAUSED, "").startswith(REASON):
+        if status is not None and is_kept_open(status.attributes.get(PAUSED)):
             logger.warning(
                 "workflow %r is kept open, but the thread's next message began workflow %r instead, so the open task "
                 "will be rolled back when its pause expires. To continue a task, pass the conversation's stored state "
@@ -280,14 +296,16 @@ class EarlierTasks:
         overlaps = state is None or id in self._overlapping
         if state not in (TaskState.OVER, TaskState.LEFT_OPEN):
             state, events = self._wait_for(id, events)
-            if state is TaskState.OVER and (status := self._statuses[id]) and status.phase in TURNED_PHASES:
+            ended = self._statuses[id] if state is TaskState.OVER else None
+            if ended is not None and ended.phase in TURNED_PHASES:
                 self._undone.append(id)
         if state is TaskState.RUNNING:
             self._watched[id] = events
             return
         self._watched.pop(id, None)
         self.paused_calls.forget(id)
-        if (status := self._statuses[id]) is not None and not status.parent_workflow_id:
+        status = self._statuses[id]
+        if status is not None and not status.parent_workflow_id:
             if state is TaskState.LEFT_OPEN and PAUSED in status.attributes:
                 self.paused_calls.read(self._ledger, status, "paused", overlaps=overlaps)
             elif overlaps and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):  # this run's model has not seen it
@@ -309,7 +327,9 @@ class EarlierTasks:
         if status is None or PAUSED not in status.attributes:
             return False
         events = TaskEvents(status.workflow_offset)
-        if not self._read_events(status, events) or events.pause_reason is None or events.is_kept:
+        if not self._read_events(status, events):
+            return False
+        if events.pause_reason is None or events.is_kept:
             return False
         waiting = (ApprovalState.REQUESTED, ApprovalState.GRANTED)
         self.has_withdrawn_request |= any(each.state in waiting for each in status.approvals)
@@ -325,7 +345,9 @@ class EarlierTasks:
         until_ms = clock.elapsed_ms() + self._within_ms
         while True:
             status = self._statuses[id] = self._ledger.last_status(id)
-            if status is None or paused is None or status.owner != paused.owner:
+            if status is None or paused is None:
+                return
+            if status.owner != paused.owner:  # another run has resumed it
                 return
             if PAUSED not in status.attributes and status.phase is not Phase.FINISHING:
                 return
@@ -434,6 +456,7 @@ def _remember(thread: str | None, id: str) -> None:
     if not thread:
         return
     with _lock:
+        # Inserting the thread again puts it last, so that the least recently used thread is evicted.
         tasks = _unfinished.pop(thread, deque(maxlen=TASKS_PER_THREAD_MAX))
         _unfinished[thread] = tasks
         if id not in tasks:
@@ -443,8 +466,11 @@ def _remember(thread: str | None, id: str) -> None:
 
 
 def _forget(thread: str | None, id: str) -> None:
+    if not thread:
+        return
     with _lock:
-        if thread and id in (tasks := _unfinished.get(thread, deque())):
+        tasks = _unfinished.get(thread, deque())
+        if id in tasks:
             tasks.remove(id)
             if not tasks:
                 del _unfinished[thread]

@@ -28,7 +28,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 from amends.integrations.agents.conversation.notices import Notice, join_notices
-from amends.integrations.agents.conversation.turns import REASON
+from amends.integrations.agents.conversation.turns import is_kept_open
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
 from amends.producers import Story
 from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, build_workflow_story
@@ -121,9 +121,10 @@ def find_next_task(
     Raises:
         AmendsError: An earlier try stands in the way, as in the table above.
     """
-    tasks = name_tasks(message)
-    while (status := ledger.last_status(id := name(task := next(tasks)))) is not None:
-        if status.attributes.get(PAUSED, "").startswith(REASON):
+    for task in name_tasks(message):
+        id = name(task)
+        status = ledger.last_status(id)
+        if status is None or is_kept_open(status.attributes.get(PAUSED)):
             break
         if may_regenerate and status.phase is Phase.SUCCEEDED:
             with suppress(HistoryGone):

@@ -28,7 +28,9 @@ def save_notes(handle: WorkflowHandle | None, build: Callable[[], Iterable[Note]
         return
     config = handle.config
     status = handle.status
-    if status is None or status.phase is not Phase.RUNNING or handle.find_takeover():
+    if status is None or status.phase is not Phase.RUNNING:
+        return
+    if handle.find_takeover():  # another run owns the workflow now
         return
     for note in build():
         beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, clock.wall_ms(), instance=config.instance)

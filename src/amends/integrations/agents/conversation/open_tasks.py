@@ -69,11 +69,9 @@ class OpenTasks:
         recent = self._ledger.recent_statuses(form.prefix, however_many=is_only_source)
         statuses = {status.workflow_id: status for status in recent}
         local = (self._ledger.last_status(id) for id in list_unfinished(thread) if id not in statuses)
-        return {
-            status.workflow_id: form.find_task(status.workflow_id)
-            for status in reversed([*filter(None, local), *statuses.values()])
-            if status.phase is Phase.RUNNING and status.agent_id == agent and form.matches(status.workflow_id)
-        }
+        found = reversed([*filter(None, local), *statuses.values()])
+        open_ids = (each.workflow_id for each in found if each.phase is Phase.RUNNING and each.agent_id == agent)
+        return {id: form.find_task(id) for id in open_ids if form.matches(id)}
 
     def find_kept(self, tasks: Mapping[str, str], message: str, form: IdForm | None) -> KeptTask | None:
         """Return the first of these workflows that is kept open.
@@ -83,10 +81,13 @@ class OpenTasks:
             EarlierTaskOpen: Another message has claimed it.
             LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
         """
+        # A task that has succeeded cannot be continued, but it may have answered this message.
         phases = (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED) if message else (Phase.RUNNING,)
         others = () if form is None or not message else self._list_continued(form, tasks)
         for status in itertools.chain(others, map(self._ledger.last_status, tasks)):
-            if status is None or status.phase not in phases or status.parent_workflow_id:
+            if status is None:
+                continue
+            if status.phase not in phases or status.parent_workflow_id:
                 continue
             try:
                 events = self._read(status, TaskEvents(status.workflow_offset))
@@ -94,16 +95,19 @@ class OpenTasks:
                 continue
             if message in events.answered:
                 raise build_answered_error(status.workflow_id, "message")
-            is_open = (id := status.workflow_id) in tasks and status.phase is Phase.RUNNING
-            if is_open and events.is_kept:
+            id = status.workflow_id
+            if id not in tasks or status.phase is not Phase.RUNNING:
+                continue
+            if events.is_kept:
                 return KeptTask(id, tasks[id], self._name_pause(status, events, must_be_kept=True))
-            if is_open and not status.vacant_since_ms and events.judge() in (TaskState.RUNNING, TaskState.SILENT):
+            if not status.vacant_since_ms and events.judge() in (TaskState.RUNNING, TaskState.SILENT):
                 self._running.append(id)
         return None
 
     def _list_continued(self, form: IdForm, known: Container[str]) -> list[WorkflowEcho]:
         recent = self._ledger.recent_statuses(form.prefix)
-        return [it for it in recent if it.resumptions and form.matches(it.workflow_id) and it.workflow_id not in known]
+        continued = (each for each in recent if each.resumptions and form.matches(each.workflow_id))
+        return [each for each in continued if each.workflow_id not in known]
 
     def find_pause(self, id: str, *, must_be_kept: bool) -> str:
         """Name the pause of a task that the application ends. One that has failed is left for the resume to report.
@@ -150,8 +154,10 @@ class OpenTasks:
                 timestamp_ms=clock.wall_ms(),
                 attributes=Note(continued_by=claim, only_if_kept=must_be_kept).to_attributes(),
             )
-            if not isinstance(write := self._ledger.write(event), Acknowledged):
+            write = self._ledger.write(event)
+            if not isinstance(write, Acknowledged):
                 raise not_written(f"claim to the open task {id!r}", write, "HEARTBEAT", "The task is still open.")
+            # Every process reads the claims in the ledger's order, so they all find the same winner.
             if self._read(status, events).claim != claim:
                 raise build_busy_error(id)
         return events.owner

@@ -86,9 +86,13 @@ class PausedCalls:
                         started[event.attempt] = event
                     elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
                         started.pop(event.attempt, None)
-                elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
+                elif isinstance(event, WorkflowEvent):
+                    id = event.child_workflow_id
+                    if not id or id in seen:
+                        continue
                     seen.add(id)
-                    if (child := ledger.last_status(id)) is not None and child.phase not in TURNED_PHASES:
+                    child = ledger.last_status(id)
+                    if child is not None and child.phase not in TURNED_PHASES:
                         statuses.append(child)
             for step in started.values():
                 with suppress(UnreadablePayload):
@@ -109,6 +113,7 @@ class PausedCalls:
         if not (self._calls or self.how_to_name):
             return None
         earlier = [each for calls in list(self._calls.values()) for each in calls]
+        # The earlier calls come from the ledger, so this one is compared in the form that it would have there.
         arguments = decode_payload(encode_payload(dict(call.arguments)))
         contract = tool.contract
         visible = arguments.keys() - set(tool.shape.secrets)
@@ -116,6 +121,7 @@ class PausedCalls:
         for each in earlier if is_once else ():
             if each.overlaps and each.has(tool.name, arguments, visible):
                 return _build_duplicate_error(each)
+        # A finished task has no rollback ahead that could revert this call.
         earlier = [each for each in earlier if each.progress != "finished"]
         names = _find_target_names(contract, visible)
         for each in earlier:
@@ -123,7 +129,9 @@ class PausedCalls:
                 return _build_error(each)
         for each in earlier if tool.contract.effect is not Effect.NONE else ():
             is_on_target = each.target and all(value in arguments.values() for value in each.target)
-            if each.tool != tool.name and is_on_target and (key := (each.task, tool.name)) not in self._reported:
+            may_be_reverted = each.tool != tool.name and is_on_target
+            key = (each.task, tool.name)
+            if may_be_reverted and key not in self._reported:
                 self._reported.add(key)
                 logger.warning(
                     "%s acts on the same target as a call of %s in the thread's unfinished task %r. If that task is "
@@ -202,4 +210,4 @@ def _find_target_names(contract: Contract, names: set[str]) -> set[str] | None:
     if any(path[:1] == ("output",) for path in paths):
         return None
     used = {"".join(path[1:2]) for path in paths if path[:1] == ("input",)}
-    return names if not used or "" in used else used & names
+    return names if not used or "" in used else used & names  # "" means that the undo reads the whole input

@@ -133,8 +133,10 @@ class TaskEvents:
 
     def _add_claim(self, note: Note, at_ms: int) -> None:
         is_claimable = self.is_kept if note.only_if_kept else self.pause_reason is not None
-        if is_claimable and (not self.claim or at_ms - self._claimed_at_ms > CLAIM_LASTS_MS):
-            self.turn += not self.claim
+        is_unclaimed = not self.claim or at_ms - self._claimed_at_ms > CLAIM_LASTS_MS
+        if is_claimable and is_unclaimed:
+            if not self.claim:  # a claim that has lapsed has already counted this turn
+                self.turn += 1
             self.claim = note.continued_by
             self._claimed_at_ms = at_ms
 
@@ -142,10 +144,12 @@ class TaskEvents:
         """Return the state of the task, whose status record shows it as running."""
         last = self._last
         failed_by = self._policy.failed_by
-        if last is None or not self._is_task or FailedBy.SILENCE not in failed_by:
+        fails_with_lease = self._is_task and FailedBy.SILENCE in failed_by
+        if last is None or not fails_with_lease:
             return TaskState.LEFT_OPEN
         if last.status is WorkflowStatus.FAILED:
             return TaskState.ROLLING_BACK if FailedBy.ERROR in failed_by else TaskState.SILENT
+        # A run that leaves its task open on purpose sets another lease.
         if PAUSED in last.attributes or last.lease_ms != self._lease_ms:
             return TaskState.LEFT_OPEN
         if last.error is not None:  # if a reported failure does not count, only the lease can end the task

@@ -8,7 +8,15 @@ from amends.integrations.agents.ending import Ending, why_failed
 from amends.tools.errors import AmendsError
 
 REASON = "kept open for the next message"
-"""Begins the reason for such a pause."""
+"""Begins the reason for such a pause. Released versions recognise the pause by these words, so they must not change."""
+
+
+def is_kept_open(pause_reason: str | None) -> bool:
+    """Return whether a stored pause waits for the thread's next message, and not at an interrupt.
+
+    A status record tells the two apart only by the reason. No other code may test its wording.
+    """
+    return pause_reason is not None and pause_reason.startswith(REASON)
 
 
 def name_pause(turn: int, response: str | None) -> str:

@@ -104,7 +104,8 @@ async def _send(request: Request) -> Any:
     # A worker task or thread may have no context, or that of an earlier tool call.
     awaiting = [] if invocation in _running else [each for each in _running.copy() if _is_source(request, each)]
     is_lost = bool(awaiting) and (handle is None or invocation is not None)
-    if not is_lost and not (handle.is_enforced if handle is not None else _running):
+    may_need_record = handle.is_enforced if handle is not None else bool(_running)
+    if not is_lost and not may_need_record:
         return await request.send()
 
     from amends.integrations.agents.mcp_calls import recording  # only agents that use MCP load the signing code
@@ -123,7 +124,7 @@ async def _send(request: Request) -> Any:
             f"{request.tool} was not called, because its MCP client sent it from a task or thread that is not part of "
             "the tool call, so a rollback would miss it. Send it with `contextvars.copy_context().run(...)`."
         )
-        if len(awaiting) == 1:
+        if len(awaiting) == 1:  # with several candidates, the wrong run could be stopped
             awaiting[0].stop(error)
         raise error
     if handle is None:

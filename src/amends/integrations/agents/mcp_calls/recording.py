@@ -12,9 +12,9 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from amends.integrations.agents.declarations import CALLED_AS, declared_effect
 from amends.integrations.agents.errors import ErrorText, NotProtected, NotRun, ToolError
 from amends.integrations.agents.invocation import ToolInvocation
-from amends.integrations.agents.journal import CALLED_AS, declared_effect
 from amends.integrations.agents.mcp_calls import handshake
 from amends.integrations.agents.mcp_calls.handshake import PREFIX, Plan, Report, Status
 from amends.integrations.agents.mcp_calls.request import Request
@@ -57,7 +57,9 @@ async def ask_for_plan(request: Request, ask: str) -> tuple[Any, Mapping[str, An
         return await request.send({handshake.ASK: ask}), None
     except Exception as error:
         code, data = _read_error(error)
-        if code != handshake.PLANNED or not isinstance(data, Mapping) or "undoes_on_disconnect" not in data:
+        if code != handshake.PLANNED or not isinstance(data, Mapping):
+            raise
+        if "undoes_on_disconnect" not in data:  # another server may use the same error code
             raise
         return None, data
 
@@ -111,9 +113,10 @@ class ProxiedCall:
             server.latest = {*earlier, *(server.latest or ())}
         # A client that starts a proxy for each call has no other lock between a capture and its call.
         # SQL calls take turns too, so that they commit in the order of their steps.
-        async with (
-            _take_turn(server) if contract.captures or plan.step_input else contextlib.nullcontext(False) as has_waited
-        ):
+        takes_turns = contract.captures or plan.step_input
+        turn = _take_turn(server) if takes_turns else contextlib.nullcontext(False)
+        async with turn as has_waited:
+            # The calls that went first may have changed the before-image.
             plan = await self._plan_again() if has_waited else plan
             for _ in range(_TRIES_MAX):
                 if await self._record(plan, server) is not Status.STALE:
@@ -144,12 +147,15 @@ class ProxiedCall:
         Raises:
             NotProtected: The call would then be made without the approval that the proxy's contract asks for.
         """
-        if contract.effect is Effect.NONE or (self._invocation is not None and self._invocation.is_withdrawn):
+        is_withdrawn = self._invocation is not None and self._invocation.is_withdrawn
+        if contract.effect is Effect.NONE or is_withdrawn:
             return False
         is_open = self._invocation is not None and self._is_models_tool and self._invocation.running
-        if is_open and declared_effect(contract) is Effect.UNCLASSIFIED and contract.approval_ms is None:
+        adds_nothing = is_open and declared_effect(contract) is Effect.UNCLASSIFIED and contract.approval_ms is None
+        if adds_nothing:
             return True
-        issued = await (caller := Caller()).issue_async(contract.tool_name)
+        caller = Caller()
+        issued = await caller.issue_async(contract.tool_name)
         if issued is None or not issued[0].caller_undoes:
             return False
         if contract.approval_ms is not None and not caller.is_approved():  # a step of its own would be undone twice
@@ -212,20 +218,22 @@ class ProxiedCall:
         if invocation is not None and not invocation.may_wait:
             call = replace(call, approval_within_ms=0)  # the run pauses instead
         # A server's tools can reach one resource under several names, so its steps are undone in reverse order.
-        follow(step, self, after=(after := tuple(sorted(server.latest))), approval_within_ms=call.approval_within_ms)
+        after = tuple(sorted(server.latest))
+        follow(step, self, after=after, approval_within_ms=call.approval_within_ms)
         status = Status.UNKNOWN
         try:
             async with step:
                 report = self._replay(step, call) if step.recorded else await self._forward(plan)
                 status = report.status
                 self._apply(report, step)
-        except (NotRun, ToolError):
+        except (NotRun, ToolError):  # `_apply` raises these only for the step to record
             pass
         except AmendsError as error:
             if invocation is not None:
                 invocation.not_made(call, self._handle, error)
             raise
-        if status is Status.SUCCEEDED and not step.recorded and self._started is not None:
+        is_new_success = status is Status.SUCCEEDED and not step.recorded
+        if is_new_success and self._started is not None:
             with server.lock:
                 server.latest = server.latest.difference(after) | {self._started.step_id}
         return status

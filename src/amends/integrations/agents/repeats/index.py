@@ -10,6 +10,7 @@ from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.journal import Journal
 from amends.integrations.agents.repeats.other_agents import DoneCall, Repeats
+from amends.integrations.agents.repeats.own_calls import Changes
 from amends.integrations.agents.returned_errors import ReturnedErrors
 from amends.integrations.agents.toolbox import KnownTool
 from amends.producers.extension import WorkflowHandle
@@ -34,7 +35,8 @@ class CallIndex:
     def __init__(
         self, workflow_id: str, handle: WorkflowHandle | None, parent: CallIndex | None, shared: CallIndex | None
     ) -> None:
-        self.journal = Journal()
+        self._changes = Changes()
+        self.journal = Journal(self._changes)
         self.of_task: Repeats = Repeats(workflow_id, None if shared is None else shared.of_task)
         self._handle = handle
         self._parent = parent
@@ -52,10 +54,13 @@ class CallIndex:
         assert self._handle is not None
         contract = call.contract
         id = call.tool_call_id
+        if not id:
+            return call
         own = None
-        if id and contract.captures and contract.duplicates == RESULT:
+        if contract.captures and contract.duplicates == RESULT:
             own = _name_rewrite(self.journal.calls(), id, self._handle.digest(call))
-        if own is None and id and self.journal.has_error_text and contract.duplicates != REFUSE:
+        may_be_retry = self.journal.has_error_text and contract.duplicates != REFUSE
+        if own is None and may_be_retry:
             digest = self._handle.digest(call)
             own = _name_retry(self.journal.calls(), id, digest, turn) if is_unresolvable(contract) else None
         return call if own is None else replace(call, call_id=own, tool_call_id=None)
@@ -64,10 +69,12 @@ class CallIndex:
         """Return the flow of a call. `proceed` also receives why a recorded result may be out of date, or ""."""
         contract = call.contract
         handle = self._handle
-        changes = self.journal.changes
+        changes = self._changes
         may_repeat = call.tool_call_id and call.call_id is None and contract.duplicates != ALLOW
         is_known = may_repeat and not contract.repeatable and changes.has_tool(contract.tool_name)
-        if not is_known or handle is None or not handle.is_enforced:
+        if not is_known:
+            return proceed(call, "")
+        if handle is None or not handle.is_enforced:
             return proceed(call, "")
 
         def check() -> CallFlow:
@@ -85,7 +92,8 @@ class CallIndex:
     def hand_over(self, *, is_parent_running: bool) -> None:
         """Note that this run has succeeded, so that its calls now belong to the run above it."""
         self._tell_ancestors(has_succeeded=True)
-        if not is_parent_running or (above := self._parent or self._shared) is None:
+        above = self._parent or self._shared
+        if not is_parent_running or above is None:
             return
         if self._parent is not None:
             above.of_task.compare_child(self.of_task)
@@ -97,11 +105,13 @@ class CallIndex:
         save_notes(self._handle, self.of_task.take_unsaved, is_last=is_last)
 
     def _tell_ancestors(self, *, has_succeeded: bool) -> None:
-        for attempt in self.journal.changes.take_unreported(again=has_succeeded):
+        for attempt in self._changes.take_unreported(again=has_succeeded):
             above = self._parent
             while above is not None:
                 is_kept = attempt.contract.undo is None or (has_succeeded and above is self._parent)
-                save_notes(above._handle, list(above.journal.changes.apply(attempt, is_kept=is_kept)).copy)
+                # The changes are applied here, because `save_notes` does not always call its function.
+                notes = list(above._changes.apply(attempt, is_kept=is_kept))
+                save_notes(above._handle, notes.copy)
                 above = above._parent
 
 
@@ -125,7 +135,8 @@ def _name_rewrite(every: Sequence[CallRecord], tool_call_id: str, digest: str) -
     last = equal[-1]
     if not last.succeeded:  # a retry of a rewrite must not match the first write
         return last._call_id if last._call_id.endswith(f"#{digest}") else None
-    return own if any(call._began > last._began and call.took_effect is not False for call in calls) else None
+    has_later_write = any(call._began > last._began and call.took_effect is not False for call in calls)
+    return own if has_later_write else None
 
 
 def _name_retry(calls: Sequence[CallRecord], tool_call_id: str, digest: str, turn: str | None) -> str | None:
@@ -139,7 +150,10 @@ def _name_retry(calls: Sequence[CallRecord], tool_call_id: str, digest: str, tur
     if any(call._call_id == own for call in equal):
         return own
     tries = [call for call in equal if call._is_error_text and call.took_effect is None]
-    if any(call._call_id == tool_call_id or (turn is not None and call._turn == turn) for call in tries):
-        return None  # the model has not read that error
+    for call in tries:
+        is_same_response = turn is not None and call._turn == turn
+        if call._call_id == tool_call_id or is_same_response:
+            return None  # the model has not read that error
     steps = {call._step_id for call in tries}
-    return own if steps and all(call._step_id in steps or call.took_effect is False for call in equal) else None
+    has_only_errors = steps and all(call._step_id in steps or call.took_effect is False for call in equal)
+    return own if has_only_errors else None

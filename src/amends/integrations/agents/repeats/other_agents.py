@@ -85,7 +85,10 @@ class Repeats:
         key = _build_key(call.arguments, _find_secrets(tool))
         equal = [each for each in seen if _is_equal(each, call.arguments, key)]
         equal = [each for each in equal if all(one.succeeded for one in each.records)]
-        if not equal or (last := equal[-1]).maker == self._id:
+        if not equal:
+            return None
+        last = equal[-1]
+        if last.maker == self._id:  # the workflow recognises its own repeats
             return None
         if not (last.is_in_doubt or last.is_vague):
             return last
@@ -109,9 +112,15 @@ class Repeats:
         is_undoing = not names.isdisjoint(self._undoing)
         is_undoable = not names.isdisjoint(self._undoable)
         overwrites = any(each.captures for each in contracts)
-        for each in tuple(self._calls) if is_undoing or is_undoable or overwrites else ():
-            is_opposite = (is_undoing and each.tool in self._undoable) or (is_undoable and each.tool in self._undoing)
-            if not each.is_in_doubt and (is_opposite or (overwrites and each.overwrites)):
+        may_revert = is_undoing or is_undoable or overwrites
+        if not may_revert:
+            return
+        for each in tuple(self._calls):
+            may_undo = is_undoing and each.tool in self._undoable
+            may_redo = is_undoable and each.tool in self._undoing
+            may_overwrite = overwrites and each.overwrites
+            may_be_reverted = may_undo or may_redo or may_overwrite
+            if may_be_reverted and not each.is_in_doubt:
                 each.is_in_doubt = True
                 each.is_saved = False
 
@@ -139,7 +148,8 @@ class Repeats:
 
     def _warn_if_made_twice(self, new: DoneCall) -> None:
         for old in self._list_held():
-            if old.tool == new.tool and old.maker != new.maker and _is_equal(old, new.arguments, new.find_key()):
+            is_same_tool_elsewhere = old.tool == new.tool and old.maker != new.maker
+            if is_same_tool_elsewhere and _is_equal(old, new.arguments, new.find_key()):
                 logger.warning(
                     "workflows %r and %r of one task have both called %s with the same arguments, so it has run twice. "
                     "Sub-agents that run at the same time or have their own `protect` do not see each other's calls. "
@@ -163,7 +173,8 @@ class Repeats:
         entries = []
         for calls in (self._calls, self._unshared):
             for each in tuple(calls):
-                if each.holder == self._id and not each.is_saved and all(one.succeeded for one in each.records):
+                needs_saving = each.holder == self._id and not each.is_saved
+                if needs_saving and all(one.succeeded for one in each.records):
                     each.is_saved = True
                     flags = each.is_in_doubt, self._is_vague(each), calls is self._unshared
                     entries.append(SavedCall(each.tool, each.find_key(), each.maker, *flags))
@@ -173,14 +184,18 @@ class Repeats:
     def _is_vague(self, call: DoneCall) -> bool:
         arguments = call.arguments or {}
         is_fragile = call.overwrites or call.tool in self._undoable or call.tool in self._undoing
-        return call.is_vague or is_fragile or not call.secrets.isdisjoint(arguments) or not _is_json(arguments)
+        if call.is_vague or is_fragile:
+            return True
+        # The key leaves out secrets and only approximates other objects, so different calls could share it.
+        return not call.secrets.isdisjoint(arguments) or not _is_json(arguments)
 
     def load(self, history: Iterable[object]) -> None:
         """Learn the calls that earlier processes have saved. A call's last entry replaces its earlier ones."""
         entries: dict[tuple[str, str, str], SavedCall] = {}
         for saved in (each for note in read_notes(history) for each in note.calls_done):
-            entries.pop(saved[:3], None)
-            entries[saved[:3]] = saved
+            identity = (saved.tool, saved.key, saved.maker)
+            entries.pop(identity, None)  # the call takes the position of its last entry
+            entries[identity] = saved
         for tool, key, maker, is_in_doubt, is_vague, is_unshared in entries.values():
             call = DoneCall(tool, maker, self._id, key=key, is_in_doubt=is_in_doubt, is_vague=is_vague, is_saved=True)
             (self._unshared if is_unshared else self._calls).append(call)
@@ -201,7 +216,10 @@ def _build_key(arguments: Mapping[str, Any], secrets: frozenset[str]) -> str:
 
 def _is_equal(done: DoneCall, arguments: Mapping[str, Any] | None, key: str) -> bool:
     try:
-        return done.find_key() == key and (done.arguments is None or arguments is None or done.arguments == arguments)
+        if done.find_key() != key:
+            return False
+        has_only_key = done.arguments is None or arguments is None
+        return has_only_key or done.arguments == arguments
     except Exception:  # an argument that a framework has converted can define any comparison
         return False
 

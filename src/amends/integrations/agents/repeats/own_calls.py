@@ -6,7 +6,7 @@ has overwritten or undone, and a capture shows what anyone else has written. An 
 - A sub-agent has undone the earlier call with the undo's `agent_tool`, or has redone what the earlier call undid.
 - The tool sets a value that does not depend on the old one, and its capture now reads another value.
 - The tool is reversible, a sub-agent has since made a write with a before-image, and the capture does not read the
-  value that the earlier call wrote. A single agent has the same rule (`Journal.id_of_rewrite`).
+  value that the earlier call wrote. A single agent has the same rule (`CallIndex.identify`).
 
 Otherwise it does not run, because it may be a charge. If the result may be out of date, the model is told so.
 """
@@ -26,6 +26,7 @@ from amends.schemas.payload.placeholders import UnreadablePayload
 from amends.schemas.rules.data_flow import deciding, newly_made, target_of, values_in
 from amends.tools.arguments.expressions import paths_read
 
+# These codes are stored in `Note.change`.
 _OVERWRITTEN = "overwritten"
 _UNDONE = "undone"
 _IN_DOUBT = "in doubt"
@@ -56,7 +57,9 @@ class Attempt:
         """Return whether `other` calls the `agent_tool` of this call's undo on its whole target."""
         undo = self.contract.undo
         outcome = self.outcome
-        if undo is None or outcome is None or undo.agent_tool != other.contract.tool_name:
+        if undo is None or outcome is None:
+            return False
+        if undo.agent_tool != other.contract.tool_name:
             return False
         arguments = outcome.undo_arguments or self.started.undo_arguments or b"{}"
         target = target_of(arguments, undo.arguments, newly_made(outcome.makes, self.started.uses))
@@ -76,7 +79,8 @@ class Changes:
 
     def end(self, event: StepEvent) -> None:
         """Apply the outcome of an attempt."""
-        if (attempt := self._attempts.get(event.attempt)) is not None and not attempt.succeeded:
+        attempt = self._attempts.get(event.attempt)
+        if attempt is not None and not attempt.succeeded:
             attempt.outcome = event
             attempt.is_reported = False
 
@@ -91,10 +95,12 @@ class Changes:
 
     def take_unreported(self, *, again: bool) -> list[Attempt]:
         """Return the new attempts that may have had an effect and, with `again`, the earlier ones that have an undo."""
-        attempts = tuple(self._attempts.values())
-        found = [each for each in attempts if not each.is_reported or (again and each.contract.undo is not None)]
-        for each in found:
-            each.is_reported = True
+        found = []
+        for each in tuple(self._attempts.values()):
+            is_due_again = again and each.contract.undo is not None
+            if not each.is_reported or is_due_again:
+                each.is_reported = True
+                found.append(each)
         return [each for each in found if each.outcome is None or each.outcome.status is not StepStatus.FAILED]
 
     def apply(self, other: Attempt, *, is_kept: bool) -> Iterator[Note]:
@@ -110,7 +116,9 @@ class Changes:
             before = self._changes.get(each.started.step_id)
             if each.started.timestamp_ms > other.started.timestamp_ms:
                 continue
-            if is_kept and other.succeeded and (each.is_undone_by(other) or other.is_undone_by(each)):
+            is_in_effect = is_kept and other.succeeded
+            cancels_out = is_in_effect and (each.is_undone_by(other) or other.is_undone_by(each))
+            if cancels_out:
                 change = _UNDONE
             elif before == _UNDONE:
                 change = _IN_DOUBT if each.started.call_digest == other.started.call_digest else before
@@ -154,7 +162,9 @@ class Changes:
             if holds:
                 return call, ""
             is_overwritten = change == _OVERWRITTEN and contract.effect is terms.Effect.REVERSIBLE
-            if is_overwritten or (_sets_value(contract) and (holds is False or change == _OVERWRITTEN)):
+            may_have_changed = holds is False or change == _OVERWRITTEN
+            must_write_again = is_overwritten or (_sets_value(contract) and may_have_changed)
+            if must_write_again:
                 return _with_id(call, own), ""
             if holds is False:
                 return call, "the value that it wrote has changed since"

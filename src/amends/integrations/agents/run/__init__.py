@@ -272,7 +272,8 @@ class Run:
             with suppress(AmendsError):  # it has stopped the run, so the call raises it
                 await mode.blocking(approvals.decline, run, id, is_replaced=True)
         may_be_unsettled = run.children.stopped or (run.earlier is not None and run.earlier.has_running)
-        if may_be_unsettled and self._may_have_effects(call) and run.has_unsettled(call.id):
+        must_settle = may_be_unsettled and self._may_have_effects(call) and run.has_unsettled(call.id)
+        if must_settle:  # a late rollback could revert this call
             await mode.blocking(run.settle)
         try:
             return approvals.check_waiting(run, id, call) or await run.open_calls().make(mode, call, invoke)
@@ -404,7 +405,8 @@ class Run:
         outer = self._context.outer
         call = self._context.outer_call
         is_resumable = outer is not None and not outer.would_restart and isinstance(outer.adapter, type(run.adapter))
-        if is_resumable and run.is_child and call is not None:
+        continues_with_parent = is_resumable and run.is_child
+        if continues_with_parent and call is not None:
             self._reports.is_checkpointed = True
             run.open_calls().parent_pauses = not call.may_wait
 
@@ -459,7 +461,10 @@ class Run:
         True, "yes" or "approve" leaves the call to the operator's decision, and False, "no" or "reject" declines it.
         After None or any other answer, the call pauses the run again.
         """
-        if (held := self._context.held) is None or self._context.is_in_tool or id not in self.waiting_calls:
+        held = self._context.held
+        if held is None or self._context.is_in_tool:
+            return
+        if id not in self.waiting_calls:
             return
         continues = parse_answer(answer)
         if continues is False:

@@ -84,11 +84,9 @@ def check_waiting(run: RunContext, id: str, call: ToolCall) -> Answer | None:
     if (held := run.held) is None:
         return None
     # A wrapper or a delegating tool would run again, only to reach a request that is pending.
-    if (
-        call.can_pause
-        and held.is_undecided(id, call.id or "")
-        and not (waits_in_place(run) or needs_approval(run, call))
-    ):
+    is_undecided = call.can_pause and held.is_undecided(id, call.id or "")
+    would_run_in_vain = is_undecided and not waits_in_place(run) and not needs_approval(run, call)
+    if would_run_in_vain:
         held.postpone(id)
     if run.stopped is not None or held.admit(id, call):
         return None
@@ -113,7 +111,9 @@ def drop_unmade_calls(run: RunContext) -> None:
 
 def fail_if_overdue(run: RunContext, cause: BaseException | None) -> BaseException | None:
     """Return `cause`, or the error that fails the whole task if a child that cannot pause still has a request."""
-    if not (run.would_restart and run.held is not None and run.held.fresh and awaits_operator(run, cause)):
+    if not run.would_restart or run.held is None:
+        return cause
+    if not run.held.fresh or not awaits_operator(run, cause):
         return cause
     tools = " and ".join(dict.fromkeys(request.tool for request in run.held.fresh.values()))
     if not run.is_sub_agent:  # a child with its own `protect` pauses, as it has since 0.3.0
@@ -133,7 +133,10 @@ def fail_if_overdue(run: RunContext, cause: BaseException | None) -> BaseExcepti
 
 def find_unreported_pause(run: RunContext) -> ApprovalPending | None:
     """Return the error for a run that would end although a call waits, as when middleware swallows an interrupt."""
-    if run.held is None or run.reports.pause_reason is not None or not (held := run.held.fresh):
+    if run.held is None or run.reports.pause_reason is not None:
+        return None
+    held = run.held.fresh
+    if not held:
         return None
     return build_pending(run.workflow.id, held, has_waited=False)
 
@@ -150,7 +153,11 @@ def hold_in_parent(run: RunContext) -> bool:
     outer = run.outer
     call = run.outer_call
     id = run.workflow.id
-    if outer is None or outer.held is None or not run.is_child or run.held is None or not run.held.fresh:
+    if outer is None or not run.is_child:
+        return False
+    if outer.held is None or run.held is None:  # one of the workflows is not recorded
+        return False
+    if not run.held.fresh:
         return False
     steps = {step._replace(child=id): request for step, request in run.held.fresh.items()}
     if call is None:  # the child is a node of its parent's graph

@@ -48,7 +48,8 @@ class Children:
         unclosed = {id for id, status in last.items() if id and status is WorkflowStatus.CHILD_STARTED}
         for id in unclosed.difference(listed.stopped).union(listed.paused).difference(held):
             status = ledger.last_status(id)
-            if id in listed.paused and (status is None or status.phase is Phase.RUNNING):
+            may_be_open = status is None or status.phase is Phase.RUNNING
+            if id in listed.paused and may_be_open:
                 self.paused[id] = None
             elif status is not None and status.phase is Phase.RUNNING:
                 self.unlisted.add(id)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import AbstractContextManager, suppress
-from typing import Any
 from uuid import uuid4
 
 from amends.integrations.agents.adapter import Adapter
@@ -38,7 +37,7 @@ class RunContext:
     """The inside of a `Run`.
 
     Attributes:
-        run, protection: The `Run` and its `Protection`, which the layers above define.
+        run, protection: The `Run` and its `Protection`. Higher layers define them, and this one only hands them back.
         outer, outer_call: The run and the tool call in which this run was created.
         is_child: Whether its workflow is a child of the outer run's.
         message: The digest of the message that it answers, or "".
@@ -50,7 +49,7 @@ class RunContext:
     """
 
     def __init__(
-        self, run: Any, protection: Any, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
+        self, run: object, protection: object, adapter: Adapter, settings: Settings, toolbox: Toolbox, request: Request
     ) -> None:
         self.run = run
         self.protection = protection
@@ -72,7 +71,7 @@ class RunContext:
         self.task = request.task
         self.previous = request.previous
         self.note = ""
-        outer, call = position.get() or (None, None)
+        outer, call = find_position()
         self.outer_call: ToolInvocation | None = call
         self.outer: RunContext | None = outer
         self.options = dict(settings.of_workflow)
@@ -93,16 +92,19 @@ class RunContext:
         own = task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
         if call is not None:
             call.children += 1
-        if outer is not None and self.is_sub_agent and request.resuming:  # a tool may answer its sub-agent's pause
+        resumes_sub_agent = self.is_sub_agent and request.resuming
+        if outer is not None and resumes_sub_agent:  # a tool may answer its sub-agent's pause
             given = given or outer.children.find_paused(request.task)
-        if self.message and chosen is not None and self.message not in self.name_task(self.message):
+        id_omits_task = self.message and chosen is not None and self.message not in self.name_task(self.message)
+        if id_omits_task:
             logger.warning("answering() has no effect, because the `workflow_id` option leaves out the task's id.")
             self.message = ""
-        if self.message:
+        is_named_by_parent = self.is_child and given is None and chosen is None
+        if self.message:  # a second delivery derives the same id, and is refused
             self.task = next(name_tasks(self.message))
             own = self.name_task(self.task)
             self.options["on_existing"] = "refuse"
-        elif given is None and chosen is None and outer is not None and self.is_child:
+        elif outer is not None and is_named_by_parent:  # a resumed parent derives the same id, and finds its child
             if call is not None and call.call.id:
                 own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
             own = join_id(outer.workflow.id, own)
@@ -183,13 +185,16 @@ class RunContext:
     def may_repeat_id(self) -> bool:
         """Whether the `workflow_id` function may have given a new task the id of an earlier one by mistake."""
         is_meant = self.is_resuming or self.message or "on_existing" in self.settings.of_workflow
+        if not callable(self.settings.workflow_id) or is_meant:
+            return False
         task = self.request.task
-        return callable(self.settings.workflow_id) and not is_meant and not (task and task in self.workflow.id)
+        return not task or task not in self.workflow.id
 
     @property
     def may_continue(self) -> bool:
         """Whether the thread may have a task that is kept open for this run. A child continues none."""
-        if self.settings.keep_open is None or not self.is_new_task or not self.request.thread or self.request.is_first:
+        may_follow_task = self.is_new_task and self.request.thread and not self.request.is_first
+        if self.settings.keep_open is None or not may_follow_task:
             return False
         is_enclosed = not self.options.get("detached") and find_owner(of_workflow=True) is not None
         return not self.options.get("parent") and (not is_enclosed or self.options.get("parent") == "")
@@ -223,8 +228,9 @@ class RunContext:
     def look_up_report(self) -> Story | None:
         """Return the report of the workflow's rollback. Blocks."""
         handle = None if self.calls is None else self.calls.handle
-        if handle is not None and handle.status is not None and handle.status.omits_calls:
-            return build_workflow_story(handle.status)  # a lookup could find the same old status, and trust it
+        status = None if handle is None else handle.status
+        if status is not None and status.omits_calls:
+            return build_workflow_story(status)  # a lookup could find the same old status, and trust it
         with suppress(LedgerUnavailable):
             found = look_up(self.workflow.id, runtime=self.options.get("runtime"))
             return None if found is None else found.story
@@ -267,10 +273,12 @@ class RunContext:
 
     def stop_parent(self, error: BaseException | None) -> None:
         """Stop the run that called this one, whose framework might show the error to its model and continue."""
+        if self.outer_call is None or not isinstance(error, AmendsError):
+            return
         waits = isinstance(error, NotApproved) and not error.rejected
         faults = (Fault.LEDGER, Fault.DEVELOPER) if self.is_sub_agent else (Fault.LEDGER,)
         ends_task = waits or (self.is_child and isinstance(error, ApprovalOverdue | EarlierTaskOpen))
-        if self.outer_call and isinstance(error, AmendsError) and (ends_task or error.whose_fault in faults):
+        if ends_task or error.whose_fault in faults:
             self.outer_call.stop(error)
 
 
@@ -289,9 +297,18 @@ class _Active:
         self._binding.__exit__()
 
 
+def find_position() -> tuple[RunContext | None, ToolInvocation | None]:
+    """Return the innermost run around the caller and the tool call within it, each None if there is none."""
+    run, call = position.get() or (None, None)
+    assert run is None or isinstance(run, RunContext)
+    return run, call
+
+
 def list_enclosing() -> list[RunContext]:
     """Return the runs around the caller, innermost first."""
-    runs = [run] if (run := (position.get() or (None,))[0]) else []
-    while runs and runs[-1].outer is not None:
-        runs.append(runs[-1].outer)
+    runs = []
+    run, _ = position.get() or (None, None)
+    while isinstance(run, RunContext):
+        runs.append(run)
+        run = run.outer
     return runs

@@ -30,7 +30,7 @@ from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import name_step
-from amends.integrations.agents.conversation.turns import REASON, ask_rule, may_keep_after, name_pause
+from amends.integrations.agents.conversation.turns import ask_rule, is_kept_open, may_keep_after, name_pause
 from amends.integrations.agents.ending import (
     CallRecord,
     Ending,
@@ -75,7 +75,8 @@ async def end(run: RunContext, mode: Mode, error: BaseException | None) -> None:
     run.notice.is_unjudged &= error is not None
     finishing = _End(run, error).finish(mode)
     is_answered_chat = run.settings.is_chat and error is None and run.outer is None
-    if not (is_answered_chat and mode.is_async and run.open_calls().journal.has_failed_call()):
+    must_outlive_caller = is_answered_chat and mode.is_async and run.open_calls().journal.has_failed_call()
+    if not must_outlive_caller:
         await finishing
         return
     # Resolving a failure takes seconds. A user who has read the streamed answer may leave, which must undo nothing.
@@ -105,19 +106,19 @@ class _End:
         try:
             if isinstance(cause, Exception | None):  # a cancelled run must not wait
                 await self._calls.settle_errors(mode)
-            if self._is_judged() and (cause is None or self._may_keep_open(cause)):
+            needs_verdict = self._is_judged() and (cause is None or self._may_keep_open(cause))
+            if needs_verdict:
                 cause = await self._find_verdict(mode, cause)
             if isinstance(cause, str | Exception) and self._is_judged():
                 run.report = await mode.either(workflow.fail, workflow.fail_async, cause, within=settings.report_within)
-        except BaseException as interruption:
+        except BaseException as interruption:  # the workflow must still be closed; `_raise_for` deals with the cause
             cause = interruption
         try:
             await mode.exit(workflow, cause if isinstance(cause, BaseException) else None)
             if run.state is State.KEPT_OPEN and workflow.status() in TURNED_PHASES:
                 run.move(State.ENDED)
-                run.report = await mode.blocking(run.look_up_report) or Story(
-                    "The rollback has not finished.", complete=False
-                )
+                report = await mode.blocking(run.look_up_report)
+                run.report = report or Story("The rollback has not finished.", complete=False)
                 cause = cause or "it was rolled back while the agent was running"
             elif isinstance(workflow.outcome, Unconfirmed) and self._calls.handle is not None:
                 cause = cause or self._calls.handle.find_takeover()
@@ -127,13 +128,16 @@ class _End:
         except AlreadyRunning as taken:
             cause = taken
         finally:
-            if run.state is State.ENDING or (run.is_paused and isinstance(cause, AlreadyRunning)):
+            is_pause_taken_over = run.is_paused and isinstance(cause, AlreadyRunning)
+            if run.state is State.ENDING or is_pause_taken_over:
                 run.move(State.ENDED)
             self._write_notice(cause)
             self._notify()
         self._raise_for(cause)
-        if cause is None and self._is_judged() and (credits := self._hand_over()):
-            await mode.blocking(self._credit_parent, credits)
+        if cause is None and self._is_judged():
+            credits = self._hand_over()
+            if credits:
+                await mode.blocking(self._credit_parent, credits)
 
     # --- exceptions and pauses --------------------------------------------------------------------------------------
 
@@ -152,14 +156,18 @@ class _End:
             self._reports.pause_reason = "its last resume was rejected"
             error = None
         if error is None or isinstance(error, Exception):
-            error = run.stopped or error or self._find_bypass() or approvals.find_unreported_pause(run)
+            error = run.stopped or error  # the framework may have swallowed or wrapped the error that stopped the run
+            error = error or self._find_bypass() or approvals.find_unreported_pause(run)
         cause = approvals.fail_if_overdue(run, error)
         reason = self._reports.pause_reason
         awaits_operator = approvals.awaits_operator(run, cause)
-        if (awaits_operator or (cause is None and reason is not None)) and (why := self._why_cannot_pause()):
+        is_interrupted = cause is None and reason is not None
+        why = self._why_cannot_pause() if awaits_operator or is_interrupted else ""
+        if why:
             cause = ValueError(f"{why}. The run has failed instead of pausing.")
             awaits_operator = False
-        if not (awaits_operator and approvals.hold_in_parent(run)):
+        parent_waits_too = awaits_operator and approvals.hold_in_parent(run)
+        if not parent_waits_too:
             run.stop_parent(cause)
         if awaits_operator:
             reason = "waiting for an operator's approval"
@@ -175,18 +183,21 @@ class _End:
         """Leave a run that was cancelled or is paused in a state from which it can be resumed."""
         run = self._run
         is_pausing = pause_reason is not None
-        if (is_stopped or is_pausing) and (runtime := run.find_runtime()) is not None:
+        runtime = run.find_runtime() if is_stopped or is_pausing else None
+        if runtime is not None:
             runtime.run_outside_collection(
                 lambda: self._save_for_resume(is_pausing=is_pausing, has_answered=is_pausing)
             )
-        if is_stopped and run.outer is not None and run.is_child and self._calls.is_enforced:
+        is_stopped_child = is_stopped and run.is_child and self._calls.is_enforced
+        if is_stopped_child and run.outer is not None:
             run.outer.children.stopped[run.workflow.id] = run.outer_call.call.id if run.outer_call else None
         if pause_reason is not None:
             run.move(State.PAUSED)
             if run.outer is not None and run.is_sub_agent:
                 run.outer.children.paused[run.workflow.id] = run.task
             self._abandon_unreported()
-            if self._settings.is_chat and (success := self._prepare_success()):
+            success = self._prepare_success() if self._settings.is_chat else None
+            if success:
                 run.names.save(Note(if_unanswered=success))
             self._workflow.pause(pause_reason, lasting=self._settings.pause)
 
@@ -200,7 +211,9 @@ class _End:
         handle = self._calls.handle
         if self._error is not None and self._is_rejected_resume(self._error):
             return run.found_success
-        if handle is None or not handle.is_enforced or (run.is_child and not run.is_resumed):
+        if handle is None or not handle.is_enforced:
+            return None
+        if run.is_child and not run.is_resumed:
             return None
         lost = self._calls.journal.find_steps_only_of(self._reports.unanswered)
         kept = tuple(call for call in self._calls.journal.calls() if call._step_id not in lost)
@@ -220,7 +233,8 @@ class _End:
         notes = run.children.build_notes(is_pausing=is_pausing)
         if has_answered and run.message:
             notes.append(Note(answered=run.message))
-        if has_answered and run.kind is Kind.RESUME and reports.resumed_response not in (None, reports.response):
+        has_left_pause = run.kind is Kind.RESUME and reports.resumed_response not in (None, reports.response)
+        if has_answered and has_left_pause:  # the note lets a later run reject a second answer to that pause
             notes.append(Note(answered=name_pause(run.names.message, reports.resumed_response)))
         run.names.save(*notes, is_last=True)
         self._calls.index.save(is_last=True)
@@ -235,9 +249,11 @@ class _End:
         """Return whether the framework has raised before it did anything, and so still waits at its interrupt."""
         run = self._run
         reports = self._reports
-        was_interrupted = run.found_pause is not None and not run.found_pause.startswith(REASON)
+        was_interrupted = run.found_pause is not None and not is_kept_open(run.found_pause)
         is_untouched = was_interrupted and run.adapter.reports_progress and not reports.has_progressed
-        return is_untouched and isinstance(error, Exception) and run.stopped is None and not reports.is_cancelled
+        if not is_untouched or not isinstance(error, Exception):
+            return False
+        return run.stopped is None and not reports.is_cancelled
 
     def _find_bypass(self) -> NotProtected | None:
         if not (names := self._reports.find_bypassed()):
@@ -259,10 +275,15 @@ class _End:
     def _may_keep_open(self, cause: object) -> bool:
         """Return whether the `keep_open` rule is asked about this ending."""
         status = None if self._calls.handle is None else self._calls.handle.status
-        if self._settings.keep_open is None or self._reports.is_cancelled or self._run.options.get("parent"):
+        if self._settings.keep_open is None or self._reports.is_cancelled:
             return False
-        is_own = status is None or (status.phase is Phase.RUNNING and not status.parent_id and not status.superseded)
-        return is_own and isinstance(cause, BaseException | None) and may_keep_after(cause)
+        if self._run.options.get("parent"):  # no message continues a child workflow
+            return False
+        if status is not None:
+            is_own = status.phase is Phase.RUNNING and not status.parent_id and not status.superseded
+            if not is_own:
+                return False
+        return isinstance(cause, BaseException | None) and may_keep_after(cause)
 
     async def _find_verdict(self, mode: Mode, cause: Cause) -> Cause:
         run = self._run
@@ -270,9 +291,11 @@ class _End:
             if run.children.stopped and run.has_unsettled():  # the next task would not find them
                 await mode.blocking(run.settle, before_effect=False)
             if cause is None:
-                if run.held is not None and (run.held.has_earlier_requests or run.held.calls()):
+                has_requests = run.held is not None and (run.held.has_earlier_requests or run.held.calls())
+                if has_requests:
                     await mode.blocking(approvals.drop_unmade_calls, run)
-                if run.children.paused and run.is_resuming and self._settings.is_chat:
+                has_declined_children = run.children.paused and run.is_resuming and self._settings.is_chat
+                if has_declined_children:
                     await mode.blocking(self._end_declined_children)
                 if self._can_resolve_later() and self._decide(None) is None:
                     return None
@@ -305,7 +328,8 @@ class _End:
         unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
         missing = tuple(find_missing(calls, toolbox.required())) if self._settings.requires else ()
         result = self._reports.result
-        has_reader = error is None and result is not None and (self._settings.keep_open or self._settings.succeeded)
+        has_rule = self._settings.keep_open or self._settings.succeeded  # only the user's rules read the text
+        has_reader = has_rule and error is None and result is not None
         text = self._run.adapter.final_text(result) if has_reader else ""
         return Ending(result, calls, unrecovered, gave_up, error, text, missing)
 
@@ -318,7 +342,8 @@ class _End:
         if rule is not None and self._may_keep_open(error):
             reason, broken = ask_rule(rule, ending)
             error = error if broken is None else broken
-            if reason and (obstacle := self._find_obstacle()):
+            obstacle = self._find_obstacle() if reason else ""
+            if obstacle:
                 logger.warning("workflow %r cannot be kept open, so it ends now: %s", run.workflow.id, obstacle)
                 self._remark = f" It could not be kept open: {obstacle}."
             elif reason:
@@ -334,7 +359,8 @@ class _End:
             return why
         has_default_rule = self._settings.succeeded is None and not is_chat
         is_clean = all(call.succeeded for call in calls)
-        if has_default_rule and not is_clean and (replaced := find_replaced(calls, run.toolbox.optional())):
+        replaced = find_replaced(calls, run.toolbox.optional()) if has_default_rule and not is_clean else []
+        if replaced:
             logger.warning(
                 "workflow %r succeeds although %s failed, because a later try with other arguments has succeeded. "
                 "If each call was needed, say so with `requires` or `succeeded`.",
@@ -350,11 +376,14 @@ class _End:
         """Return why the run is unfinished. A sub-agent that has only read answers its caller all the same."""
         run = self._run
         reason = self._reports.gave_up
-        if not reason and self._calls.invalid_tool and not self._settings.is_chat:
+        fails_by_invalid_call = self._calls.invalid_tool and not self._settings.is_chat
+        if not reason and fails_by_invalid_call:
             reason = f"its last call of {self._calls.invalid_tool} {self._describe_invalid()}"
         if run.children.paused:  # its calls would be undone when its pause expires, long after a reported success
             return reason or "the run ended while a sub-agent was still paused"
-        if not reason or not run.is_sub_agent or run.children.has_any or run.is_resumed:
+        if not reason or not run.is_sub_agent:
+            return reason
+        if run.children.has_any or run.is_resumed:  # it may have effects that its journal does not show
             return reason
         is_required = run.outer_call is not None and run.toolbox.find(run.outer_call.call).is_required
         has_effects = any(call._effect is not Effect.NONE for call in self._calls.journal.calls())
@@ -461,9 +490,9 @@ class _End:
         run = self._run
         report = self._run.report
         id = self._workflow.id
-        if report is not None and (
-            isinstance(cause, str) or (isinstance(cause, WorkflowTurned) and cause.workflow_id == id)
-        ):
+        is_own_rollback = isinstance(cause, WorkflowTurned) and cause.workflow_id == id
+        is_rolled_back = isinstance(cause, str) or is_own_rollback
+        if report is not None and is_rolled_back:
             if self._settings.raises or self._error is not None:
                 why = cause if isinstance(cause, str) else "it was rolled back while the agent was running"
                 raise RolledBack(
@@ -474,7 +503,8 @@ class _End:
                     phase=self._workflow.status().value,
                 )
         elif isinstance(cause, BaseException):
-            if run.may_repeat_id and isinstance(cause, AlreadyRunning) and not cause.step:
+            is_id_in_use = isinstance(cause, AlreadyRunning) and not cause.step
+            if run.may_repeat_id and is_id_in_use:
                 cause.add_note(f"amends: {REPEATED_ID.format(id, 'is not resumed')}")
             if report is not None:
                 cause.add_note(f"amends: workflow {id!r} failed.{self._remark} {report}")
@@ -492,7 +522,9 @@ class _End:
         outermost = self._settings.outermost
         toolbox = self._run.toolbox
         self._calls.index.hand_over(is_parent_running=outer is not None and not outer.has_ended)
-        if outer is None or outermost is None or outer.has_ended:
+        if outermost is None:  # the calls of an agent with its own `protect` do not count for a parent
+            return []
+        if outer is None or outer.has_ended:
             return []
         calls = self._calls.journal.calls()
         parent_calls = outer.open_calls().journal.calls()

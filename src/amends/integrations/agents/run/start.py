@@ -42,7 +42,7 @@ from amends.integrations.agents.conversation.messages import find_next_task, nam
 from amends.integrations.agents.conversation.notes import Note, read_notes
 from amends.integrations.agents.conversation.open_tasks import KeptTask, OpenTasks, fail_task
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
-from amends.integrations.agents.conversation.turns import REASON, name_pause
+from amends.integrations.agents.conversation.turns import REASON, is_kept_open, name_pause
 from amends.integrations.agents.errors import (
     REPEATED_ID,
     EarlierTaskOpen,
@@ -67,13 +67,15 @@ logger = logging.getLogger(__name__)
 
 async def start(run: RunContext, mode: Mode) -> None:
     """See `Run.start`."""
-    if run.outer is not None and run.is_sub_agent and run.outer.has_unsettled():
-        await mode.blocking(run.outer.settle)  # the tool that starts a sub-agent may declare that it has no effect
-        if run.outer.stopped is not None:
-            raise run.outer.stopped
+    parent = run.outer if run.is_sub_agent else None
+    if parent is not None and parent.has_unsettled():
+        await mode.blocking(parent.settle)  # the tool that starts a sub-agent may declare that it has no effect
+        if parent.stopped is not None:
+            raise parent.stopped
     running: list[str] = []
     try:
-        if run.reports.approves_nothing and run.settings.is_chat and run.outer is None:
+        may_begin_next_task = run.reports.approves_nothing and run.settings.is_chat and run.outer is None
+        if may_begin_next_task:
             await mode.blocking(_leave_ended_task, run)
         await _open_workflow(run, mode, running)
     except BaseException as error:
@@ -97,7 +99,8 @@ async def start(run: RunContext, mode: Mode) -> None:
         raise
     try:
         has_thread = run.is_new_task and run.request.thread and not run.request.is_first
-        if run.open_calls().is_enforced and (has_thread or run.previous):  # observe mode must not change the prompt
+        may_have_earlier_tasks = has_thread or run.previous
+        if run.open_calls().is_enforced and may_have_earlier_tasks:  # observe mode must not change the prompt
             await mode.blocking(_meet_earlier_tasks, run, running)
     except BaseException as error:
         run.notice.refusal = error
@@ -132,7 +135,8 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> Non
     """Enter the task that is kept open for this run, or else its own. Add the thread's `running` tasks to that list."""
     may_continue = run.may_continue
     discards = run.reports.discards_pause and run.previous
-    runtime = run.find_runtime() if run.message or may_continue or discards else None
+    depends_on_other_tasks = run.message or may_continue or discards
+    runtime = run.find_runtime() if depends_on_other_tasks else None
     if runtime is not None and runtime.settings.mode == "enforce":
         if run.message:
             await mode.blocking(_choose_try, run, runtime)
@@ -175,13 +179,16 @@ def _discard_pause(run: RunContext) -> None:
     """Roll back the previous task if it is paused. Its effects would stand beside those of the new task. Blocks."""
     # If the ledger is down, the new run fails to start. If the pause has just ended, that task is met as any other.
     with suppress(LedgerUnavailable, WorkflowTurned, AlreadyRunning, Rejected):
-        if (id := run.previous_id) is None or id == run.workflow.id:
+        id = run.previous_id
+        if id is None or id == run.workflow.id:
             return
         found = look_up(id, runtime=run.options.get("runtime"))
-        if found is None or found.pause_reason is None or found.rolled_back:
+        if found is None or found.pause_reason is None:
             return
-        is_kept_open = found.pause_reason.startswith(REASON)
-        is_undone = run.reports.discards_kept_task if is_kept_open else not run.settings.is_chat  # see `EarlierTasks`
+        if found.rolled_back:
+            return
+        # In a chat, `EarlierTasks` ends a task that waits at an interrupt, and keeps its work.
+        is_undone = run.reports.discards_kept_task if is_kept_open(found.pause_reason) else not run.settings.is_chat
         if is_undone:
             report = fail_task(id, "a new message replaced the paused task", run.settings, Exclusive())
             run.notice.undone_before[id] = report
@@ -200,7 +207,8 @@ def _find_kept_task(run: RunContext, runtime: Runtime, running: list[str]) -> Ke
     thread = run.request.thread
     form = run.id_form
     tasks = {run.name_task(task): task for task in (run.previous, run.message and run.task) if task}
-    if run.request.may_be_unsaved and thread and form is not None:
+    if run.request.may_be_unsaved and form is not None:
+        assert thread  # only the ids of a thread have a form
         agent = runtime.settings.agent_id if run.options.get("agent") is None else run.options["agent"]
         tasks |= open_tasks.search(thread, form, agent, is_only_source=bool(run.reports.remedy_for_unsaved))
     return open_tasks.find_kept(tasks, run.message, form)
@@ -231,7 +239,8 @@ def _set_up(run: RunContext) -> None:
     handle = handle_of(run.workflow)
     runtime = run.find_runtime()
     above = None if run.outer is None else run.outer.calls
-    parent, shared = (above.index if above and wanted else None for wanted in (run.is_child, run.is_sub_agent))
+    parent = above.index if above and run.is_child else None
+    shared = above.index if above and run.is_sub_agent else None
     index = CallIndex(run.workflow.id, handle, parent, shared)
     run.calls = calls = Calls(run, run.workflow, runner, index, run.adapter, run.settings, run.toolbox)
     run.names.handle = handle
@@ -242,7 +251,8 @@ def _set_up(run: RunContext) -> None:
         run.held = HeldCalls(handle, runtime.ledger, run.settings)
         calls.must_wait = "approval_within_ms" in runtime.settings.model_fields_set
         calls.paused_calls = above.paused_calls if above and run.is_child else run.earlier.paused_calls
-        if run.is_new_task and handle.is_enforced and not isinstance(run.settings.workflow_id, str):
+        may_lose_id = run.is_new_task and not isinstance(run.settings.workflow_id, str)
+        if may_lose_id and handle.is_enforced:
             run.earlier.paused_calls.how_to_name = run.reports.how_to_name
     if run.outer is not None and run.outer.held is not None:
         run.outer.held.release(run.workflow.id)
@@ -258,13 +268,17 @@ def _read_history(run: RunContext) -> None:
     """
     calls = run.open_calls()
     runtime = run.find_runtime()
-    assert calls.handle is not None and run.held is not None and runtime is not None  # noqa: PT018 - it is recorded
+    # Only a workflow that is recorded can be resumed.
+    assert calls.handle is not None
+    assert run.held is not None
+    assert runtime is not None
     history = calls.handle.read_earlier_events()
     events = [event for _, event in history]
     run.held.load(history)
     if run.is_resuming:  # a run that begins again cannot recognise its responses, so their ids must match
         before = TaskEvents(history[0][0])
         own = calls.handle.config.instance
+        # This run's own events are left out, because they would end the pause that it has found.
         before.add(tuple(each for each in history if getattr(each[1], "instance", "") != own))
         run.names.ids.load(events)
         calls.load_invalid(read_notes(events), is_new_message=run.kind is Kind.NEXT_TURN)
@@ -274,7 +288,8 @@ def _read_history(run: RunContext) -> None:
         if run.kind is Kind.RESUME and name_pause(before.turn, run.reports.resumed_response) in before.answered:
             raise build_answered_error(run.workflow.id, "pause")
     calls.journal.load(events, run.names.find_turn)
-    if run.settings.is_chat and run.kind is Kind.RESUME and run.found_pause is None:
+    resumes_stopped_run = run.kind is Kind.RESUME and run.found_pause is None
+    if run.settings.is_chat and resumes_stopped_run:
         # The stored conversation may lack what a stopped run did, so its model may deny that.
         done = (call for call in calls.journal.calls() if call._is_successful_write)
         run.notice.done_before = ", ".join(dict.fromkeys(call.tool for call in done))
@@ -290,7 +305,7 @@ def _leave_as_found(run: RunContext, error: BaseException) -> BaseException:
     assert run.earlier is not None
     run.earlier.close()
     run.move(State.ENDING)
-    if run.kind is Kind.NEXT_TURN or (run.found_pause or "").startswith(REASON):
+    if run.kind is Kind.NEXT_TURN or is_kept_open(run.found_pause):
         run.keep_open(run.found_pause or REASON)
         return error
     run.move(State.ENDED)
@@ -309,9 +324,10 @@ def _meet_other_tasks(run: RunContext, running: list[str]) -> None:
     """Wait for the rollback of the thread's stopped and dead tasks. Raise if a running one is in the way. Blocks."""
     assert run.earlier is not None
     found = run.earlier.settle(run.previous_id, run.id_form)
-    if (
-        busy := run.earlier.find_unfinished([*running, *found] if run.settings.refuses_overlap else running)
-    ) is not None:
+    in_the_way = [*running, *found] if run.settings.refuses_overlap else running
+    busy = run.earlier.find_unfinished(in_the_way)
+    if busy is not None:
+        # The framework stores `run.task`, and a refused task must not replace the thread's task there.
         run.task = run.task if run.is_resuming else run.previous or run.task
         raise build_busy_error(busy)
     if (returned_errors := run.open_calls().index.returned_errors) is not None:

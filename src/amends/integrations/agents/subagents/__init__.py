@@ -36,4 +36,7 @@ Warnings, the gate and `amends check` cover the sub-agents that the agent holds 
 that a tool builds is found when it runs. An agent of another framework needs its own `protect`, or else only its
 decorated tools and intercepted requests are recorded. `protect` warns of one that a tool without effects names. It
 cannot see one that the tool builds, so amends also warns once if the process has imported another framework's agents.
+
+These modules share a topic and not a layer: `agent_runs` and `inner_agents` build on `Protection`, which builds on the
+others. This file must therefore import none of them.
 """

@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import TypedDict, Unpack
 from weakref import WeakSet
 
 from amends.integrations.agents.adapter import Adapter
 from amends.integrations.agents.protection import Protection, find_parent
 from amends.integrations.agents.run import Run
 from amends.integrations.agents.run.context import list_enclosing
+
+
+class RunArguments(TypedDict, total=False):
+    """The arguments of `Protection.run`."""
+
+    thread: str | None
+    task: str | None
+    previous: str | None
+    resuming: bool
+    workflow_id: str | None
+    is_first: bool
+    may_be_unsaved: bool
 
 
 class AgentRuns:
@@ -29,12 +41,13 @@ class AgentRuns:
     def __deepcopy__(self, memo: object) -> AgentRuns:
         return self  # frameworks copy agents together with their hooks
 
-    def new(self, gated: Collection[str] = (), **arguments: Any) -> Run:
+    def new(self, gated: Collection[str] = (), **arguments: Unpack[RunArguments]) -> Run:
         """Return a run as `Protection.run` does. Without a protection of its own, the agent must have a parent."""
         parent = find_parent(self._adapter) if self.is_automatic else None
         protection = self.own if parent is None else parent.for_child(gated)
         assert protection is not None
-        self._runs.add(run := protection.run(**arguments))
+        run = protection.run(**arguments)
+        self._runs.add(run)
         if self.own is not None:
             self.own.last_run = run
         return run
@@ -45,5 +58,7 @@ class AgentRuns:
         Raises:
             NotProtected: The agent has a protection of its own, and the caller is not in its run.
         """
-        run: Run | None = next((each.run for each in list_enclosing() if each.run in self._runs), None)
-        return run or (None if self.own is None else self.own.current())
+        for each in list_enclosing():
+            if isinstance(each.run, Run) and each.run in self._runs:
+                return each.run
+        return None if self.own is None else self.own.current()

@@ -30,9 +30,11 @@ def find_inner(
         if (caller, id(agent)) in seen:
             continue
         seen.add((caller, id(agent)))
-        if not isinstance(found := inspect(agent), Protection):
-            inner.append(replace(found[0], caller=caller))
-            agents += found[1]
+        found = inspect(agent)
+        if not isinstance(found, Protection):
+            tools, its_agents = found
+            inner.append(replace(tools, caller=caller))
+            agents += its_agents
         elif found not in protections:
             protections.append(found)
     return inner, protections
