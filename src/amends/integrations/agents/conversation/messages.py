@@ -121,11 +121,13 @@ def find_next_task(
     Raises:
         AmendsError: An earlier try stands in the way, as in the table above.
     """
-    for task in name_tasks(message):
+    tasks = name_tasks(message)
+    while True:
+        task = next(tasks)
         id = name(task)
         status = ledger.last_status(id)
         if status is None or is_kept_open(status.attributes.get(PAUSED)):
-            break
+            return task
         if may_regenerate and status.phase is Phase.SUCCEEDED:
             with suppress(HistoryGone):
                 history = ledger.history(id, status.workflow_offset, status.folded_to)
@@ -140,7 +142,6 @@ def find_next_task(
             why = "has failed and was not entirely undone, so another try could repeat its effects. Nothing ran."
             text = f"workflow {id!r}, an earlier try at this message, {why}\n{report}"
             raise RolledBack(text, report=report, workflow_id=id, phase=status.phase.value)
-    return task
 
 
 def _digest(text: str) -> str:
