@@ -30,5 +30,10 @@ def test_a_repository_keeps_its_commit_and_shows_no_token(arguments_for):
     assert found == ["amends[web] @ git+https://git.example/amends@abc"]
 
 
+def test_a_local_repository_gets_the_host_that_an_old_pip_requires(arguments_for):
+    found = arguments_for(url="file:///srv/amends", vcs_info={"vcs": "git", "commit_id": "abc"})
+    assert found == ["amends[web] @ git+file://localhost/srv/amends@abc"]
+
+
 def test_a_source_that_is_gone_becomes_a_placeholder(arguments_for, tmp_path):
     assert arguments_for(url=(tmp_path / "gone.whl").as_uri()) == ["/path/to/amends[web]"]

@@ -111,9 +111,10 @@ def check_undo_credentials(
     name = "undo_credentials"
     if not checks:
         advice = (
-            "To learn early that an undo's credentials have expired, give its contract an `undo_credentials` check. "
-            "No check is reported while RECORDS_OF names 0.3.0 or older."
+            "To learn early that an undo's credentials have expired, give its contract an `undo_credentials` check."
         )
+        if kafka.is_beside_0_3:
+            advice += f" No check is reported while AMENDS_KAFKA__RECORDS_OF is {kafka.records_of}."
         return Finding(name, Status.SKIPPED, "unchecked: no running compensator reports a check", advice, lane)
     detail = "\n".join(f"{check.status}: {check}" for check in checks)
     worst = checks[0].status
