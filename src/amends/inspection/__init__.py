@@ -1,1 +1,1 @@
-"""The commands that examine a user's tools or installation: `check`, `discover` and `doctor`."""
+"""The commands that set up and examine a user's project or installation: `init`, `check`, `discover` and `doctor`."""

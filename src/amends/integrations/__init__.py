@@ -1,4 +1,10 @@
-"""Protects existing agents and tools: framework adapters, the MCP proxy, and contract checks.
+"""Connects existing agents, clients and services to the engine.
+
+- `agents` has the rules of `protect`. An adapter, such as `langchain` or `tool_loop`, connects one framework to it.
+- `outgoing`, `postgres` and `mcp_proxy` record HTTP requests, database writes and MCP calls.
+- `catalog` has the ready-made contracts, and `gate` checks a workflow before its first effect.
+- `propagation` carries a workflow to other services, for `asgi`, `wsgi` and `celery`.
+- `durable` has what the adapters `temporal`, `restate` and `dbos` share.
 
 Each framework's module has a `protect` function. The types that they share are exported here, with
 `intercept`, which records the requests of HTTP clients and SDKs.

@@ -1,4 +1,4 @@
-"""Runs amends on one machine: `amends demo`, `amends up`, and the servers and example services they start."""
+"""Runs amends on one machine: the commands `demo`, `up` and `serve`, local servers, and the example services."""
 
 from amends.schemas._aliases import install_aliases
 

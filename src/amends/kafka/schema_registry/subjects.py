@@ -42,6 +42,12 @@ class Subject:
     problems: tuple[str, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class _Examined:
+    subject: Subject
+    is_incompatible: bool  # with a registered version, which registering cannot repair
+
+
 def schema_subject(record: type[Record]) -> str:
     """Return the subject of a record type, which is its full Avro name."""
     schema = schema_of(record)
@@ -61,7 +67,7 @@ def find_schema_ids(client: SchemaRegistryClient) -> dict[type[Record], int]:
 
 def examine(client: SchemaRegistryClient) -> list[Subject]:
     """Return the state and the problems of each amends subject. Raises SchemaRegistryFault."""
-    return [_examine_subject(client, record) for record in ON_TOPICS]
+    return [_examine_subject(client, record).subject for record in ON_TOPICS]
 
 
 def register(client: SchemaRegistryClient) -> list[Subject]:
@@ -69,12 +75,12 @@ def register(client: SchemaRegistryClient) -> list[Subject]:
 
     If any schema is incompatible, nothing is changed, and its subject lists the problems. Raises SchemaRegistryFault.
     """
-    before = {subject.subject: subject for subject in examine(client)}
-    if any(_is_incompatible(subject) for subject in before.values()):
-        return list(before.values())
+    before = {record: _examine_subject(client, record) for record in ON_TOPICS}
+    if any(each.is_incompatible for each in before.values()):
+        return [each.subject for each in before.values()]
     refused: dict[str, str] = {}
     for record in ON_TOPICS:
-        subject = before[schema_subject(record)]
+        subject = before[record].subject
         try:
             _register_subject(client, subject, schema_json(record))
         except SchemaRegistryAnswered as error:
@@ -109,19 +115,20 @@ def _register_subject(client: SchemaRegistryClient, subject: Subject, text: str)
         client.set_compatibility(subject.subject, LEVEL)
 
 
-def _examine_subject(client: SchemaRegistryClient, record: type[Record]) -> Subject:
+def _examine_subject(client: SchemaRegistryClient, record: type[Record]) -> _Examined:
     name = schema_subject(record)
     versions = client.versions(name)
     ours = client.find(name, schema_json(record)) if versions else None
     compatibility = client.compatibility(name) if versions else ""
     problems = [problem for number in versions for problem in _compare_with_version(client, record, number)]
+    is_incompatible = bool(problems)
     if ours is None:
         problems.append("the amends schema is not registered: run `amends schemas register`")
     if versions and compatibility != LEVEL:
         problems.append(
             f"its compatibility is {compatibility or 'not set'}, and must be {LEVEL}: run `amends schemas register`"
         )
-    return Subject(
+    subject = Subject(
         name,
         ours.id if ours is not None else None,
         ours.version if ours is not None else None,
@@ -129,6 +136,7 @@ def _examine_subject(client: SchemaRegistryClient, record: type[Record]) -> Subj
         compatibility,
         tuple(problems),
     )
+    return _Examined(subject, is_incompatible)
 
 
 def _compare_with_version(client: SchemaRegistryClient, record: type[Record], number: int) -> list[str]:
@@ -148,10 +156,6 @@ def _compare_with_version(client: SchemaRegistryClient, record: type[Record], nu
         "if amends did not register it, delete it from the subject"
         for reason in reasons
     ]
-
-
-def _is_incompatible(subject: Subject) -> bool:
-    return any(problem.startswith(MISFIT) for problem in subject.problems)
 
 
 def _with_problem(subject: Subject, problem: str) -> Subject:

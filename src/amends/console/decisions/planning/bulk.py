@@ -36,7 +36,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import history_key
 from amends.console.decisions.planning.dispatch import plan_on_incident, require_text
 from amends.console.decisions.planning.incident_plans import require_undecided
-from amends.console.decisions.planning.plan import Plan
+from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, reason_to_skip, select_rollback_targets
 from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
@@ -81,7 +81,7 @@ def select_members(action: Action, wanted: BulkFilter, context: Context) -> list
 
 
 def skipped(member: BulkMember, why: object) -> BulkMember:
-    return replace(member, state=MemberState.SKIPPED, note=str(why).removesuffix(" Your action had no effect."))
+    return replace(member, state=MemberState.SKIPPED, note=str(why).removesuffix(NO_EFFECT_SUFFIX))
 
 
 def ledger_keys(action: Action, incidents: Iterable[Incident]) -> set[str]:

@@ -16,7 +16,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import find_pause_version
 from amends.console.decisions.planning.dispatch import plan_request
 from amends.console.decisions.planning.history import RunHistory
-from amends.console.decisions.planning.plan import Plan
+from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.retry import find_retryable_incidents
 from amends.processors.model.state import Step
@@ -104,7 +104,7 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
     try:
         plan = plan_request(replace(request, arguments="{}" if action is Action.EDIT_ARGS else None), context)
     except Refused as refused:
-        why = str(refused).removesuffix(" Your action had no effect.").removesuffix(".")
+        why = str(refused).removesuffix(NO_EFFECT_SUFFIX).removesuffix(".")
         is_name = why.startswith(getattr(refused, "first_by", "") or context.by or "\n")
         return replace(option, unavailable=f"{why if is_name else why[0].upper() + why[1:]}.", related=refused.related)
     return replace(

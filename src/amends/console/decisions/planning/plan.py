@@ -18,6 +18,9 @@ UNKNOWN_COUNTS_FOR_MS = 600_000
 
 NEEDS_SECOND_MESSAGE = "Recorded. It takes effect once a second operator makes the same decision."
 
+NO_EFFECT_SUFFIX = " Your action had no effect."
+"""Ends a conflict's message. It is left out where the conflict only explains a disabled action or a skipped member."""
+
 RivalTest = Callable[[RecordedDecision], bool]
 
 
@@ -61,7 +64,7 @@ def _counts(decision: RecordedDecision, now_ms: int) -> bool:
 
 def lost_to(rival: RecordedDecision) -> Conflict:
     """Return the conflict that tells an operator who acted first."""
-    return Conflict(f"{_describe(rival)}. Your action had no effect.", rival.by)
+    return Conflict(f"{_describe(rival)}.{NO_EFFECT_SUFFIX}", rival.by)
 
 
 def _describe(rival: RecordedDecision) -> str:

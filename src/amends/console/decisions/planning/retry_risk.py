@@ -26,7 +26,11 @@ from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 KEY_MARGIN_MS = 60_000
 """How long a key must still be remembered. A retry that reaches the ledger after the key expires is sent anyway."""
 
-_TWICE = "so a retry could undo the call twice. Check the service first."
+# The ledger stores an accepted risk only as text, in which the audit trail looks for these phrases. Never reword them.
+HELD_BACK_PHRASE = "held this undo back"
+TWICE_PHRASE = "undo the call twice"
+
+_TWICE = f"so a retry could {TWICE_PHRASE}. Check the service first."
 
 
 def find_retry_risk(incident: Incident, context: Context) -> str:
@@ -47,7 +51,7 @@ def find_retry_risk(incident: Incident, context: Context) -> str:
     if ancestor := find_deciding_ancestor(workflow.header, context):
         return f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand, {_TWICE}"
     if incident.kind == UNDO_FAILED and _is_held_back(undo, stored.reason):
-        return f"amends held this undo back: {stored.reason}. A retry runs it anyway."
+        return f"amends {HELD_BACK_PHRASE}: {stored.reason}. A retry runs it anyway."
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
     if not (undo.doubt or is_untracked):
         return ""

@@ -18,7 +18,7 @@ from amends.console.store.audit.entries import ITEMIZED, Result, ResultEntry
 from amends.console.store.audit.results import Moment, ResultTracker, list_kept_steps, name_effect
 from amends.console.store.database import StoreError
 from amends.console.store.events import Visitor
-from amends.console.store.runs.archive import EXPIRED, PrefetchedSource, RecordsLostError
+from amends.console.store.runs.archive import PrefetchedSource, RecordsExpiredError, RecordsLostError
 from amends.console.store.runs.history import find_archived_tree
 from amends.console.store.store import Store
 from amends.console.views.effects.footprint import RunId
@@ -161,9 +161,10 @@ def _replay(batch: ReplayBatch, workflow_id: str, run: int, visit: Visitor) -> W
     """Replay a run, and return None if that will never be possible."""
     try:
         return batch.store.replay(workflow_id, run, visit, batch.source)
-    except StoreError as error:
-        if not isinstance(error, RecordsLostError) and str(error) != EXPIRED:
-            raise
+    except (RecordsExpiredError, RecordsLostError):
+        return None
+    except StoreError:  # Kafka or the database may be back for the next attempt
+        raise
     except Exception:  # a bug that one workflow triggers must not stop the audit trail
         logger.exception("cannot replay workflow %r", workflow_id)
     return None

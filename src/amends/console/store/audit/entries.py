@@ -12,6 +12,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from amends.console.decisions.planning.retry_risk import HELD_BACK_PHRASE, TWICE_PHRASE
 from amends.console.views.money import Money
 
 _AMOUNT = r"[0-9]{1,40}(\.[0-9]{1,18})?"
@@ -101,8 +102,11 @@ def summarize_risk(action: str, warning: str) -> str:
     """Return a fixed text for an accepted warning, because the warning itself may quote errors and values."""
     if not warning:
         return ""
-    known = [(_FORCED, action == "undo_anyway"), (_HELD_BACK, "held this undo back" in warning)]
-    known.append((_TWICE, "undo the call twice" in warning))
+    known = [
+        (_FORCED, action == "undo_anyway"),
+        (_HELD_BACK, HELD_BACK_PHRASE in warning),
+        (_TWICE, TWICE_PHRASE in warning),
+    ]
     return " ".join(text for text, applies in known if applies) or _OTHER
 
 

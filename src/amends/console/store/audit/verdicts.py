@@ -22,6 +22,7 @@ from amends.schemas.rules.lookups import Skips, parse_skips
 from amends.schemas.serialization.codec import decode_as
 
 IGNORED_NOTE = "the processor ignored it, because its trust file does not accept the signature or there is none"
+# Stored rows are recognised by this note, so rewording it needs a migration.
 ACCEPTED_NOTE = "the processor accepted it, but the console's trust file does not accept the signature or there is none"
 CONTRADICTED_NOTE = (
     "the console cannot tell whether it took effect: a processor seemed to accept it, but later reported it as "

@@ -24,6 +24,10 @@ class PayloadsUnavailableError(StoreError):
     """The events of a closed workflow cannot be fetched from Kafka. The message says why."""
 
 
+class RecordsExpiredError(PayloadsUnavailableError):
+    """Some records of an archived run are older than the ledger's retention."""
+
+
 class RecordsLostError(PayloadsUnavailableError):
     """The ledger does not have a workflow's record at its offset, so trying again would not help."""
 

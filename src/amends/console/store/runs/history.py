@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from amends.console.store.database import Reader
 from amends.console.store.events import EventRow, Visitor, apply_rows, parse_row, read_rows, start_replay
-from amends.console.store.runs.archive import EXPIRED, Archive, PayloadsUnavailableError
+from amends.console.store.runs.archive import EXPIRED, Archive, RecordsExpiredError
 from amends.console.store.runs.parent_links import select_trees
 from amends.console.store.runs.summaries import ArchivedRun, list_archived
 from amends.console.views.replay import StoredRecord, WorkflowReplay
@@ -43,7 +43,7 @@ def replay_run(
     if index is None:
         return apply_rows(start_replay(db, workflow_id, config), read_rows(db, workflow_id), visit)
     if not archive.is_whole(archived[index]):
-        raise PayloadsUnavailableError(EXPIRED)
+        raise RecordsExpiredError(EXPIRED)
     near = [each for each in _list_near(archived, index) if archive.is_whole(each)]
     replay = start_replay(db, workflow_id, config, starts={each.run for each in near})
     return apply_rows(replay, _merge(db, archive, workflow_id, near), visit)
