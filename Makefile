@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript docs up clean install
+.PHONY: demo test test-engine test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript dist docs up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -23,6 +23,10 @@ BY_FILE := --dist loadfile --no-loadscope-reorder $(if $(ORDER),--randomly-seed=
 GIVEN_SERVERS := $(AMENDS_TEST_KAFKA)$(AMENDS_TEST_REDIS)$(AMENDS_TEST_SERVERS)
 test: $(STAMP)
 	$(BIN)/python -m pytest $(or $(ARGS),-q --suite everyday -n 2 $(BY_FILE))
+
+# The part of `make test` that tests the engine. It fails if an extension is imported; see tests/README.md.
+test-engine: $(STAMP)
+	$(BIN)/python -m pytest -q -p tests.support.engine_only --suite everyday -n 2 $(BY_FILE) $(ARGS)
 
 # Tests with servers wait for much of their time, so more files run at once than there are cores.
 AT_ONCE ?= $(if $(GIVEN_SERVERS),0,4)
@@ -71,6 +75,13 @@ NPM := $(BIN)/python -m tests.support.typescript
 typescript: $(STAMP)
 	mkdir -p dist
 	$(NPM) pack --pack-destination $(CURDIR)/dist
+
+# Builds a release's three files in dist/. The wheel is built from the source distribution, which shows that to be
+# complete. Earlier output is removed first, because npm would pack the compiled files of deleted modules.
+dist: $(STAMP)
+	rm -rf dist clients/typescript/dist
+	$(BIN)/python -m build --no-isolation
+	$(MAKE) typescript
 
 # Builds the manual as a site, which opens from build/site/index.html without a server. A broken link is an error.
 docs: $(STAMP)

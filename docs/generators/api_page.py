@@ -24,6 +24,7 @@ from docs.generators.markdown import (
 )
 from docs.generators.source import class_assignments, docstring, module_assignment
 from pydantic import BaseModel
+from tests.architecture.source_roots import ENGINE, EXTENSIONS
 from tests.compatibility.modules import DEPLOYED, DOCUMENTED, public_names
 from tests.compatibility.python_api import (
     attribute_methods,
@@ -65,6 +66,8 @@ PURPOSES = {
     "amends.processors.faust_app": "The processor as an app for the `faust` command.",
 }
 
+ONLY_MAINTAINED = ("amends.processors.faust_app", "amends.integrations.restate", "amends.integrations.dbos")
+
 
 def render() -> str:
     return page("Python API", _blocks())
@@ -72,10 +75,18 @@ def render() -> str:
 
 def _blocks() -> Iterator[str]:
     yield paragraph(
-        """This page lists the public Python API. **Every module and name that is not listed here is internal** and may
-        change in any release. A type that appears in a signature but has no entry of its own is internal too."""
+        """This page lists the public Python API. **A name that is neither in the manual nor in a module's `__all__` is
+        internal** and may change in any release, even if it appears as a type in a signature.
+        [Compatibility](../compatibility.md) says what stays the same."""
     )
-    yield table(["Module", "Purpose"], ([link(code(path), path), PURPOSES[path]] for path in DOCUMENTED))
+    yield paragraph(
+        f"""The **engine** records calls, detects failures and runs undos. Its packages are {_list_packages(ENGINE)}.
+        The **extensions** build on it, and it works without them: {_list_packages(EXTENSIONS)}. The Faust engine, the
+        advisor, and the Restate and DBOS adapters are **only maintained**: they are fixed and tested, but not
+        extended."""
+    )
+    rows = ([link(code(path), path), _role(path), PURPOSES[path]] for path in DOCUMENTED)
+    yield table(["Module", "Role", "Purpose"], rows)
     yield "These paths are also stable, because entry points, `docker-compose.yml` or the demo refer to them:"
     yield bullets(code(":".join([path, *names])) for path, names in DEPLOYED.items())
 
@@ -93,6 +104,8 @@ def _blocks() -> Iterator[str]:
     for path, names in objects.items():
         yield f"## {code(path)}"
         yield PURPOSES[path]
+        if path in ONLY_MAINTAINED:
+            yield "This module is only maintained: it is fixed and tested, but not extended."
         yield paragraph(", ".join(link(code(name), homes[name, id(value)]) for name, value in names.items()))
         for name, value in names.items():
             if homes[name, id(value)] == f"{path}.{name}":
@@ -103,6 +116,18 @@ def _blocks() -> Iterator[str]:
                         yield f"#### {code(dotted.removeprefix(f'{path}.'))}"
                         yield from _function(dotted.rpartition(".")[2], method)
     yield from _options(objects["amends.tools"])
+
+
+def _list_packages(packages: tuple[str, ...]) -> str:
+    *others, last = (code(package.removeprefix("amends.")) for package in packages)
+    return f"{', '.join(others)} and {last}"
+
+
+def _role(path: str) -> str:
+    if path in ONLY_MAINTAINED:
+        return "Only maintained"
+    package = ".".join(path.split(".")[:2])
+    return "Engine" if package in ENGINE else "Extension"
 
 
 def _options(tools: dict[str, Any]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The source roots of amends, and which of their packages are pure."""
+"""The source roots of amends, and which of their packages are pure or belong to the engine."""
 
 from __future__ import annotations
 
@@ -17,6 +17,10 @@ PURE = tuple(_PURITY["source_modules"])
 """The packages and modules that do no I/O."""
 IMPURE = frozenset(_PURITY["forbidden_modules"])
 """What no pure module may import, directly or through another module of amends."""
+
+(_BOUNDARY,) = (rule for rule in PROJECT["tool"]["importlinter"]["contracts"] if rule.get("id") == "engine")
+ENGINE = tuple(_BOUNDARY["source_modules"])
+EXTENSIONS = tuple(_BOUNDARY["forbidden_modules"])
 
 
 def portion(part: str) -> Path:

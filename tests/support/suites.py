@@ -64,5 +64,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         terminalreporter.write_sep("-", "passed")
         for title in EVERYDAY.values():
             count = sum(n for path, n in paths.items() if describe_everyday(config.rootpath / path) == title)
-            terminalreporter.write_line(f"{count:>6,} {title}")
+            if count:
+                terminalreporter.write_line(f"{count:>6,} {title}")
         terminalreporter.write_line("`make test-all` also tests the integrations, upgrades and the manual.")
