@@ -53,6 +53,8 @@ def main() -> int:
     chosen = parser.parse_args()
     if chosen.runs == 1:
         layers = None if chosen.layers is None else frozenset(chosen.layers.split(",")) - {""}
+        if unknown := sorted(set(layers or ()) - set(LAYERS)):
+            parser.error(f"--layers has no {', '.join(unknown)}")
         return _print_run(chosen.seed, family=chosen.family, layers=layers, keeps_a1=not chosen.without_a1)
     logging.disable(logging.WARNING)  # the injected faults cause thousands of expected warnings
     return _run_campaign(chosen.seed, chosen.runs, chosen.log, keeps_a1=not chosen.without_a1)

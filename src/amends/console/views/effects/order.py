@@ -190,7 +190,9 @@ class LaterUses(Generic[K]):
 
 def _describe(name: str, call: Call) -> str:
     if name.startswith(ROW):
-        return f"a row of {' or '.join(table for table, *_ in call.tables[:3])}{' or others' * (len(call.tables) > 3)}"
+        tables = " or ".join(table for table, *_ in call.tables[:3])
+        more = " or others" if len(call.tables) > 3 else ""
+        return f"a row of {tables}{more}"
     return name if name.startswith(TABLE) else A_RESOURCE + call.tool
 
 
