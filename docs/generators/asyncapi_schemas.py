@@ -61,8 +61,8 @@ def build_schemas() -> dict[str, Any]:
 
 
 def summary(record: type) -> str:
-    """Return the docstring of a record class on one line."""
-    return " ".join((inspect.getdoc(record) or "").split())
+    """Return the first paragraph of a record's docstring on one line."""
+    return " ".join((inspect.getdoc(record) or "").partition("\n\n")[0].split())
 
 
 def _annotate(schema: dict[str, Any], record: type) -> dict[str, Any]:

@@ -9,20 +9,21 @@ time limit, its lease, after which the outcome counts as unknown. Three parties 
 
 1. The agent writes before it calls, so no effect is forgotten.
 2. The processor reads the ledger and decides what each call, or step, needs next. It never calls a service. It numbers
-   the attempts of an undo, and follows an unknown attempt with another only if that cannot pay twice.
-3. A compensator runs an attempt only if its own "started" is the first one in the ledger, so no attempt runs twice.
+   the attempts of an undo. If one's outcome is unknown, it allows another only if a repeat cannot pay twice.
+3. A compensator runs an attempt only if its own "started" is the first for that attempt, so no attempt runs twice.
 
 This model has one workflow, in which each step depends on the one before. It has no clock, so an expired lease is just
-an event. "A tour of one killed call" in architecture.md shows the real code, and lists what both leave out.
+an event. "A tour of one killed call" in architecture.md shows the real code.
 
-Each `if` and `case` above the story is a rule. tests/unit/test_specification.py checks that the real code decides
-alike, and that the two disagree when any one rule is removed.
+Each `if` and `case` above the story is a rule. tests/unit/test_specification.py compares them with the real code on
+generated cases, and checks that the two disagree when any one rule is removed.
 """
 
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+# These are example values. A real contract sets its own limits for probes and undo attempts.
 PROBES_MAX = 2
 RESENDS_MAX = 3
 UNDO_ATTEMPTS_MAX = 3
@@ -32,7 +33,8 @@ UNDO_ATTEMPTS_MAX = 3
 class Contract:
     """What a tool's author declares about its service.
 
-    A repeated request is recognised by its idempotency "key", is harmless by nature ("natural"), or is "neither".
+    Idempotency is "key" if the service recognises a repeated request by its key, "natural" if a repeat is harmless, and
+    otherwise "neither".
     """
 
     call_idempotency: str = "neither"
@@ -63,7 +65,7 @@ class UndoCommand:
 
 @dataclass
 class Process:
-    """An agent or a compensator, and the trouble that it may be in."""
+    """An agent or a compensator. The fields after `ledger` simulate faults and delays."""
 
     ledger: list[Event]
     is_acknowledged: bool = True  # False: its write gets no answer, so it cannot tell whether the ledger has it.
@@ -100,17 +102,17 @@ class Step:
     effect: str = "open"  # "open" while a request is in flight, and then "present", "absent" or "unknown"
     probes: int = 0
     resends: int = 0
-    undo: str = "not running"  # or "running", "abandoned", "undone" or "accepted as a loss"
+    undo: str = "not running"  # or "running", "abandoned" to an operator, "undone" or "accepted as a loss"
     undo_attempt: int = 0  # The only attempt that may run.
     undo_attempts_used: int = 0
-    may_be_undone: bool = False  # An attempt of the undo has ended without an answer.
+    undo_may_have_happened: bool = False  # An attempt of the undo has ended without an answer.
 
 
 @dataclass
 class Workflow:
     phase: str = "running"
     steps: dict[str, Step] = field(default_factory=dict)
-    has_disproved_call: bool = False
+    has_disproved_call: bool = False  # A probe has found that a call had no effect.
 
 
 def apply_event(workflow: Workflow, event: Event) -> None:
@@ -118,9 +120,11 @@ def apply_event(workflow: Workflow, event: Event) -> None:
     if event.step:
         step = workflow.steps.setdefault(event.step, step)
     match event.subject, event.status:
+        case "workflow", "succeeded" if workflow.phase == "rolling back":  # A slow agent cannot stop a rollback.
+            pass
         case "workflow", "succeeded":  # The report is believed only once every call's outcome is known.
             workflow.phase = "finishing"
-        case "workflow", "failed" | "timed out" | "rollback requested":
+        case "workflow", "failed" | "timed out" | "rollback requested":  # The model has no failure after a success.
             workflow.phase = "rolling back"
         case "call", "re-sent":
             step.effect = "open"
@@ -130,7 +134,8 @@ def apply_event(workflow: Workflow, event: Event) -> None:
             step.effect = "present"
         case "call", "failed" | "not executed" if not step.resends:
             step.effect = "absent"
-        case "call", status if status != "started":  # Even a failed re-send says nothing about the first request.
+        case "call", status if status != "started":
+            # The call got no answer, or a re-send failed, which says nothing about the first request.
             step.effect = "unknown"
         case "probe", "absent":
             step.effect = "absent"
@@ -160,7 +165,7 @@ def apply_undo_event(step: Step, event: Event) -> None:
         return
     step.undo_attempts_used += 1
     if event.status in ("unknown", "timed out"):
-        step.may_be_undone = True
+        step.undo_may_have_happened = True
         is_safe_to_repeat = step.contract.undo_idempotency != "neither" or step.contract.has_verify
         if not is_safe_to_repeat:  # Another attempt could pay twice, so an operator must look.
             step.undo = "abandoned"
@@ -180,7 +185,7 @@ def decide(ledger: list[Event]) -> tuple[str, dict[str, str | UndoCommand]]:
     if workflow.phase == "finishing":
         unsure = {name: step for name, step in workflow.steps.items() if step.effect in ("open", "unknown")}
         if unsure:
-            return "finishing", {name: find_outcome(step) for name, step in unsure.items()}
+            return "finishing", {name: next_check(step) for name, step in unsure.items()}
         if not workflow.has_disproved_call:  # Otherwise the success relies on a call that never happened.
             return "succeeded", {}
     needs = plan_rollback(workflow, len(ledger))
@@ -202,12 +207,12 @@ def plan_rollback(workflow: Workflow, events_seen: int) -> dict[str, str | UndoC
         if is_blocked and needs[name] in ("undo", "re-send"):  # A probe changes nothing, so it need not wait.
             needs[name] = "wait"
         if needs[name] == "undo":
-            verify_first = step.may_be_undone and step.contract.has_verify
+            verify_first = step.undo_may_have_happened and step.contract.has_verify
             needs[name] = UndoCommand(name, step.undo_attempt, f"undo-{name}", verify_first, events_seen)
     return needs
 
 
-def find_outcome(step: Step) -> str:
+def next_check(step: Step) -> str:
     """Return how to learn whether a call took effect, without changing anything at its service."""
     if step.effect == "open":
         return "wait"
@@ -221,8 +226,8 @@ def find_need(step: Step) -> str:
         return "wait"
     if step.undo == "abandoned":
         return "operator"
-    if step.effect != "present" and find_outcome(step) != "operator":
-        return find_outcome(step)
+    if step.effect != "present" and next_check(step) != "operator":
+        return next_check(step)
     if step.contract.undo_idempotency is None:
         return "operator"
     if step.effect == "present":
@@ -248,9 +253,9 @@ def run_undo(
     if not compensator.is_acknowledged:
         return
     ownership = check_ownership(command, ledger[command.events_seen : own_offset])
-    if ownership == "lost":  # It writes no outcome, which would allow the next attempt while this one may be running.
+    if ownership == "lost":  # Write nothing. An outcome would allow the next attempt while the owner runs this one.
         return
-    if ownership == "stale" or compensator.lease_used >= 0.5:
+    if ownership == "stale" or compensator.lease_used >= 0.5:  # A late request could overlap the next attempt.
         outcome = "released"
     elif command.verify_first and verify():
         outcome = "undone"
@@ -268,7 +273,7 @@ def check_ownership(command: UndoCommand, between: list[Event]) -> str:
     if any(event.status == "undone" for event in of_undo):  # An earlier attempt succeeded after all.
         return "lost"
     # The attempt is ours, but the processor might decide differently now.
-    if any(event.status in ("failed", "failed permanently") for event in of_undo):
+    if any(event.status in ("failed", "failed permanently") for event in of_undo):  # No retry may be left.
         return "stale"
     if any(event.subject == "operator" for event in of_step):
         return "stale"

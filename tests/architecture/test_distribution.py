@@ -138,7 +138,8 @@ def test_the_wheel_holds_every_package_with_its_types_and_schemas(wheel: Path) -
     assert any(name.endswith("licenses/LICENSE") for name in names)
     top = {name.split("/")[0] for name in names}
     assert {name for name in top if not name.endswith(".dist-info")} == {"amends", "amends_manual"}
-    assert [name for name in names if name.startswith("amends_manual/") and name.endswith(".py")] == []
+    programs = [name for name in names if name.startswith("amends_manual/") and name.endswith(".py")]
+    assert programs == ["amends_manual/internals/specification.py"]
 
 
 def test_the_wheel_holds_the_consoles_templates_assets_and_their_licences(wheel: Path) -> None:

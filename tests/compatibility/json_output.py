@@ -81,6 +81,8 @@ INVOCATIONS = {
     "amends keys show": [KEYS],
     "amends ledger dump": ["", "--payloads"],
     "amends ledger export": [""],
+    "amends block": [f"--agent {TEXT} {DECIDE}"],
+    "amends unblock": [f"--agent bad {DECIDE}"],
     "amends pause": [f"--tool {TEXT} {DECIDE}"],
     "amends postgres check": [""],
     "amends resume": [f"--lane default {DECIDE}"],
@@ -246,7 +248,7 @@ class _MemoryTopics:
 def _sample_topics() -> dict[str, list[Record]]:
     """Return one running workflow with a step, a child, a failed undo, an approval request and unreadable records.
 
-    There is also a paused lane, and the workflow `IN_BACKOFF`.
+    There is also a paused lane, a blocked agent and the workflow `IN_BACKOFF`.
     """
     topics = KafkaSettings().topics
     request = {"epoch": "0", "version": "0", "argument_digest": TEXT, "requested_by": TEXT, "requested_offset": "1"}
@@ -261,6 +263,7 @@ def _sample_topics() -> dict[str, list[Record]]:
         _sample(Incident, incident_id="failed", kind="undo_failed"),
         _sample(Incident, incident_id="approval", kind="approval", attributes=request),
         _sample(Incident, incident_id=Target("lane", "default").incident_id, kind="paused", workflow_id="", version=1),
+        _sample(Incident, incident_id=Target("agent", "bad").incident_id, kind="blocked", workflow_id="", version=1),
     ]
     unreadable = (TEXT, b"not Avro")
     records = [*((TEXT, encode(event)) for event in ledger), unreadable]

@@ -229,7 +229,10 @@ def play_processor(seed: int) -> Iterator[Case]:
         yield observe_processor(ledger, commands, events)
         abandoned = [step for step, _ in workflow.list_open_incidents() if step and step.undo]
         has_open_lease = ledger.phase == Phase.RUNNING or workflow.live or workflow.undoing
-        if commands:
+        has_reported = any(each.subject == "workflow" and each.status in ("succeeded", "failed") for each in events)
+        if workflow.is_rolled_back and not has_reported and random.random() < 0.1:  # the agent was only slow
+            ledger.report(WorkflowStatus.SUCCEEDED)
+        elif commands:
             answer_command(ledger, random.choice(commands), random)
         elif has_open_lease:
             ledger.wait(70_000, step_ms=7_000)  # on an idle partition, a dead agent is detected after two leases

@@ -242,7 +242,7 @@ class RelativeCall(Record):
 class WorkflowEvent(Record):
     """An event about a workflow as a whole, such as its start, a heartbeat or a rollback request.
 
-    A HEARTBEAT renews the agent's lease, and also carries every message that has no status of its own. With the
+    A HEARTBEAT renews the agent's lease, and also carries most messages that have no status of their own. With the
     attribute `paused` it begins a pause, and with an `error` it reports an interruption. With `resolve` it asks for the
     outcomes of calls or, if that is empty, only for a status record. With `if_unanswered` it prepares a success for a
     pause that gets no answer. With `joined_by` or `verdict` it concerns a shared child (`rules.shared_work`), and with

@@ -4,14 +4,16 @@
 `iter`. Register tools on the original agent before you call it.
 
 - Errors: `ModelRetry` and `ToolFailed` from a tool are failures, as is any exception that a capability handles. A
-  `ModelRetry` that your tool raises means that nothing happened, so raise it before any effect. Its outcome is unknown
-  if the contract has a probe, or if it follows a timeout or a caught exception other than `ValueError` or
-  `LookupError`. List `ToolFailed` in the contract's `refused_by` if it means that nothing happened.
+  `ModelRetry` that your tool raises means that nothing happened, so raise it before any effect. If the contract has a
+  probe, the probe decides instead. The outcome is unknown after a timeout, or if your tool raises it while handling
+  another exception. Only a caught `ValueError` or `LookupError` still means that nothing happened, unless it is a
+  `JSONDecodeError` or an `OSError`. List `ToolFailed` in the contract's `refused_by` if it means that nothing happened.
 - Operators: An operator's approval is one of `DeferredToolRequests.approvals`, and its `metadata` has the requests.
   Resume with `True`, or decline with `False`. That answer does not set `ctx.tool_call_approved`. Without
   `DeferredToolRequests` among the output types, the call waits in place.
-- Early endings are an exception, such as `UsageLimitExceeded`, that a capability replaces with a result, a truncated or
-  filtered answer, and a call with declared side effects that `end_strategy="early"` drops. They fail the run.
+- Early endings: The run fails if a capability replaces an exception, such as `UsageLimitExceeded`, with a result. It
+  also fails if the answer is truncated or filtered, or if `end_strategy="early"` drops a call with declared side
+  effects.
 - Approvals and deferred calls pause the workflow. The `metadata` of each model response carries the workflow id, so
   keep it when you store messages. Resuming without it raises `NotProtected`.
 - Streams: `run_stream` ends the workflow when you leave its block, and raises `RolledBack` there. Leaving `iter` or
@@ -312,8 +314,11 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         # A task that is still paused stays so, as after any resume that Pydantic AI rejects.
         lacks_results = is_message and results is None and _refuses_prompts(messages)
         declines = results is not None and _only_declines(results) and not list_enclosing()
-        continuing = lacks_results or (results is not None and not (is_message and declines))
-        if continuing or (prompt is None and earlier and _is_unfinished(messages[-1])):
+        begins_new_task = is_message and declines
+        answers_pause = results is not None and not begins_new_task
+        continuing = lacks_results or answers_pause
+        resumes_history = prompt is None and earlier and _is_unfinished(messages[-1])
+        if continuing or resumes_history:
             if not earlier:
                 raise refuse_request(
                     "This message history does not name a workflow, so its earlier calls could not be undone. Nothing "
@@ -429,7 +434,8 @@ class _Recorder(AbstractCapability[Any]):
     can_pause: bool = False  # `DeferredToolRequests` is among the output types.
     answer: Any = None
     tools: set[str] = field(default_factory=set)
-    swallowed: str = ""  # An error that no response of a model has followed. It matters if the run returns anyway.
+    # The last error, which fails the run if a capability hides it. The model's next response clears it.
+    swallowed: str = ""
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="innermost")
@@ -520,7 +526,7 @@ class _RecordingToolset(WrapperToolset[Any]):
             ctx = replace(ctx, tool_call_approved=waiting.is_confirmed)
         call.can_pause = self.recorder.can_pause
         call.is_confirmed = ctx.tool_call_approved
-        # If the toolset asked after the operator, it would use up the grant.
+        # The toolset asks first, or its pause would use up the operator's approval.
         gate = getattr(tool, "source_toolset", self.wrapped)
         asks = gate.approval_required_func if isinstance(gate, ApprovalRequiredToolset) else None
         if asks and not call.is_confirmed and run.needs_approval(call) and asks(ctx, tool.tool_def, tool_args):

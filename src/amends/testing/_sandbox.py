@@ -78,7 +78,9 @@ class Sandbox:
         connections: Mapping[str, Connection | Mapping[str, Any]] | None = None,
         lanes: Iterable[str] | None = None,
     ) -> None:
-        self._lanes = None if lanes is None else lanes.replace(",", " ").split() if isinstance(lanes, str) else [*lanes]
+        if isinstance(lanes, str):
+            lanes = lanes.replace(",", " ").split()
+        self._lanes = None if lanes is None else list(lanes)
         self._settings = settings or ProducerSettings(approval_within_ms=APPROVAL_WITHIN_MS)
         if settings is None:  # it counts as a default, so that a protected agent still pauses at once
             self._settings.model_fields_set.discard("approval_within_ms")
@@ -106,7 +108,8 @@ class Sandbox:
             cleanup.callback(runtime.close)
             scheduler = Scheduler(clock, processor, compensator, runtime)
             cleanup.callback(scheduler.stop)
-            cleanup.callback(use, use(runtime))
+            previous_runtime = use(runtime)
+            cleanup.callback(use, previous_runtime)
             self._entered = _Running(clock, processor, runtime, scheduler)
             self._is_open = True
             self._cleanup = cleanup.pop_all()

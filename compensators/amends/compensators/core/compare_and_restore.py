@@ -24,11 +24,12 @@ anyway". Until then, earlier writes to the same record wait behind that one inci
 - A compensator never re-sends a call whose undo compares before it restores, because the re-send could overwrite a
   newer value.
 
-A workflow may write a record twice, and another writer may then put back the first value. If your undo finds the value
-from before its call, although the call changed it, return `InUse` when `current_step().follows_own_write` is set: the
-undo of the earlier call then waits for the operator, instead of overwriting that value. This needs a tool with a
-capture, and `resources` to say which record each call writes; an undo that compares before it restores does it for you.
-If the earlier call is in a parent or child workflow, the incident opens, but that call's undo does not wait.
+Suppose that a workflow changes a seat from A to B and then to C, and the customer changes it back to B. The second call
+looks undone, so the first call's undo would overwrite the customer's B with A. If your undo finds its call already
+reverted and `current_step().follows_own_write` is true, return `InUse`. The earlier undo then waits for an operator.
+This needs a tool with a capture, and `resources` to say which record each call writes; an undo that compares before it
+restores does it for you. If the earlier call is in a parent or child workflow, the incident opens, but that call's undo
+does not wait.
 """
 
 from __future__ import annotations
@@ -70,21 +71,21 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
     for what, value in (("current value", seen), ("before-image", step.captured)):
         if contains_not_kept(value):
             return Inconclusive(Failure("amends.OddEnd", f"the captured {what} has a part that cannot be recorded"))
-    now = _as_stored(seen)
+    current = _as_stored(seen)
     written = _written(step, contract)
     is_whole = not isinstance(written, Missing) and not contains_not_kept(written)
     is_known = is_whole or bool(step.written_digest)
-    is_as_written = now == _as_stored(written) if is_whole else digest(now) == step.written_digest
+    is_as_written = current == _as_stored(written) if is_whole else digest(current) == step.written_digest
 
     def describe(message: str) -> MatchesNeitherImage:
         return MatchesNeitherImage(
             Failure(CHANGED_SINCE, message),
             current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
             expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_whole else None,
-            current_digest=digest(now),
+            current_digest=digest(current),
         )
 
-    if now == _as_stored(step.captured):
+    if current == _as_stored(step.captured):
         if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
     return MatchesAfterImage() if is_as_written else describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)

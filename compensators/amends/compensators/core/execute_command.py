@@ -150,7 +150,7 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
                 sent.append((member, outcome))
                 yield Send((outcome,))
                 # If the next handler always hangs or ends the process, it must not cost this undo all its attempts.
-                if member.entry.attempt > 0 or not is_safe_to_repeat(member.entry):
+                if member.entry.attempt > 0 or not can_repeat_later(member.entry):
                     yield from _record_outcomes(sent, ends)
             case Owned():
                 unreached.append((member, "an earlier undo in the batch did not close"))
@@ -177,7 +177,7 @@ def _release(unreached: list[tuple[ClaimedAttempt, str]], ends: list[tuple[str, 
         yield _settlement(member, event)
 
 
-def is_safe_to_repeat(entry: UndoEntry) -> bool:
+def can_repeat_later(entry: UndoEntry) -> bool:
     """Return whether the undo gives the same result if it is repeated after later undos of its batch.
 
     That happens after a crash before its outcome is acknowledged. A service that takes the key answers as before, and a

@@ -2,16 +2,18 @@
 
 Suppose that a charge times out, and its probe finds nothing. amends acts on that at once: the rollback closes, or the
 agent charges again. But the first request may still be in a queue, so the step is probed again one and ten minutes
-after the call. These rechecks hold up no phase. They only keep the workflow from being evicted.
+after the call. The workflow can finish while these rechecks are pending. They only keep the workflow from being
+evicted.
 
 If a recheck finds a charge, that may be the late request's, or the user may have paid again. The same is true of a
 first probe that runs after the agent has replied to its caller. Such a late finding is the call's own only if it shows
 the call's key. Otherwise its origin is unclear, and an operator decides whether to undo it.
 
-A killed agent replies to nobody, so the first finding for its call is never late.
+If the agent is killed, its caller gets no reply that would prompt a second payment. The first probe's finding therefore
+does not count as late.
 
-A tool without a probe is rechecked with its capture, if it has returned an error and its agent found the record
-unchanged. A capture cannot show who made a change, so that only opens an incident.
+Suppose that `change_seat` has no probe and returns an error, and the agent finds the seat unchanged. The rechecks then
+read the seat with the tool's capture. A capture cannot show who made a change, so that only opens an incident.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int
     """Return the step after an answer of its probe."""
     if is_provisional(step) and (answer.probe_number or 0) < step.probes:
         return step  # a slow compensator has run a repeated command, and the next recheck will see what it saw
+    # A probe that is sent before the visibility delay has passed names no attempts.
     is_early = step.reply_at_ms > 0 and not answer.attempts
     if is_early and answer.origin is Origin.UNCLEAR:  # the service may show the author once the call has settled
         answer = replace(answer, decision=Decision.UNKNOWN)
@@ -51,7 +54,7 @@ def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int
     if call_status(after) is not ABSENT:
         return after
     is_final = PROVISIONAL not in answer.attributes and HAS_KEY not in answer.attributes  # as all answers of 0.5.0 are
-    if is_provisional(step):  # it must keep nothing of a retry's object
+    if is_provisional(step):  # the finding may be a retry's, so drop its ids
         after = replace(step, probes=after.probes, probed_at_ms=after.probed_at_ms)
     elif call_status(step) is ABSENT or is_final:
         return after
@@ -128,7 +131,7 @@ def _schedule_recheck(workflow: Workflow, step: Step, answer: Resolution, offset
 
 
 def _can_hide_duplicate(workflow: Workflow, step: Step) -> bool:
-    """Whether a second request is a second effect, and the first may have landed after its retry."""
+    """Whether a repeat duplicates the effect, and the first request may have landed after its retry."""
     contract = workflow.contract_of(step)
     if contract is None or contract.probe is None or contract.call.idempotency is Idempotency.NATURAL:
         return False

@@ -24,30 +24,30 @@ from amends.schemas.payload.codec import without_secret_digests
 def undo_target_key(step: Step, contract: Contract | None) -> UndoTargetKey | None:
     """Return what the step's undo would revert, or None if that is only its own effect or is not known yet.
 
-    An undo that declares no arguments could revert anything, so all calls of its tool share one target. Secrets are
-    left out, because tokens are renewed. A comparing undo uses the call's digest, or the call's `resources` if that
-    digest includes a secret.
+    An undo that declares no arguments could revert anything, so all calls of its tool share one target. The key omits
+    secrets, so that two calls still match after an access token is renewed. A comparing undo uses the call's digest, or
+    the call's `resources` if that digest includes a secret.
     """
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
         return generated_target(step, contract)
     has_secrets = contract.attributes.get(NO_RESEND) == HAS_SECRETS
     if contract.restores == COMPARE:
-        goes_by: str | bytes | None = step.call_digest
+        identity: str | bytes | None = step.call_digest
         if has_secrets:
-            goes_by = "\n".join((HAS_SECRETS, *(step.flow.touches if step.flow else ())))
+            identity = "\n".join((HAS_SECRETS, *(step.flow.touches if step.flow else ())))
     else:
         arguments = undo_arguments_for(step)
-        goes_by = without_secret_digests(arguments) if arguments and has_secrets else arguments
-    return (step.tool_name, goes_by) if goes_by else None
+        identity = without_secret_digests(arguments) if arguments and has_secrets else arguments
+    return (step.tool_name, identity) if identity else None
 
 
 def outstanding_with_same_target(workflow: WorkflowView, kept: Step) -> list[int]:
     """Return the outstanding steps whose undo would also revert `kept`."""
-    aim = undo_target_key(kept, workflow.contract_of(kept))
-    if aim is None:
+    target = undo_target_key(kept, workflow.contract_of(kept))
+    if target is None:
         return []
-    found = workflow.marked_by_target.get(aim, set()) & workflow.outstanding
-    return [number for number in sorted(found) if _has_aim(workflow, workflow.steps[number], aim)]
+    found = workflow.marked_by_target.get(target, set()) & workflow.outstanding
+    return [number for number in sorted(found) if _has_target(workflow, workflow.steps[number], target)]
 
 
 def guard_repeated_call(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
@@ -71,11 +71,14 @@ def guard_repeated_call(workflow: WorkflowView, step: Step, offset: int, at_ms: 
 
 def _last_call_with_same_target(workflow: WorkflowView, step: Step) -> int:
     """Return the last later step that may be in effect and that this step's undo would revert, or NOWHERE."""
-    aim = undo_target_key(step, workflow.contract_of(step))
-    if aim is None:
+    target = undo_target_key(step, workflow.contract_of(step))
+    if target is None:
         return NOWHERE
-    kept = (workflow.steps[n] for n in workflow.kept_by_target.get(aim, set()) - workflow.marked if n > step.number)
-    return max((s.number for s in kept if call_status(s) is not ABSENT and _has_aim(workflow, s, aim)), default=NOWHERE)
+    kept = (workflow.steps[n] for n in workflow.kept_by_target.get(target, set()) - workflow.marked if n > step.number)
+    return max(
+        (s.number for s in kept if call_status(s) is not ABSENT and _has_target(workflow, s, target)),
+        default=NOWHERE,
+    )
 
 
 def _reason(later: Step) -> str:
@@ -91,5 +94,5 @@ def _is_blocked_by_later_call(workflow: WorkflowView, undo: Undo) -> bool:
     return undo.last_error == _reason(workflow.steps[undo.made_again_by])
 
 
-def _has_aim(workflow: WorkflowView, step: Step, aim: UndoTargetKey) -> bool:
-    return undo_target_key(step, workflow.contract_of(step)) == aim
+def _has_target(workflow: WorkflowView, step: Step, target: UndoTargetKey) -> bool:
+    return undo_target_key(step, workflow.contract_of(step)) == target

@@ -123,7 +123,7 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         return None  # the workflow ended between the proposal and its append
     if is_being_finished(header):
         return _finish_overdue_reason(header, at_ms)
-    if header.finishing_since_ms or header.deadline_ms is None:  # no deadline applies after a failure past the pivot
+    if header.finishing_since_ms or header.deadline_ms is None:  # the finish deadline replaces the workflow's
         return None
     if event.kind is not TimeoutKind.DEADLINE or at_ms < header.started_at_ms + header.deadline_ms:
         return None

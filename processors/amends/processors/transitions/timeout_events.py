@@ -39,7 +39,7 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
             if event.kind is TimeoutKind.HEARTBEAT and _succeed_at_expiry(workflow, offset, at_ms):
                 return
             is_finish_overdue = workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
-            if workflow.header.is_vacant or is_finish_overdue:  # past its pivot, a workflow is not rolled back
+            if workflow.header.is_vacant or is_finish_overdue:  # its policy is to finish past the pivot
                 workflow.with_incident("unfinished", reason, offset, at_ms)
                 return
             by = FailedBy.SILENCE if event.kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE

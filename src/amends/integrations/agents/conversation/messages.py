@@ -82,7 +82,10 @@ def answering(message_id: object) -> Iterator[Turn]:
         with suppress(ValueError):  # a server may run each step of a generator in another context
             _current.reset(token)
     if not turn._notices:
-        logger.warning("no task began in answering(). A stream that is read after the block can run twice.")
+        logger.warning(
+            "no task began in answering(), so the request was not checked for duplicates. "
+            "A stream that is read after the block can run twice."
+        )
 
 
 def join_turn(notice: Notice) -> str:

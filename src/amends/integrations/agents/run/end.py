@@ -363,7 +363,7 @@ class _End:
         if replaced:
             logger.warning(
                 "workflow %r succeeds although %s failed, because a later try with other arguments has succeeded. "
-                "If each call was needed, say so with `requires` or `succeeded`.",
+                "If each call was needed, check that in a `succeeded` rule.",
                 run.workflow.id,
                 " and ".join(replaced),
             )
