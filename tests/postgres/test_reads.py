@@ -11,6 +11,7 @@ import psycopg2
 import pytest
 from tests.postgres.clients import DRIVERS, ITEMS, connect, numbers, open_transactions, sqlstate
 
+from amends.integrations.postgres import recording
 from amends.producers import workflow
 
 READY_FOR_QUERY = b"Z\0\0\0\5"
@@ -92,3 +93,13 @@ async def test_a_write_after_a_cancelled_read_is_committed(ticks, database, sand
             await asyncio.wait([read])
         await client.run("update items set n = 1")
         assert numbers(database) == [1, 1, 1]
+
+
+async def test_a_query_whose_function_uses_dblink_gets_the_warning(database, sandbox, caplog):
+    recording._warn_of_dblink.cache_clear()
+    body = f"select dblink_exec('{database.url}', 'update items set n = 1')"
+    database.run(f"{ITEMS}; create extension dblink; create function bump() returns text language sql as $${body}$$")
+    async with connect("psycopg", database.url) as client, workflow("w"):
+        await client.value("select bump()")
+    recording._warn_of_dblink.cache_clear()
+    assert (numbers(database), "extension dblink" in caplog.text) == ([1, 1, 1], True)

@@ -32,7 +32,7 @@ class State:
     Attributes:
         lock: Held for a whole flow, so that no other thread or task sends a statement under this one's tag.
         is_installed: The database is known to have the schema `amends`.
-        writes_in_queries: A query has written, as through a function, so none is taken for a read any more.
+        writes_in_queries: A query may have written, as through a function, so none is taken for a read any more.
     """
 
     lock: Any

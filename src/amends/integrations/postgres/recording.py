@@ -52,8 +52,9 @@ _FIRST_LOOK = (
 _COMMIT_IF_UNWRITTEN = f"""savepoint amends_read; do $$ begin
     if {_HAS_WRITTEN} or exists (table pg_catalog.pg_foreign_table) and exists (
         select from pg_catalog.pg_locks where pid = pg_catalog.pg_backend_pid() and mode = 'RowExclusiveLock')
+        or exists (select from pg_catalog.pg_extension where extname = 'dblink') -- for the warning of `_summarize`
     then
-        raise 'amends: a query has written, and is recorded before it commits. Nothing has failed.';
+        raise 'amends: a query may have written, and is checked before it commits. Nothing has failed.';
     end if;
 end $$; commit"""
 

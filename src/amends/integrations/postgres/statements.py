@@ -23,7 +23,7 @@ _CONTROL = re.compile(
 _QUOTED = re.compile(rf"""\be'(?:\\.|''|[^'\\])*+'|'[^']*+'|"[^"]*+"|(?<!\w)(\$\w*\$).*?\1|{_COMMENT}""", _FLAGS)
 _MAINTENANCE = re.compile(rf"{_GAP}(?:vacuum|discard|reindex|cluster)\b", _FLAGS)
 _QUERY = re.compile(rf"{_GAP}[(\s]*(?:select|with|table|values|show)\b[^;]*+[;\s]*", _FLAGS)
-_SIGN_OF_WRITE = re.compile(r"\b(?:insert|update|delete|into|share|nextval|dblink\w*)\b", _FLAGS)
+_SIGN_OF_WRITE = re.compile(r"\b(?:insert|update|delete|into|share|nextval)\b", _FLAGS)
 
 
 class Control(Enum):
