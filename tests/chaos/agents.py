@@ -41,11 +41,11 @@ class Ending(StrEnum):
 ENDINGS = {Ending.WELL: 40, Ending.REFUSED: 25, Ending.BREAKS: 10, Ending.CANCELLED: 10, Ending.CLAIMS: 15}
 
 
-class ChildFailed(Exception):  # noqa: N818
+class ChildFailed(Exception):  # noqa: N818 - named after the condition
     """The child workflow did not complete its task."""
 
 
-class AgentBug(Exception):  # noqa: N818
+class AgentBug(Exception):  # noqa: N818 - named after the condition
     """A simulated bug in the agent."""
 
 

@@ -23,7 +23,7 @@ def parent_of(name: str) -> str | None:
     return name.removesuffix(CHILD) if name.endswith(CHILD) else None
 
 
-class HandoverFailed(OSError):  # noqa: N818
+class HandoverFailed(OSError):  # noqa: N818 - named after the condition
     """No other process accepted the child, or the one that did has died, so the child's outcome is unknown here."""
 
 

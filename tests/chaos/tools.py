@@ -35,11 +35,11 @@ LONG_LEASE = "20s"
 SETTLES = f"{int(LATEST_S * 2_500)}ms"  # the slowest request, plus a margin for a busy machine
 
 
-class Unavailable(Exception):  # noqa: N818
+class Unavailable(Exception):  # noqa: N818 - named after the condition
     """The service reports that it did nothing."""
 
 
-class Refused(Exception):  # noqa: N818
+class Refused(Exception):  # noqa: N818 - named after the condition
     """The service reports that it did nothing and that a retry will not help."""
 
 

@@ -30,7 +30,7 @@ RELEASES = {
 """The commit of each release. A tag such as `v0.1.0` takes precedence."""
 
 
-class NoSuchVersion(Exception):  # noqa: N818
+class NoSuchVersion(Exception):  # noqa: N818 - named after the condition
     """The version is not in the local git history, or there is no history."""
 
 

@@ -5,8 +5,8 @@ from tests.services.rest.races import SEEDS, Race, connect, protect
 from tests.services.rest.servers import Kinto, running
 from tests.services.rest.shapes import JSON, JSON_PATCH, MERGE_PATCH, KintoContacts, Shape, serve_contacts
 
+from amends.integrations.catalog.leaves import is_same, value_at
 from amends.integrations.catalog.rest import attribution, client
-from amends.integrations.catalog.rest.leaves import is_same, value_at
 from amends.testing import check_resource
 
 ADA = ("main", "ada")

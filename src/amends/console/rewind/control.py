@@ -89,7 +89,7 @@ class Rollbacks:
         while not source:
             if time.monotonic() >= give_up_at:
                 return False
-            time.sleep(0.1)
+            time.sleep(0.1)  # another replica may be the one that reads the trail, so only the database can tell
             source = Trail(store).notes.source
         if store.read_note(_RESTORED) != source:
             self._rewinds.restore(self.clock(), with_singles=self._limits.applies_to_all)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from amends.integrations.catalog.rest.leaves import list_differences
+from amends.integrations.catalog.leaves import list_differences
 from amends.integrations.catalog.service import Json
 from amends.schemas.payload.codec import contains_not_kept
 

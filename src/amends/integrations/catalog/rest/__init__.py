@@ -23,5 +23,5 @@ In the compensator:
     recorded_update   Reads an update from its step, and builds the request that takes it back.
     attribution       Decides which leaves the update has changed.
     operations        Translates JSON Patch and SCIM operations to and from fields.
-    leaves            Reads and compares JSON objects leaf by leaf.
+    catalog.leaves    Reads and compares JSON objects leaf by leaf.
 """

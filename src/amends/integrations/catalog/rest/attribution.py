@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from amends.integrations.catalog.rest.leaves import (
+from amends.integrations.catalog.leaves import (
     Path,
     Unstated,
     is_empty,

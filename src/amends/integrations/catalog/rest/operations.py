@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from amends.integrations.catalog.rest.leaves import Path, Unstated, mentions, value_at, with_leaves
+from amends.integrations.catalog.leaves import Path, Unstated, mentions, value_at, with_leaves
 from amends.integrations.catalog.service import Json
 
 SCIM_LIST = "Operations"

@@ -10,8 +10,8 @@ from urllib.parse import parse_qsl, unquote
 import jmespath
 from jmespath.exceptions import JMESPathError
 
+from amends.integrations.catalog.leaves import list_leaves
 from amends.integrations.catalog.rest.headers import find_tenant_names
-from amends.integrations.catalog.rest.leaves import list_leaves
 from amends.integrations.catalog.rest.resource import PARAMETER, Resource
 from amends.integrations.outgoing.redaction import is_query_credential, is_secret_name
 from amends.tools.contracts.url_patterns import parse_url_pattern

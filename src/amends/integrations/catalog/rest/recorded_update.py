@@ -7,8 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from amends.integrations.catalog.comparison import without_fields
-from amends.integrations.catalog.rest.attribution import Evidence, attribute, is_secret
-from amends.integrations.catalog.rest.leaves import (
+from amends.integrations.catalog.leaves import (
     Path,
     Unstated,
     describe,
@@ -20,6 +19,7 @@ from amends.integrations.catalog.rest.leaves import (
     value_at,
     with_leaves,
 )
+from amends.integrations.catalog.rest.attribution import Evidence, attribute, is_secret
 from amends.integrations.catalog.rest.operations import as_fields, as_operations, find_operations
 from amends.integrations.catalog.rest.resource import BESIDE, Resource, find_steady_blocks
 from amends.integrations.catalog.service import Json, NeedsOperatorError

@@ -121,7 +121,7 @@ def undo(
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
         if isinstance(conflict, RewrittenError):
-            advice.append("If that write was your repair, use undo-anyway. A copy of the table counts as one")
+            advice.append("If that write was your repair, use undo-anyway. Do the same if the database was moved")
         elif not isinstance(conflict, DefinitionError):
             _note_conflict(step, conflict)
         checks = " ".join(dict.fromkeys([*conflict.checks, *overruled]))
