@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.support.fresh_process import in_fresh_process
 from tests.support.memory_storage import MemoryStorage
 from tests.support.partition_ledger import Ledger
 from tests.unit.processors.state_machine.eviction_builders import GRACE_MS, TERMS, other_fact, rolled_back, succeeded
@@ -77,17 +78,20 @@ def test_a_restore_stores_closed_runs_as_it_reads_and_keeps_open_ones_in_memory(
     assert (len(storage.values), partition.held()) == (10, 20)
 
 
-def test_evicted_runs_take_no_memory_in_a_restore():
+def measure_restore_of_evicted_runs():
     records, partition = records_of(succeeded()), Partition(0, TERMS, MemoryStorage())
     tracemalloc.start()
     try:
         for number in range(2_000):
             for key, value in (*records, *((key, None) for key, _ in records)):
                 partition.restore(b"%d" % number + key, value)
-        peak_bytes = tracemalloc.get_traced_memory()[1]
+        return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 20_000
+
+
+def test_evicted_runs_take_no_memory_in_a_restore():
+    assert in_fresh_process(measure_restore_of_evicted_runs) < 20_000
 
 
 HEADER = dict(records_of(succeeded()))[changelog.header_key(b"w", 0)]

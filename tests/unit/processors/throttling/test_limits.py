@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from tests.support.fresh_process import in_fresh_process
 from tests.support.partition_ledger import Ledger, contract_of
 from tests.unit.processors.throttling.rollback_builders import BREAKER, TOOL, ledger_of, turned
 
@@ -602,32 +603,32 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
     assert len(ledger.of(DeadLetter)) >= 1
 
 
+def measure_growth_while_waiting(count: int) -> int:
+    ledger = ledger_of()
+    ledger.refolds = False
+    partition = ledger.partition
+    for number in range(count):
+        turned(ledger, f"w{number}")
+    ledger.sent.clear()
+    ledger.raw.clear()
+    ledger.entries.clear()
+    partition.changes()
+    tracemalloc.start()
+    before, _ = tracemalloc.get_traced_memory()
+    for _ in range(30):  # half an hour in which nobody undoes anything
+        ledger.now_ms += 60_000
+        partition.outputs(ledger.now_ms)
+        partition.timeouts(ledger.now_ms)
+        partition.changes()
+    gc.collect()  # empties the interpreter's free lists, too, which count as held
+    after, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert partition.undos_waiting() == count - SLOW_START_PERMITS
+    return after - before
+
+
 @pytest.mark.slow
 @pytest.mark.failure_case("C24")
 def test_an_undo_that_waits_costs_as_little_whether_one_waits_or_thousands() -> None:
     """C24: what a waiting workflow costs beside its state is an entry in a queue, however long it waits."""
-
-    def grown(count: int) -> int:
-        ledger = ledger_of()
-        ledger.refolds = False
-        partition = ledger.partition
-        for number in range(count):
-            turned(ledger, f"w{number}")
-        ledger.sent.clear()
-        ledger.raw.clear()
-        ledger.entries.clear()
-        partition.changes()
-        tracemalloc.start()
-        before, _ = tracemalloc.get_traced_memory()
-        for _ in range(30):  # half an hour in which nobody undoes anything
-            ledger.now_ms += 60_000
-            partition.outputs(ledger.now_ms)
-            partition.timeouts(ledger.now_ms)
-            partition.changes()
-        gc.collect()  # empties the interpreter's free lists, too, which count as held
-        after, _ = tracemalloc.get_traced_memory()
-        tracemalloc.stop()
-        assert partition.undos_waiting() == count - SLOW_START_PERMITS
-        return after - before
-
-    assert grown(2_000) < 80_000
+    assert in_fresh_process(measure_growth_while_waiting, 2_000) < 80_000
