@@ -1,11 +1,14 @@
 """Actions through the CLI, on Kafka and through a console, judged by what the payment service has paid."""
 
 import json
+import subprocess
+import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
+from tests.architecture.source_roots import ROOT
 from tests.console import shop as tools
 from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
@@ -117,6 +120,21 @@ def test_a_dead_letter_is_exported_and_can_be_redriven_once(deployment, api):
     assert d.shop.refund_requests(order) == 2
     succeed(d, api, "dead-letters", "redrive", exported()[1]["id"], *GO)
     eventually(lambda: d.shop.refunds(order) == 1, DEADLINE_S)
+
+
+def test_the_example_redrives_a_dead_letter_once(deployment):
+    d = deployment
+    (order,) = d.stuck_refunds()
+    export = ("dead-letters", "export", "--workflow", order)
+    eventually(lambda: succeed(d, True, *export), DEADLINE_S)
+    letter = json.loads(succeed(d, True, *export))
+    command = [sys.executable, ROOT / "examples/dead_letter_consumer/redrive.py", d.url, letter["id"], "it is back"]
+    d.shop.recover()
+    subprocess.run(command, check=True, timeout=DEADLINE_S)
+    eventually(lambda: d.shop.refunds(order) == 1, DEADLINE_S)
+    repeat = subprocess.run(command, check=False, timeout=DEADLINE_S, capture_output=True, text=True)
+    assert "The console answered 409" in repeat.stderr
+    assert d.shop.refund_requests(order) == 2
 
 
 @BOTH
