@@ -5,7 +5,7 @@ All scenes share one deployment and run at once. Each is judged by the record th
 
 import itertools
 import uuid
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from types import SimpleNamespace
 
 import boto3
@@ -19,6 +19,8 @@ from tests.support.kafka_helpers import eventually, settings_of
 from tests.support.moto_server import aws_environment, running_moto
 
 from amends.console.actions.kafka_ledger import KafkaLedger
+from amends.console.client.kafka_backend import KafkaBackend
+from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.console.rewind.model import MemberQuery, Selection
 from amends.console.rewind.report import COLUMNS
 from amends.console.rewind.service import RewindService
@@ -38,6 +40,7 @@ pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
 DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")
+COMPARING_KINDS = [each for each in KINDS if each != "s3"]
 OTHER_WRITES = {"alone": (None, None), "between": (3, "theirs"), "reverted": (5, "v4")}
 """For each scene, the workflow after which another actor writes to the record, and the value that it writes."""
 LATE_WRITES = {
@@ -63,7 +66,7 @@ class Records:
             AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
             BillingMode="PAY_PER_REQUEST",
         )
-        for scene in OTHER_WRITES:
+        for scene in (*OTHER_WRITES, "kept"):
             service.versions |= {f"/cities/{scene}": ["v0"], f"/pages/{scene}": ["v0"]}
             self._s3.put_object(Bucket=database.name, Key=scene, Body=b"v0")
             item = {"id": {"S": scene}, "state": {"S": "v0"}, "version": {"N": "0"}}
@@ -126,6 +129,25 @@ def run_agents(records, runtime):
                 with exempt():  # as in a process without amends
                     records.write(kind, scene, theirs, is_agent=False)
     return ids
+
+
+def fail_after_being_kept(records, runtime, store, actions, kind):
+    """Let an operator keep a running workflow's value over an older one's, and then let that workflow fail."""
+    older = f"older-{kind}"
+
+    def decide(action, target, name):
+        assert store.catch_up(timeout_s=DEADLINE_S)
+        assert actions.perform(ActionRequest(action, target, name, "checked"), "ann").ok
+
+    with workflow(older, runtime=runtime, confirm="raise"):
+        records.write(kind, "kept", "v1", is_agent=True)
+    with suppress(ZeroDivisionError), workflow(f"newer-{kind}", runtime=runtime):
+        records.write(kind, "kept", "v2", is_agent=True)
+        decide(Action.UNDO, Target.WORKFLOW, older)
+        eventually(lambda: store.incident_records(IncidentFilter(workflow=older)), DEADLINE_S)
+        [incident] = store.incident_records(IncidentFilter(workflow=older))
+        decide(Action.ACCEPT_LOSS, Target.INCIDENT, incident.incident_id)
+        raise ZeroDivisionError
 
 
 def await_eviction(store, runtime, ids):
@@ -215,13 +237,18 @@ def world(request, postgres, kafka, redis_url, tmp_path_factory):
         patient = ProducerSettings.model_validate(dict.fromkeys(waits, DEADLINE_S * 1_000))
         runtime = stack.enter_context(closing(kafka_runtime(cluster, patient)))
         records = Records(service, database)
-        with intercept(contracts=[rewound_tools.declare_page_edit(service.url), "aws", "postgres"]):
+        contracts = [rewound_tools.declare_page_edit(service.url), "aws", "postgres"]
+        with intercept(contracts=contracts):
             ids = run_agents(records, runtime)
         await_eviction(store, runtime, ids)
         ledger = stack.enter_context(closing(KafkaLedger(cluster)))
         rewinds = stack.enter_context(closing(RewindService(store, ledger, ConsoleSettings())))
         late = start_beside_other_workflows(rewinds, store, database, runtime)
         rewind_all(rewinds, ids, late.values())
+        actions = stack.enter_context(closing(KafkaBackend(cluster))).actions
+        with intercept(contracts=contracts):
+            for kind in COMPARING_KINDS:
+                fail_after_being_kept(records, runtime, store, actions, kind)
         assert store.catch_up(timeout_s=DEADLINE_S)
         yield SimpleNamespace(
             records=records, ids=ids, store=store, service=service, database=database, rewinds=rewinds, late=late
@@ -247,13 +274,13 @@ def test_each_value_is_restored_once_and_newest_first(world):
     assert world.service.versions["/pages/alone"] == [*written, *reversed(written[:-1])]
 
 
-@pytest.mark.parametrize("kind", [each for each in KINDS if each != "s3"])
+@pytest.mark.parametrize("kind", COMPARING_KINDS)
 def test_a_change_between_two_workflows_is_kept_and_reaches_an_operator(world, kind):
     assert world.records.read(kind, "between") == "theirs"
     assert list_incidents(world, kind, "between") == [(3, "changed_since")]
 
 
-@pytest.mark.parametrize("kind", [each for each in KINDS if each != "s3"])
+@pytest.mark.parametrize("kind", COMPARING_KINDS)
 def test_a_revert_of_the_last_workflow_is_kept_and_reaches_an_operator(world, kind):
     assert world.records.read(kind, "reverted") == "v4"
     assert list_incidents(world, kind, "reverted") == [(5, "changed_since")]
@@ -290,3 +317,12 @@ def test_the_report_names_a_counter_that_another_writer_had_written(world):
     assert world.database.run("select stock from counted") == [(51,)]
     assert "has since written the row (id = 1) of counted." in dict(zip(COLUMNS, row, strict=True))["why"]
     assert "1 rollback has restored a counter" in world.rewinds.get(world.late["counted"]).message
+
+
+@pytest.mark.parametrize("kind", COMPARING_KINDS)
+def test_a_failed_value_that_returns_after_an_operator_kept_a_newer_one_is_reported(world, kind):
+    def find_lost():
+        return [each.undone_by for each in world.store.workflow(f"older-{kind}").lost_effects]
+
+    eventually(find_lost, DEADLINE_S)
+    assert (world.records.read(kind, "kept"), find_lost()) == ("v1", [f"newer-{kind}"])

@@ -8,6 +8,8 @@ when the second side arrives, whichever that is.
 The console needs a contract that recognises the existing effect, with `replay_header` or `existed_when`, and both calls
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
+
+`kept_values` finds a second kind of lost effect, which is listed with these.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -18,6 +20,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from amends.console.store import kept_values
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
 from amends.processors.aggregate.workflow import Workflow
@@ -97,10 +100,14 @@ def _identify(step: Step) -> tuple[bytes, bool]:
 def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
     """Return the recently lost effects, newest first."""
     sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
-    return tuple(LostEffect(*row) for row in db.each(sql, now_ms - SHOWN_FOR_MS, SHOWN_MAX))
+    since_ms = now_ms - SHOWN_FOR_MS
+    found = [LostEffect(*row) for row in db.each(sql, since_ms, SHOWN_MAX)]
+    found += kept_values.list_recent(db, since_ms, SHOWN_MAX)
+    return tuple(sorted(found, key=lambda each: -each.at_ms))
 
 
 def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[LostEffect, ...]:
     """Return the effects that a run received and has lost, however long ago."""
     sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
-    return tuple(LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX))
+    found = [LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX)]
+    return (*found, *kept_values.list_kept_by(db, (workflow_id, run), SHOWN_MAX))

@@ -161,7 +161,10 @@ class RatePoint:
 
 @dataclass(frozen=True, slots=True)
 class LostEffect:
-    """An effect that a step found already there, and that the rollback of another workflow has undone."""
+    """An effect that a step relies on, and that the rollback of another workflow has undone.
+
+    Either the step's call found the effect already there, or its undo found it as a newer value that an operator kept.
+    """
 
     workflow_id: str  # the workflow that still relies on the effect
     workflow_offset: int
@@ -170,6 +173,7 @@ class LostEffect:
     undone_by: str  # the workflow that was rolled back
     undone_by_offset: int
     at_ms: int
+    restoring_step_id: str = ""  # only for a kept value: the step of `undone_by` whose undo may have replaced it
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
+from amends.console.store.kept_values import warn_of_undos
 from amends.console.store.lost_effects import list_lost_effects_of_run
 from amends.console.store.paging import (
     SortKey,
@@ -310,6 +311,9 @@ def find_workflow(
         describe_step(workflow, step, recorder.values[step.step_id], replay.amount(workflow, step), obstacles)
         for step in sorted(by_importance[:STEPS_MAX], key=lambda step: step.first_offset)
     )
+    if workflow.marked:
+        warnings = warn_of_undos(db, (workflow_id, row.workflow_offset), STEPS_MAX)
+        steps = tuple(replace(step, later_update=warnings.get(step.step_id, step.later_update)) for step in steps)
     waits = [describe_workflow_wait(workflow), *(f"{s.tool}: {s.waits_for}" for s in steps if s.waits_for)]
     deadlines = [step.window_closes_at_ms for step in steps if step.outstanding]
     if header.deadline_ms is not None and header.phase in (Phase.RUNNING, Phase.FINISHING):

@@ -84,7 +84,7 @@ class StepDetail:
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
     tables: tuple[RowCounts, ...] = ()
     number: int = 0  # its position in the workflow, from 1
-    later_update: str = ""  # its undo's report that it may have taken back another writer's value
+    later_update: str = ""  # a warning that its undo may have taken back another writer's value, or a kept one
     recount: str = ""  # its undo's report that another writer had written a row with a counter
 
 

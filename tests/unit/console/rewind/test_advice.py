@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 from tests.support.console_pages import read_page
+from tests.support.empty_stores import DATABASES
 from tests.support.rewind_bench import UNDO
 
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
+from amends.console.web.display.words import label_undo
 from amends.producers import workflow
 from amends.tools import compensable, reversible
 
@@ -175,14 +177,76 @@ def test_a_single_rollback_warns_only_if_it_brings_back_a_failed_value(bench, se
     assert bench.records == {"ada": 1}
 
 
-def test_the_page_warns_when_the_newer_writer_fails_by_itself(bench, service):
+def list_lost(bench):
+    bench.pipeline.work(1)
+    bench.sync()
+    return [(each.workflow_id, each.undone_by) for each in bench.store.lost_effects(bench.pipeline.now_ms)]
+
+
+def undo(bench, name):
+    bench.pipeline.pass_by(10)
+    assert bench.service().perform(ActionRequest(Action.UNDO, Target.WORKFLOW, name, "wrong"), "ann").ok
+    bench.pipeline.work(1)
+    bench.pipeline.pass_by(10)
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("tool", ["set", "overwrite"])
+def test_operators_are_alerted_when_the_newer_writer_fails_by_itself(bench, service, tool):
     bench.run("a", (bench.set, "ada", 1))
     with suppress(TimeoutError), workflow("b"):
-        bench.set("ada", 2)
-        keep_newer(bench, service)
+        getattr(bench, tool)("ada", 2)
+        bench.set("bob", 2)
+        undo(bench, "a")
+        press(bench, bench.open_incidents()[0], Action.ACCEPT_LOSS)
+        assert list_lost(bench) == []
         raise TimeoutError
     assert is_page_warning(bench)
-    assert bench.records == {"ada": 1}
+    assert bench.records == {"ada": 1, "bob": 0}
+    bench.evict()
+    assert list_lost(bench) == [("a", "b")]
+    labels = [label_undo(step)[0] for step in bench.store.workflow("b").steps]
+    assert labels == ["Undone, needs a check", "Undone"]
+    for path in ("/", "/workflows/show?id=a"):
+        assert "An operator kept a newer value" in read_page(bench.store, path)
+
+
+@pytest.mark.parametrize(
+    ("action", "lost"), [(Action.ACCEPT_LOSS, [("a", "b")]), (Action.MARK_UNDONE, []), (Action.RETRY, [])]
+)
+def test_keeping_a_value_that_has_already_been_rolled_back_alerts_too(bench, action, lost):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2))
+    undo(bench, "a")
+    undo(bench, "b")
+    press(bench, bench.open_incidents()[0], action)
+    assert list_lost(bench) == lost
+
+
+def test_rollbacks_that_restore_the_kept_value_do_not_alert(bench, service):
+    incident = collide(bench, service, 0, 1, 2)
+    bench.run("before the decision", (bench.set, "ada", 3))
+    undo(bench, "before the decision")
+    press(bench, incident, Action.ACCEPT_LOSS)
+    bench.run("after the decision", (bench.set, "ada", 4))
+    undo(bench, "after the decision")
+    assert list_lost(bench) == []
+    assert bench.records == {"ada": 2}
+
+
+def test_one_bulk_decision_keeps_an_edit_of_a_record_with_five_bad_writers(bench, service):
+    for number in range(1, 6):
+        bench.run(f"w{number}", (bench.set, "ada", number))
+    bench.records["ada"] = "edited"
+    service.stop(bench.rewind(service, bench.preview(service)).id, "ann")
+    console = bench.console()
+    for action, count in ((Action.UNDO, 5), (Action.ACCEPT_LOSS, 0)):
+        bulk = console.actions.preview(action, BulkFilter(agent="bad"), "ann")
+        console.actions.run(bulk.id, "ann", "wrong")
+        bench.settle(console.rewinds)
+        assert len(bench.open_incidents()) == count
+    assert list_lost(bench) == []
+    assert bench.records == {"ada": "edited"}
 
 
 def test_a_bulk_rollback_names_the_workflow_whose_value_it_brings_back(bench, service):

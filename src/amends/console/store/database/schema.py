@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import struct
 
-VERSION = 8
+VERSION = 9
 """Increase this when the tables or the meaning of their rows change, and add the step to `MIGRATIONS`."""
 INTEGER_MAX = 2**63 - 1
 SHARED_ROWS = "shared rows"
@@ -22,6 +22,14 @@ CREATE TABLE lost_effects (
     PRIMARY KEY (workflow_id, run, step_id)
 ) WITHOUT ROWID;
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
+"""
+
+_RESTORES = """
+CREATE TABLE restores (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, name TEXT, names_needed INT, is_kept BOOL, from_ms INT,
+    until_ms INT, PRIMARY KEY (workflow_id, run, step_id, name, until_ms)
+);
+CREATE INDEX restores_by_name ON restores (is_kept, name, until_ms)
 """
 
 # A run has either copies of its records in `events`, or a row here. `runs/summaries.py` defines the two JSON columns.
@@ -78,6 +86,7 @@ MIGRATIONS = {
     5: _FOOTPRINTS,
     6: f"{_LASTING_AUDIT}; {_OLD_AUDIT}; {_OLD_LINKS}",
     7: _INHERITED_AGENTS,
+    8: _RESTORES,
 }
 """The statements that bring a database from a version to the next. Versions before 4 existed only for SQLite."""
 
@@ -148,6 +157,7 @@ CREATE INDEX audit_by_workflow ON audit (workflow_id, sort);
 CREATE INDEX audit_by_incident ON audit (incident_id, sort) WHERE incident_id != '';
 CREATE INDEX audit_by_position ON audit (part, offset);
 {_EFFECTS};
+{_RESTORES};
 {_SUMMARIES};
 {_FOOTPRINTS};
 {_LASTING_AUDIT};

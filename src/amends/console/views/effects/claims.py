@@ -117,8 +117,20 @@ def list_compared_names(step: Step, contract: Contract | None, claims: Iterable[
     written = {
         claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ROW, ANY_RECORD))
     }
-    address = set((step.flow or _NO_FLOW).touches) or _as_resources(record_address(step, contract))
-    return sorted(written & address or written)
+    return sorted(written & _name_record(step, contract) or written)
+
+
+def list_restored_names(step: Step, contract: Contract | None, rows: Sequence[str] | None) -> list[str]:
+    """Return the names of what a call's undo sets back to an earlier value. `rows` are a transaction's claims."""
+    if rows is not None:
+        return [name for name in list_written(rows) if name.startswith(ROW)]
+    if contract is None or (contract.restores == PLAIN and not is_restorable(contract)):
+        return []
+    return list(_name_record(step, contract) or [step.tool_name])  # without an address, any two calls may share it
+
+
+def _name_record(step: Step, contract: Contract) -> set[str]:
+    return set((step.flow or _NO_FLOW).touches) or _as_resources(record_address(step, contract))
 
 
 def _as_resources(values: Iterable[str]) -> set[str]:
