@@ -13,7 +13,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.rewind.progress import OpenIncident
 from amends.console.rewind.selection import SCANNED_MAX, read_calls
 from amends.console.store import Store
-from amends.console.views.effects.footprint import RunId, RunTree, list_unsettled
+from amends.console.views.effects.footprint import RunId, RunTree, list_calls, with_undone_claims
 from amends.console.views.effects.order import OtherRollbacks
 
 
@@ -38,9 +38,9 @@ class Runs:
         return replay_trees(roots, Context(self.state, "", 0))
 
     def warn(self, run: RunId) -> str:
-        """Return a warning if a run's remaining undos can bring back a failed workflow's value."""
-        tree = self.read_trees([run]).get(run, {})
-        calls = list_unsettled(tree)
+        """Return a warning if a run's undos can bring back a failed workflow's value, or may have done so."""
+        tree = with_undone_claims(self.read_trees([run]).get(run, {}))
+        calls = [call for _, call in list_calls(tree)]
         rollbacks = OtherRollbacks([calls])
         if not rollbacks.has_restores:
             return ""

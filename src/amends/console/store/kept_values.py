@@ -4,13 +4,14 @@ Workflow A changes a plan from basic to free, and B changes it to trial. A fails
 rolled back later, its undo restores free, the failed workflow's value. No processor sees both workflows, so the console
 stores both sides in `restores`, and reports a match as a lost effect: A's rollback relied on B's write.
 
-Calls are matched by their record, not by their fields or values, so a match can be harmless.
+Calls are matched by their record's id, not by their fields or values, so a match can be harmless.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from amends.console.store.database import Reader, Transaction
 from amends.console.store.rows import LostEffect
@@ -49,9 +50,8 @@ class RestoreChanges:
         if not (has_restored or (is_kept and conflicts_at_ms)):
             return
         times = [closed_at_ms]
-        if (
-            step.undo.state is UndoState.LOSS
-        ):  # the operator may have kept a value that was gone by the time of the decision
+        # The page shows the value that the undo found, which may be gone by the time that the operator keeps it.
+        if step.undo.state is UndoState.LOSS:
             times += conflicts_at_ms
         for name in names:
             names_needed = 1 if name.startswith(ROW) else len(names)
@@ -64,12 +64,12 @@ class RestoreChanges:
 
 def list_recent(db: Reader, since_ms: int, limit: int) -> list[LostEffect]:
     """Return the kept values that rollbacks may have taken back since a time, newest first."""
-    return [LostEffect(*row) for row in db.each(_RECENT, since_ms, limit)]
+    return _once_for_each_pair(db.each(_RECENT, since_ms, limit))
 
 
 def list_kept_by(db: Reader, run: RunId, limit: int) -> list[LostEffect]:
     """Return the values that were kept in a run's rollback, and that another rollback may have taken back."""
-    return [LostEffect(*row) for row in db.each(_KEPT_BY, *run, limit)]
+    return _once_for_each_pair(db.each(_KEPT_BY, *run, limit))
 
 
 def warn_of_undos(db: Reader, run: RunId, limit: int) -> dict[str, str]:
@@ -79,3 +79,8 @@ def warn_of_undos(db: Reader, run: RunId, limit: int) -> dict[str, str]:
         each.restoring_step_id: f"The record may again hold a value of the failed workflow {each.workflow_id}"
         for each in found
     }
+
+
+def _once_for_each_pair(rows: Iterable[Sequence[Any]]) -> list[LostEffect]:
+    found = (LostEffect(*row) for row in rows)
+    return list({(each.workflow_id, each.undone_by, each.tool): each for each in found}.values())

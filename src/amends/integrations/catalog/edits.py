@@ -92,9 +92,11 @@ class Edit(ABC):
             changed_since = sorted([*changed_since, *reverted])
         if previous and not current_step().forced:
             if changed_since:
+                remaining = ", ".join(name for name in previous if name not in changed_since)
+                still_there = f". The call's value is still in {remaining}" if remaining else ""
                 raise ChangedSince(
                     f"{', '.join(changed_since)} changed since the call. Nothing was restored, so that the newer value "
-                    "is kept"
+                    f"is kept{still_there}"
                 )
             if reason := self.find_other_author(step, previous) or self.find_use(step, previous):
                 raise ChangedSince(f"{reason}. Nothing was restored")

@@ -10,9 +10,12 @@ import pytest
 from tests.support.console_pages import read_page
 from tests.support.empty_stores import DATABASES
 from tests.support.rewind_bench import UNDO
+from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm  # noqa: F401
 
+from amends.compensators.declarative.connections import Connection
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
 from amends.console.web.display.words import label_undo
+from amends.integrations import intercept, resource
 from amends.producers import workflow
 from amends.tools import compensable, reversible
 
@@ -208,7 +211,7 @@ def test_operators_are_alerted_when_the_newer_writer_fails_by_itself(bench, serv
     labels = [label_undo(step)[0] for step in bench.store.workflow("b").steps]
     assert labels == ["Undone, needs a check", "Undone"]
     for path in ("/", "/workflows/show?id=a"):
-        assert "An operator kept a newer value" in read_page(bench.store, path)
+        assert read_page(bench.store, path).count("An operator kept") == 1
 
 
 @pytest.mark.parametrize(
@@ -221,6 +224,47 @@ def test_keeping_a_value_that_has_already_been_rolled_back_alerts_too(bench, act
     undo(bench, "b")
     press(bench, bench.open_incidents()[0], action)
     assert list_lost(bench) == lost
+
+
+def test_a_parents_page_warns_of_its_childs_undo(bench, service):
+    bench.run("a", (bench.set, "ada", 1))
+    with workflow("b"):
+        bench.run("child", (bench.set, "ada", 2), (bench.set, "ada", 3))
+    keep_newer(bench, service)
+    undo(bench, "b")
+    assert list_lost(bench) == [("a", "child")]
+    assert is_page_warning(bench)
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_an_incident_warns_if_the_earlier_value_is_a_failed_workflows(bench, service, is_kept):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.run("b", (bench.set, "ada", 2))
+    if is_kept:
+        keep_newer(bench, service)
+    bench.records["ada"] = 3
+    undo(bench, "b")
+    assert ("The workflow a wrote this record before" in text_of(bench, bench.open_incidents()[0])) == is_kept
+
+
+def test_a_rest_incident_names_the_remaining_fields_and_the_writers_of_its_own_record(bench, crm, client):  # noqa: F811
+    def patch(name, fields):
+        client.patch(f"/contacts/{name}", json=fields)
+
+    crm.contacts["bob"] = dict(ADA, id="bob")
+    contracts = resource("shop.contact", referenced_by=[], collection=f"{crm.url}/contacts")
+    bench.pipeline.tools.add(*(each.tool for each in contracts))
+    bench.pipeline.connections["shop"] = Connection(url=crm.url, token=TOKEN)
+    with intercept(contracts=[contracts]):
+        bench.run("a", (patch, "ada", {"plan": "free", "city": "Bonn"}))
+        bench.run("newer", (patch, "ada", {"plan": "trial"}))
+        bench.run("unrelated", (patch, "bob", {"plan": "trial"}))
+        undo(bench, "a")
+    summary = text_of(bench, bench.open_incidents()[0]).partition("The full report")[0]
+    assert "The call's value is still in city" in summary
+    assert ADA["city"] in summary
+    assert "the workflow newer" in summary
+    assert "unrelated" not in summary
 
 
 def test_rollbacks_that_restore_the_kept_value_do_not_alert(bench, service):
@@ -240,7 +284,7 @@ def test_one_bulk_decision_keeps_an_edit_of_a_record_with_five_bad_writers(bench
     bench.records["ada"] = "edited"
     service.stop(bench.rewind(service, bench.preview(service)).id, "ann")
     console = bench.console()
-    for action, count in ((Action.UNDO, 5), (Action.ACCEPT_LOSS, 0)):
+    for action, count in ((Action.UNDO, 5), (Action.MARK_UNDONE, 0)):
         bulk = console.actions.preview(action, BulkFilter(agent="bad"), "ann")
         console.actions.run(bulk.id, "ann", "wrong")
         bench.settle(console.rewinds)

@@ -24,12 +24,14 @@ CREATE TABLE lost_effects (
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 """
 
+# A step has a row for each name of its record, and `names_needed` of them identify that record. `from_ms` is the time
+# of its call, and `until_ms` that of its undo, or a time at which a newer value was kept. See `kept_values.py`.
 _RESTORES = """
 CREATE TABLE restores (
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, name TEXT, names_needed INT, is_kept BOOL, from_ms INT,
     until_ms INT, PRIMARY KEY (workflow_id, run, step_id, name, until_ms)
 );
-CREATE INDEX restores_by_name ON restores (is_kept, name, until_ms)
+CREATE INDEX restores_by_name ON restores (is_kept, name, from_ms, until_ms)
 """
 
 # A run has either copies of its records in `events`, or a row here. `runs/summaries.py` defines the two JSON columns.

@@ -29,7 +29,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from amends.console.views.row_counts import RowCounts
-from amends.processors.aggregate.safeguards.records import record_address
+from amends.processors.aggregate.safeguards.records import named_records, record_address
 from amends.processors.model.state import DataFlow, Step
 from amends.schemas.contract import PLAIN, Contract, is_restorable, lane_of
 from amends.schemas.facts import Origin
@@ -126,7 +126,8 @@ def list_restored_names(step: Step, contract: Contract | None, rows: Sequence[st
         return [name for name in list_written(rows) if name.startswith(ROW)]
     if contract is None or (contract.restores == PLAIN and not is_restorable(contract)):
         return []
-    return list(_name_record(step, contract) or [step.tool_name])  # without an address, any two calls may share it
+    names = named_records(step) or _name_record(step, contract)
+    return list(names or [step.tool_name])  # without an address, any two calls may share it
 
 
 def _name_record(step: Step, contract: Contract) -> set[str]:
