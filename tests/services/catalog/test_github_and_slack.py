@@ -60,6 +60,17 @@ def test_a_branch_that_has_moved_and_a_merged_pull_request_need_an_operator(vend
     assert (sorted(kinds(sandbox)), hub.mock.refs["heads/fix"]) == (["changed_since", "undo_failed"], NEXT)
 
 
+def test_a_conflict_names_the_fields_that_still_hold_the_calls_values(vendor, protected):
+    hub = vendor("github")
+    issue = hub.issue()
+    with protected(hub) as sandbox, sandbox.failing_workflow():
+        issue.edit(title="ours", body="ours")
+        with exempt():
+            issue.edit(title="theirs")
+    [incident] = sandbox.incidents()
+    assert "The call's value is still in body." in incident.detail
+
+
 def test_a_404_for_a_token_without_access_does_not_count_as_deleted(vendor, protected):
     hub = vendor("github")
     issue = hub.issue()
