@@ -96,6 +96,9 @@ class AccessRefused(KafkaFault):
     The message says what to change and contains no secrets.
     """
 
+    group: str | None = None
+    """The consumer group that a poll was not allowed to join, if that is the cause."""
+
 
 class TopicsWrong(KafkaFault):
     """Topics are missing or misconfigured. `problems` has one message for each problem."""

@@ -236,6 +236,7 @@ class ContractError(AmendsError):
 
     whose_fault = Fault.DEVELOPER
     effect = CallEffect.NOT_CALLED
+    unknown_options: tuple[str, ...] = ()  # lets a contract file's error point to the option's line
 
 
 class NoHandler(AmendsError):

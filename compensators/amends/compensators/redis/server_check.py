@@ -30,6 +30,12 @@ class RegistryUnusable(RuntimeError):  # noqa: N818 - named after the condition
     __module__ = "amends.compensators.redis_check"  # the ledger records exception types by this path
 
 
+class NoAnswer(str):
+    """The warning that Redis is unreachable. A compensator starts anyway, but `amends doctor` fails."""
+
+    __slots__ = ()
+
+
 async def check_redis(
     client: Redis | RedisCluster, try_verbs: Callable[[], Awaitable[None]], *, reads_settings: bool = True
 ) -> list[str]:
@@ -63,10 +69,11 @@ async def check_redis(
         if why := await asyncio.to_thread(why_unusable, error, find_redis_endpoints(client)):
             raise RegistryUnusable(why) from None
         hint = f" (make sure that {URL} names a Redis)" if _CLOSED in str(error) else ""
-        return [
+        warning = NoAnswer(
             "the idempotency registry's Redis does not answer; continuing with only the ownership check: "
             f"{safe_error_text(error)}{hint}"
-        ]
+        )
+        return [warning]
 
 
 async def _ask_sentinels(client: Redis | RedisCluster) -> None:

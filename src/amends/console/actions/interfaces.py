@@ -14,7 +14,6 @@ from amends.schemas.facts import Resolution, WorkflowEvent
 
 OperatorEvent = Resolution | WorkflowEvent
 
-WARNING_PREFIX = "Check the records after the rollback: "
 ROLLBACK_PREFIX = "rw"
 DECIDING_PARTITION = 0
 """The partition whose order decides between events that are written to every partition."""

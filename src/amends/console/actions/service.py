@@ -304,7 +304,7 @@ class ActionService:
         for number, plan in enumerate(planned):
             if isinstance(plan, Plan) and number in runs:
                 warning = self._rollbacks.warn(runs[number])
-                planned[number] = replace(plan, consequence=f"{plan.consequence} {warning}".strip())
+                planned[number] = replace(plan, consequence=f"{plan.consequence} {warning}".strip(), warning=warning)
         return [results.get(number, plan) for number, plan in enumerate(planned)]
 
     def _judge(self, written: Sequence[tuple[Plan, list[Delivery]]], by: str) -> list[ActionResult]:
@@ -359,4 +359,12 @@ def _failure(plan: Plan, deliveries: Sequence[Delivery]) -> ActionResult | None:
 
 def _result(plan: Plan, outcome: Outcome, message: str, deliveries: Sequence[Delivery] = ()) -> ActionResult:
     written = tuple(position for delivery in deliveries for position in delivery.positions)
-    return ActionResult(outcome, message, risk=plan.risk, events=plan.events, written=written, version=plan.version)
+    return ActionResult(
+        outcome,
+        message,
+        risk=plan.risk,
+        events=plan.events,
+        written=written,
+        version=plan.version,
+        warning=plan.warning,
+    )

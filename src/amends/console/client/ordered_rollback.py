@@ -95,8 +95,8 @@ def _write(backend: Backend, actions: Sequence[ActionRequest], by: str) -> list[
 def _as_result(member: BulkMember) -> ActionResult:
     if member.needs_second:
         return ActionResult(Outcome.NEEDS_SECOND, member.note)
-    # In the console's API, only the note tells that a member was skipped because it is already being rolled back.
-    is_missed = member.state is MemberState.SKIPPED and not member.note.startswith(ELSEWHERE)
+    is_elsewhere = member.is_elsewhere or member.note.startswith(ELSEWHERE)  # a 0.5.0 console sends only the note
+    is_missed = member.state is MemberState.SKIPPED and not is_elsewhere
     outcome = Outcome.CONFLICT if is_missed else Outcome.WRITTEN
     events = (member.request,) if member.request else ()
     return ActionResult(outcome, member.note, events=events, written=member.written)

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import cast
 
-from amends.console.actions.interfaces import WARNING_PREFIX
 from amends.console.actions.service import wall_ms
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, NOT_FOUND, Stop
 from amends.console.cli.output import follow_up, show_json, show_note, show_table
@@ -86,8 +85,8 @@ def request_rollbacks(
             skipped[action.id] = result.message
         else:
             require_accepted(result)
-            if warning := result.message.partition(WARNING_PREFIX)[2]:
-                show_note(escape_line(f"{action.id}: {WARNING_PREFIX}{warning}"))
+            if result.warning:
+                show_note(escape_line(f"{action.id}: {result.warning}"))
     if not as_json:
         show_table(
             ["workflow", "phase", "agent", "result"],

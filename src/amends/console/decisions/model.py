@@ -146,6 +146,7 @@ class ActionResult:
     written: tuple[Position, ...] = ()
     version: int | None = None  # Put a dry run's version into the request, so that it applies to what was shown.
     related: tuple[str, ...] = ()  # refused: the ids of the incidents to decide instead
+    warning: str = ""  # undo: what to check afterwards. The message includes it.
 
     @property
     def ok(self) -> bool:
@@ -201,6 +202,7 @@ class BulkMember:
     written: tuple[Position, ...] = ()  # where its decision is in the ledger
     request: WorkflowEvent | None = None  # undo: the event at that position
     needs_second: bool = False  # undo: It is not written until a second operator confirms the rollback.
+    is_elsewhere: bool = False  # undo: It is skipped because its rollback has already been requested.
 
 
 @dataclass(frozen=True, slots=True)

@@ -210,4 +210,5 @@ def _as_bulk_member(rewind: Rewind, member: Member) -> BulkMember:
         written=member.written,
         request=member.request and replace(member.request, reason=rewind.reason),
         needs_second=needs_second,
+        is_elsewhere=member.is_elsewhere,
     )

@@ -103,6 +103,7 @@ class LaterUse:
     workflow_offset: int
     resource: str  # such as "table orders", or the tool that named it, because the ledger has only digests of keys
     agent: str = ""
+    tool: str = ""  # the tool that named the resource, unless that is a table or a row
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ from amends.console.views.effects.footprint import (
     warn_of_unseen,
 )
 from amends.console.views.effects.impact import build_impact
-from amends.console.views.effects.order import LATER_MAX, LaterUses, OtherRollbacks, find_order
+from amends.console.views.effects.order import LATER_MAX, LaterUses, OtherRollbacks, SharedResource, find_order
 from amends.schemas.keys import digest
 
 EXAMPLES_MAX = 10
@@ -169,8 +169,8 @@ def warn_of_members(candidates: Iterable[Candidate], members: Iterable[Member]) 
     return " ".join(filter(None, warnings))
 
 
-def _name_resources(found: Mapping[LaterUse, str]) -> tuple[LaterUse, ...]:
-    return tuple(replace(user, resource=resource) for user, resource in found.items())
+def _name_resources(found: Mapping[LaterUse, SharedResource]) -> tuple[LaterUse, ...]:
+    return tuple(replace(user, resource=resource.description, tool=resource.tool) for user, resource in found.items())
 
 
 def take_fingerprint(tree: RunTree) -> str:

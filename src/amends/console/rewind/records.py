@@ -11,7 +11,6 @@ from itertools import islice
 
 from amends.console.rewind.model import LaterUse, Member, list_runs
 from amends.console.store import PayloadsUnavailableError, Store
-from amends.console.views.effects.order import A_RESOURCE
 from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
@@ -28,7 +27,7 @@ def name_record(workflow: Workflow, step: Step) -> str:
 
 def with_record_names(store: Store, member: Member) -> Member:
     """Return a member whose later uses name its records, as far as the ledger shows them."""
-    if not any(use.resource.startswith(A_RESOURCE) for use in member.later):
+    if not any(use.tool for use in member.later):
         return member
     names: dict[str, dict[str, None]] = {}  # by tool; each inner dict is an ordered set
     with suppress(PayloadsUnavailableError):
@@ -38,13 +37,12 @@ def with_record_names(store: Store, member: Member) -> Member:
                     names.setdefault(step.tool_name, {})[name] = None
 
     def named(use: LaterUse) -> LaterUse:
-        tool = use.resource.removeprefix(A_RESOURCE)
-        found = names.get(tool)
+        found = names.get(use.tool)
         if not found:
             return use
         text = " or ".join(islice(found, _RECORDS_MAX))
         if len(found) > _RECORDS_MAX:
             text += " or others"
-        return replace(use, resource=f"the record {text} of {tool}")
+        return replace(use, resource=f"the record {text} of {use.tool}")
 
     return replace(member, later=tuple(map(named, member.later)), outside=tuple(map(named, member.outside)))

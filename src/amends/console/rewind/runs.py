@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from amends.console.actions.interfaces import WARNING_PREFIX, State
+from amends.console.actions.interfaces import State
 from amends.console.actions.stored import StoredState
 from amends.console.decisions.planning.bulk_rollback import replay_trees
 from amends.console.decisions.planning.context import Context
@@ -15,6 +15,8 @@ from amends.console.rewind.selection import SCANNED_MAX, read_calls
 from amends.console.store import Store
 from amends.console.views.effects.footprint import RunId, RunTree, list_calls, with_undone_claims
 from amends.console.views.effects.order import OtherRollbacks
+
+_CHECK = "Check the records after the rollback: "
 
 
 class Changes(NamedTuple):
@@ -45,7 +47,7 @@ class Runs:
         if not rollbacks.has_restores:
             return ""
         if self.store is None:
-            return f"{WARNING_PREFIX}only a console can tell whether it restores a failed workflow's value."
+            return f"{_CHECK}only a console can tell whether it restores a failed workflow's value."
         times = [call.at_ms for call in calls]
         with self.store.reading_runs() as runs:
             rows = runs.select({}, 0, max(times) + 1, SCANNED_MAX, changed_since_ms=min(times))
@@ -53,7 +55,7 @@ class Runs:
                 kept = [each for each in other.reversals if each.superseded]
                 rollbacks.add(other.use.workflow_id, kept, is_awaited=False)
         failed = rollbacks.found.get(0)  # by position, and this run is the only one
-        return f"{WARNING_PREFIX}they may again hold a value of the failed workflow {failed}." if failed else ""
+        return f"{_CHECK}they may again hold a value of the failed workflow {failed}." if failed else ""
 
     def read_changes(self, names: Collection[str]) -> Changes:
         """Return the marks and the open incidents of the workflows with these ids."""

@@ -12,8 +12,11 @@ from amends.console.store.events import portable_value
 from amends.console.views.decision_outcomes import (
     APPLIED,
     CANNOT_TELL,
+    CONFIRMED_BY_NOTE,
+    CONFIRMS_NOTE,
     IGNORED,
     NO_RUN,
+    STARTED_BY_NOTE,
     UNVERIFIED,
     RunState,
     find_outcome,
@@ -170,8 +173,8 @@ class DecisionWriter:
             reason += f" (evidence: {event.evidence})" if event.evidence else ""
             if NO_EFFECT in event.attributes:
                 reason = reason[: TEXT_MAX - len(_NO_EFFECT_NOTE)] + _NO_EFFECT_NOTE
-            note = note or (f"confirms the decision of {event.by}" if event.approved_by else "")
-        for name, words in ((STARTED_BY, "started by"), (CONFIRMED_BY, "confirmed by")):
+            note = note or (f"{CONFIRMS_NOTE} {event.by}" if event.approved_by else "")
+        for name, words in ((STARTED_BY, STARTED_BY_NOTE), (CONFIRMED_BY, CONFIRMED_BY_NOTE)):
             if outcome[0] != UNVERIFIED and (other := event.attributes.get(name)):
                 note = "; ".join(filter(None, (note, f"{words} {other}")))
         signature = parse_signature(event.attributes.get(SIGNATURE, "")) if self._keyring else None

@@ -44,6 +44,7 @@ from amends.console.store.paging import (
 from amends.console.store.rows import AuditRow, IncidentChange, IncidentRow, Page
 from amends.console.store.runs.parent_links import IS_CHILD, select_steps_at_risk
 from amends.console.views.causes import CHILD_DECISIONS, find_cause
+from amends.console.views.decision_outcomes import CONFIRMED_BY_NOTE, STARTED_BY_NOTE
 from amends.console.views.incident_versions import combine_partition_records, is_open
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order
 from amends.console.views.lists.shares import CallId, Stake
@@ -262,7 +263,12 @@ def list_audit(db: Reader, query: AuditQuery, after: str | None, limit: int | No
     if query.by is not None:  # the note names the other operators of a rewind
         parts = "'; ' || note || ';'"
         is_named = f"bulk_id != '' AND replace(replace({parts}, ?, ''), ?, '') != {parts}"
-        where.add(f"(t.by = ? OR ({is_named}))", query.by, f"; confirmed by {query.by};", f"; started by {query.by};")
+        where.add(
+            f"(t.by = ? OR ({is_named}))",
+            query.by,
+            f"; {CONFIRMED_BY_NOTE} {query.by};",
+            f"; {STARTED_BY_NOTE} {query.by};",
+        )
     if query.since_ms is not None:
         where.add("sort >= ?", sort_key(query.since_ms))
     if query.until_ms is not None:

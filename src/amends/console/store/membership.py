@@ -67,7 +67,7 @@ class Membership:
         try:
             self._consumer.poll_batch(0)
         except KafkaFault as fault:  # the client reports a fatal error only once
-            if isinstance(fault, AccessRefused) and f"group {self._group}" in str(fault):
+            if isinstance(fault, AccessRefused) and fault.group == self._group:
                 logger.warning("until it restarts, this console reads every partition instead of a share: %s", fault)
                 self.is_refused = True
                 return

@@ -36,7 +36,6 @@ from amends.tools.errors import ContractError
 
 BY_NAMES = "names"
 BY_LLM = "llm"
-_SEVERAL = "any of"
 
 
 def propose(tools: Sequence[FoundTool], from_llm: Sequence[Suggestion] = ()) -> Findings:
@@ -78,17 +77,20 @@ def _outline(tool: FoundTool) -> dict[str, Any]:
 
 def _from_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
     best = _best_by_names(tool, known)
+    if isinstance(best, list):
+        return f"any of {', '.join(best)} could be its undo"
     is_a_write = isinstance(tool.target, HttpOperation) and tool.target.method == "POST"
     if isinstance(best, Proposal) or not (is_a_write or names.find_verb(tool)) or is_pattern(tool.name):
         return best
     effect = hazards.find_outside_effect(tool)
-    if not effect or best.startswith(_SEVERAL):
+    if not effect:
         return best
     reason = best if effect in best else f"it seems to {effect}, and {best}"
     return _validated(Suggestion(tool.name, IRREVERSIBLE, reason), known, BY_NAMES)
 
 
-def _best_by_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | str:
+def _best_by_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal | list[str] | str:
+    """Return the best proposal, the names of several equally good undos, or why there is none."""
     groups = names.suggest(tool, list(known.values()))
     if isinstance(groups, str):
         return groups
@@ -102,7 +104,7 @@ def _best_by_names(tool: FoundTool, known: Mapping[str, FoundTool]) -> Proposal 
             except InvalidSuggestion as invalid:
                 problems.append(str(invalid))
         if len(valid) > 1:
-            return f"{_SEVERAL} {', '.join(map(str, valid))} could be its undo"
+            return list(map(str, valid))
         if valid:
             return next(iter(valid.values()))
     return problems[0]

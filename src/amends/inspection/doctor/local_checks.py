@@ -61,6 +61,7 @@ def check_redis() -> Finding:
         from amends.compensators.redis.client import close_client, create_redis_client
         from amends.compensators.redis.config import URL, parse_redis_address
         from amends.compensators.redis.registry import RedisRegistry, RegistryUnusable
+        from amends.compensators.redis.server_check import NoAnswer
         from amends.compensators.settings import CompensatorSettings
     except ModuleNotFoundError:
         return Finding("redis", Status.SKIPPED, f"the check needs an extra: {install_command('compensators')}")
@@ -79,10 +80,11 @@ def check_redis() -> Finding:
             await close_client(client)
 
     try:
-        warnings = "\n".join(asyncio.run(ask()))
+        found = asyncio.run(ask())
     except RegistryUnusable as unusable:
         return Finding("redis", Status.FAILED, str(unusable))
-    if "does not answer" in warnings:
+    warnings = "\n".join(found)
+    if any(isinstance(each, NoAnswer) for each in found):
         return Finding("redis", Status.FAILED, warnings, f"Start Redis, or correct {URL}.")
     return Finding("redis", Status.WARNING if warnings else Status.OK, warnings or "it answers and accepts claims")
 

@@ -335,7 +335,11 @@ def _raise_unless_transient(error: KafkaError, message: Message, group: str) -> 
         raise TopicsWrong([f"{message.topic()}: {error.str()}; create the topics with `amends topics create`"])
     if code in ACL_ERRORS:
         auth_failure_tracker.observe(error)
-        raise missing_acl_error(f"topic {message.topic()}" if message.topic() else f"group {group}", error)
+        if message.topic():
+            raise missing_acl_error(f"topic {message.topic()}", error)
+        refused = missing_acl_error(f"group {group}", error)
+        refused.group = group
+        raise refused
     if code not in TRANSIENT_ERRORS and not error.retriable():
         raise KafkaFault(f"{message.topic()}: {error.str()}")
     logger.warning("consumer: %s", error.str())

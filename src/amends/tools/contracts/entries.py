@@ -109,8 +109,8 @@ class Entry(Record):
                 check_resource(f"tools.{base.tool_name}.resources", text, base.tool_name, shape)
         except ContractError as error:
             keys = re.split(r"[\s:]", error.message.removeprefix(f"tools.{base.tool_name}"))[0].split(".")[1:]
-            unknown = re.findall(r"has no option '([^']+)'", error.message)
-            raise ContractError(f"{self.location(*keys, *unknown, *_quoted_option(error))}: {error.message}") from None
+            location = self.location(*keys, *error.unknown_options, *_quoted_option(error))
+            raise ContractError(f"{location}: {error.message}") from None
         if contract.undo is None and contract.probe is not None:
             return contract
         return replace(contract, attributes={key: value for key, value in contract.attributes.items() if key != LANE})

@@ -431,7 +431,9 @@ def refuse_unknown(where: str, given: Mapping[str, Any], known: Collection[str])
             near = difflib.get_close_matches(name, known, 1)
             hint = f"did you mean {near[0]!r}?" if near else f"the options are {', '.join(known)}."
             hint = _MISPLACED.get(name, hint)
-            raise ContractError(f"{where} has no option {name!r}; {hint}")
+            error = ContractError(f"{where} has no option {name!r}; {hint}")
+            error.unknown_options = (name,)
+            raise error
 
 
 def _duration(where: str, given: Mapping[str, Any], name: str, default: Any) -> Any:

@@ -176,6 +176,7 @@ def test_a_single_rollback_warns_only_if_it_brings_back_a_failed_value(bench, se
     for dry_run in (True, False):
         result = bench.console().actions.perform(request, "ann", dry_run=dry_run)
         assert ("the failed workflow a." in result.message) == is_kept
+        assert ("the failed workflow a." in result.warning) == is_kept
     assert is_page_warning(bench) == is_kept
     assert bench.records == {"ada": 1}
 

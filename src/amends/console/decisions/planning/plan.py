@@ -48,6 +48,7 @@ class Plan:
     incident: Incident | None = None
     version: int | None = None
     risk: str = ""
+    warning: str = ""
 
 
 def find_rival(decisions: Iterable[RecordedDecision], is_rival: RivalTest, now_ms: int) -> RecordedDecision | None:

@@ -15,7 +15,15 @@ from amends.console.store.audit.tables import correct_decision
 from amends.console.store.audit.trail import Trail
 from amends.console.store.database import Reader
 from amends.console.store.store import Store
-from amends.console.views.decision_outcomes import APPLIED, CANNOT_TELL, REJECTED, UNVERIFIED
+from amends.console.views.decision_outcomes import (
+    APPLIED,
+    CANNOT_TELL,
+    CONFIRMED_BY_NOTE,
+    CONFIRMS_NOTE,
+    REJECTED,
+    STARTED_BY_NOTE,
+    UNVERIFIED,
+)
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.rules.incident_decisions import IGNORED_RANGES, UNVERIFIED_DECISION
 from amends.schemas.rules.lookups import Skips, parse_skips
@@ -80,7 +88,9 @@ def _judge_ignored(outcome: str, note: str) -> tuple[str, str]:
         return UNVERIFIED, CONTRADICTED_NOTE
     if outcome == UNVERIFIED:
         return REJECTED, note.removesuffix(CANNOT_TELL)
-    operators = (part for part in note.split("; ") if part.startswith(("started by", "confirm")))
+    operators = (
+        part for part in note.split("; ") if part.startswith((STARTED_BY_NOTE, CONFIRMED_BY_NOTE, CONFIRMS_NOTE))
+    )
     return REJECTED, "; ".join((IGNORED_NOTE, *operators))
 
 

@@ -27,6 +27,11 @@ LATER_MAX = 5
 A_RESOURCE = "a resource of "
 
 
+class SharedResource(NamedTuple):
+    description: str
+    tool: str = ""  # the tool that named it, unless it is a table or a row
+
+
 class _Use(NamedTuple):
     at_ms: int
     workflow: int
@@ -151,9 +156,9 @@ class LaterUses(Generic[K]):
                 latest.sort(key=lambda use: -use[0])
                 del latest[LATER_MAX:]
 
-    def find(self, index: int) -> dict[K, str]:
+    def find(self, index: int) -> dict[K, SharedResource]:
         """Return a few of the later users of one workflow's resources, each with a description of the resource."""
-        found: dict[K, str] = {}
+        found: dict[K, SharedResource] = {}
         for call in self._workflows[index] if self._latest else ():
             for claim in call.claims:
                 role = claim[0]
@@ -188,12 +193,14 @@ class LaterUses(Generic[K]):
         return any(len(latest) == LATER_MAX and latest[-1][0] >= since_ms for latest in uses)
 
 
-def _describe(name: str, call: Call) -> str:
+def _describe(name: str, call: Call) -> SharedResource:
     if name.startswith(ROW):
         tables = " or ".join(table for table, *_ in call.tables[:3])
         more = " or others" if len(call.tables) > 3 else ""
-        return f"a row of {tables}{more}"
-    return name if name.startswith(TABLE) else A_RESOURCE + call.tool
+        return SharedResource(f"a row of {tables}{more}")
+    if name.startswith(TABLE):
+        return SharedResource(name)
+    return SharedResource(A_RESOURCE + call.tool, call.tool)
 
 
 class OtherRollbacks:
