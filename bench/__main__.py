@@ -69,6 +69,7 @@ COMMANDS = {
     "takeover": takeover.main,
 }
 LOADS = "1,32,256,200/s,400/s"
+FAUST_LOADS = "1,32,256"  # the fixed rates overload Faust until agents cannot start their workflows
 
 
 class Processes:
@@ -184,13 +185,15 @@ def main() -> int:
         return 0
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("--seconds", type=float, default=6.0)
-    parser.add_argument("--loads", default=LOADS)
+    parser.add_argument("--loads", help=f"default: {LOADS}, or {FAUST_LOADS} for Faust")
     parser.add_argument("--only", choices=("kafka", "embedded"), help="embedded: start the downloaded servers")
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="processor engine")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load before the first measurement")
     parser.add_argument("--partitions", type=int, default=8)
     parser.add_argument("--json", type=Path, default=Path("bench/results/latest.json"))
     options = parser.parse_args()
+    if options.loads is None:
+        options.loads = FAUST_LOADS if options.engine == FAUST else LOADS
     figures = run(options)
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(figures, indent=1), encoding="utf-8")
