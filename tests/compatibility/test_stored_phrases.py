@@ -1,4 +1,4 @@
-"""The phrases in which released formats hold a fact that has no field. Rewording one would misread stored data."""
+"""Phrases in which released formats hold a fact that has no field. Rewording one would misread stored data."""
 
 import pytest
 
@@ -11,11 +11,14 @@ from amends.integrations.agents.conversation import turns
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.model.state import AgentStop, ClosedBy, StopKind
 from amends.processors.steps import undo_edits
+from amends.processors.store import older_layouts
 from amends.schemas import later_updates
 from amends.schemas.commands import ToldStep
 from amends.schemas.contract import HAS_SECRETS
+from amends.tools.contracts.ready_made import HIDDEN_TEXT
 
 IN_THE_LEDGER = [
+    (HIDDEN_TEXT, "(a secret that amends did not record)"),
     (HAS_SECRETS, "an argument is secret"),
     (turns.REASON, "kept open for the next message"),
     (retry_risk.HELD_BACK_PHRASE, "held this undo back"),
@@ -30,6 +33,10 @@ IN_THE_LEDGER = [
     ),
 ]
 IN_PROCESSOR_STATE = [
+    (older_layouts._SHARD_AGENT, "(status shard)"),
+    (older_layouts._NOTE_PREFIXES["resend_refusal"], ". The re-send was refused: "),
+    (older_layouts._STOP_PREFIXES[StopKind.PAUSE], "paused: "),
+    (older_layouts._STOP_PREFIXES[StopKind.INTERRUPTION], "the agent was interrupted by "),
     (ClosedBy.OPERATOR, "decided by "),
     (ClosedBy.COVER, "undone with "),
     (abandoned_steps._NO_EFFECT, "it did not happen"),

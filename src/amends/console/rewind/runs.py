@@ -14,6 +14,7 @@ from amends.console.rewind.progress import OpenIncident
 from amends.console.rewind.selection import SCANNED_MAX, read_calls
 from amends.console.store import Store
 from amends.console.views.effects.footprint import RunId, RunTree, list_calls, with_undone_claims
+from amends.console.views.effects.impact import Fate
 from amends.console.views.effects.order import OtherRollbacks
 
 _CHECK = "Check the records after the rollback: "
@@ -42,7 +43,7 @@ class Runs:
     def warn(self, run: RunId) -> str:
         """Return a warning if a run's undos can bring back a failed workflow's value, or may have done so."""
         tree = with_undone_claims(self.read_trees([run]).get(run, {}))
-        calls = [call for _, call in list_calls(tree)]
+        calls = [call for _, call in list_calls(tree) if not call.is_settled or call.fate is Fate.UNDONE]
         rollbacks = OtherRollbacks([calls])
         if not rollbacks.has_restores:
             return ""

@@ -67,7 +67,7 @@ class Change:
 
 
 def _upgrade(member: Member) -> Member:
-    """Fill in the fields that releases up to 0.5.0 stored only as part of a text."""
+    """Fill in what was stored only as text: `is_elsewhere` by release 0.4.0, and a use's `tool` up to 0.5.0."""
     if member.note.startswith(ELSEWHERE):
         member = replace(member, is_elsewhere=True)
     if member.later or member.outside:

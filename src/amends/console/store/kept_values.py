@@ -82,5 +82,9 @@ def warn_of_undos(db: Reader, run: RunId, limit: int) -> dict[str, str]:
 
 
 def _once_for_each_pair(rows: Iterable[Sequence[Any]]) -> list[LostEffect]:
-    found = (LostEffect(*row) for row in rows)
-    return list({(each.workflow_id, each.undone_by, each.tool): each for each in found}.values())
+    newest: dict[object, LostEffect] = {}
+    for row in rows:
+        lost = LostEffect(*row)
+        pair = lost.workflow_id, lost.workflow_offset, lost.undone_by, lost.undone_by_offset
+        newest.setdefault((pair, lost.tool), lost)
+    return list(newest.values())

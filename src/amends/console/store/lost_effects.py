@@ -9,7 +9,7 @@ The console needs a contract that recognises the existing effect, with `replay_h
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
 
-`kept_values` finds a second kind of lost effect, of which as many are listed with these.
+`kept_values` finds a second kind of lost effect. Its newest 100 are listed too.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters

@@ -17,7 +17,7 @@ _OTHERS_MAX = 2_000
 class LaterWriters(NamedTuple):
     in_effect: list[LaterUse]
     rolled_back: list[LaterUse]  # or being rolled back
-    failed_before: list[LaterUse]  # earlier writers that were rolled back only after the call had read their values
+    failed_before: list[LaterUse]  # failed earlier writers that had not been undone when the call was made
     is_final: bool  # All were found, and none is running or rolled back, so the value that the undo read will stay.
 
 
@@ -31,11 +31,10 @@ def find_later_writers(store: Store, run: RunId, number: int) -> LaterWriters:
         if own is None or not rows:
             return found
         names = list_written(own.claims)
-        names = {name for name in names if name.startswith(RECORD)} or names  # a REST call also claims its service
         gaps: list[str] = []
         for other in (*read_calls(runs, rows), *scan_others(runs, [Candidate(rows[0], tree, None)], gaps, _OTHERS_MAX)):
-            calls = [c for c in other.calls if c != own and c.at_ms >= own.at_ms and names & list_written(c.claims)]
-            undos = [u for u in other.reversals if u.called_at_ms > own.at_ms and names & list_written(u.claims)]
+            calls = [c for c in other.calls if c != own and c.at_ms >= own.at_ms and _shares_record(names, c.claims)]
+            undos = [u for u in other.reversals if u.called_at_ms > own.at_ms and _shares_record(names, u.claims)]
             if undos or any(call.is_settled for call in calls):
                 found.rolled_back.append(other.use)
             elif calls:
@@ -50,6 +49,19 @@ def find_later_writers(store: Store, run: RunId, number: int) -> LaterWriters:
 
 
 def _was_in_effect(write: Reversal, names: set[str], at_ms: int) -> bool:
-    if names.isdisjoint(list_written(write.claims + write.superseded)):
+    if not _shares_record(names, write.claims + write.superseded):
         return False
-    return write.called_at_ms <= at_ms <= (write.undone_at_ms or at_ms)
+    was_undone_before = write.undone_at_ms is not None and write.undone_at_ms < at_ms
+    return write.called_at_ms <= at_ms and not was_undone_before
+
+
+def _shares_record(names: set[str], claims: tuple[str, ...]) -> bool:
+    """Return whether a call wrote one of these names. For two REST calls, a common service is not enough."""
+    written = list_written(claims)
+    if _has_record(names) and _has_record(written):
+        return _has_record(names & written)
+    return bool(names & written)
+
+
+def _has_record(names: set[str]) -> bool:
+    return any(name.startswith(RECORD) for name in names)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+# Users' sessions store this text, so do not reword it.
 _MARKER = re.compile(r"\[amends task (\w+): bookkeeping, not a message from the user\]")
 _ITEMS_MAX = 100
 

@@ -245,7 +245,7 @@ def test_an_incident_warns_if_the_earlier_value_is_a_failed_workflows(bench, ser
         keep_newer(bench, service)
     bench.records["ada"] = 3
     undo(bench, "b")
-    assert ("The workflow a wrote this record before" in text_of(bench, bench.open_incidents()[0])) == is_kept
+    assert ("before the call by the failed workflow a." in text_of(bench, bench.open_incidents()[0])) == is_kept
 
 
 def test_a_rest_incident_names_the_remaining_fields_and_the_writers_of_its_own_record(bench, crm, client):  # noqa: F811

@@ -24,7 +24,7 @@ from amends.console.views.effects.footprint import Call, Reversal
 
 K = TypeVar("K")
 LATER_MAX = 5
-A_RESOURCE = "a resource of "
+A_RESOURCE = "a resource of "  # Old data is read by these words, so keep them.
 
 
 class SharedResource(NamedTuple):
