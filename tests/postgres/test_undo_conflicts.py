@@ -74,6 +74,13 @@ CONFLICTS = {
         "(id = 2) of people has another value in name",
         ("select name from people", ["secret", "secret", "secret other"]),
     ),
+    "one of two columns": (
+        "",
+        "update people set name = 'secret own', n = 7",
+        "update people set name = 'secret other' where id = 2",
+        "(id = 2) of people has another value in name now (the call's change is still in n)",
+        ("select id from people where n = 7", [2]),
+    ),
     "inserted row changed": (
         "",
         "insert into people (id) values (4), (5)",

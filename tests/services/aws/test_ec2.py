@@ -187,6 +187,7 @@ def test_a_tag_that_changed_since_is_kept(sandbox, ec2, instances):
             ec2.create_tags(Resources=instances, Tags=[{"Key": "team", "Value": "later"}])
         later = region(ec2)
     assert (region(ec2), incident_kinds(sandbox)) == (later, ["changed_since"])
+    assert "The call's value is still in 'new' of" in sandbox.incidents()[0].detail
 
 
 def test_an_address_that_is_in_use_is_kept(sandbox, ec2, instances):

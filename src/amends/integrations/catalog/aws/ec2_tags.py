@@ -79,7 +79,10 @@ def _find_objection(step: Step) -> InUse | None:
     tags = _read_tags(step.input)
     moved = [(e, now) for e in step.captured if (now := tags.get((e["resource"], e["key"]))) != e["after"]]
     if changed := [each for each, now in moved if now != each["before"]]:
-        return InUse(f"these tags have changed since the call, so no tag was restored: {_name_tags(changed)}")
+        reason = f"these tags have changed since the call, so no tag was restored: {_name_tags(changed)}"
+        if remaining := [e for e in step.captured if tags.get((e["resource"], e["key"])) == e["after"]]:
+            reason += f". The call's value is still in {_name_tags(remaining)}"
+        return InUse(reason)
     if moved and current_step().follows_own_write:
         return InUse(f"no tag was restored because of {_name_tags(each for each, _ in moved)}: {REVERTED}")
     return None

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
+from textwrap import shorten
 
 import psycopg
 
@@ -159,17 +160,18 @@ class Rows:
         table = self.table
         written = f"n.after - coalesce(n.before, '') - {names_of(self._loose)}"
         counted = f"case when {UPDATED} then {names_of(self._counters)} else '{{}}' end"
-        current = f"select akeys({written} - {counted} - hstore(t.*)) from {table.sql} t where {table.matches(IMAGE)}"
+        differing = f"{written} - {counted} - hstore(t.*)"
+        of_row = f"from {table.sql} t where {table.matches(IMAGE)} limit 1"
+        lists = f"(select akeys({differing}) {of_row}), (select akeys({written} - ({differing})) {of_row})"
         found = self._database.execute(
-            f"select problem, total, {DELETED}, {table.key_text}, "
-            f"({current + ' limit 1' if table.keys else 'null'}) "
+            f"select problem, total, {DELETED}, {table.key_text}, {UPDATED}, {lists if table.keys else 'null, null'} "
             f"from (select *, count(*) over () as total from {NET} n "
             f"where n.relation = {table.oid} and problem is not null "
             f"order by problem <> '{CHANGED}', id limit {KEYS_SHOWN}) n"  # a changed row can cause the other problems
         ).fetchall()
         if not found:
             return None
-        problem, total, was_deleted, key, columns = found[0]
+        problem, total, was_deleted, key, was_updated, columns, remaining = found[0]
         if problem == CHANGED and not table.keys:
             problem = "has been changed or deleted since"
         elif problem == CHANGED and was_deleted:
@@ -177,6 +179,8 @@ class Rows:
         elif problem == CHANGED:
             where = f"another value in {', '.join(columns or ['a counter'])} now"
             problem = "has been deleted since" if columns is None else f"has {where}"
+            if was_updated and columns and remaining:
+                problem += f" (the call's change is still in {shorten(', '.join(remaining), 100)})"
         more = f", and there are conflicts in {describe_more([row[3] for row in found[1:]], total - 1)}"
         error = RewrittenError if problem in (BY_OUTSIDER, BY_UNKNOWN) else ConflictError
         return error(f"{table.describe_row(key)} {problem}" + (more if total > 1 else ""), self.name_check())
