@@ -182,6 +182,11 @@ class ApiBackend(Backend):
         except Stop as stop:  # an older console has no such route, and the rest of the workflow can still be shown
             return Case(incomplete=f"The console did not return the totals: {stop.message}")
 
+    def undo_warnings(self, workflow_id: str, workflow_offset: int) -> dict[str, str]:
+        """Return why the closed undos of a run need a check, by step id."""
+        detail = self._one(dict[str, Any], "/workflows/detail", id=workflow_id, workflow_offset=workflow_offset)
+        return {step["step_id"]: step["later_update"] for step in detail["steps"] if step.get("later_update")}
+
     def ledger_entries(self, workflow_id: str, from_offset: int | None = None) -> list[LedgerEntry]:
         found = self._list(Event, "/workflows/events", None, id=workflow_id, from_offset=from_offset)
         return [event.to_entry() for event in found.rows]

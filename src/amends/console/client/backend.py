@@ -27,17 +27,25 @@ def open_backend(kafka: str | None, *, any_offsets: bool = False, dev_console: b
     Raises:
         SettingsWrong, KafkaFault.
     """
-    if kafka is None:
-        settings = load_settings(ConsoleSettings, SECTION)
-        if settings.url is not None:
-            return closing(ApiBackend(ApiConnection(settings.url, settings.token)))
-        server = usable_dev_server(os.environ) if dev_console else None
-        if server is not None and (url := server.read_console_url()):
-            kafka_settings(None)  # refuses a topic prefix that is not this server's
-            return closing(ApiBackend(ApiConnection(url, settings.token)))
+    if console := find_console(kafka, dev_console=dev_console):
+        return closing(console)
     cluster = kafka_settings(kafka)
     if not any_offsets:
         connect(cluster)
         if problem := OffsetGuard(cluster).find_problem():
             raise LedgerReplaced(problem)
     return closing(KafkaBackend(cluster))
+
+
+def find_console(kafka: str | None, *, dev_console: bool) -> ApiBackend | None:
+    """Return the console that `open_backend` would use, if any."""
+    if kafka is not None:
+        return None
+    settings = load_settings(ConsoleSettings, SECTION)
+    if settings.url is not None:
+        return ApiBackend(ApiConnection(settings.url, settings.token))
+    server = usable_dev_server(os.environ) if dev_console else None
+    if server is not None and (url := server.read_console_url()):
+        kafka_settings(None)  # refuses a topic prefix that is not this server's
+        return ApiBackend(ApiConnection(url, settings.token))
+    return None

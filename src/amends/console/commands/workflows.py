@@ -16,6 +16,7 @@ its calls in time, roll it back yourself.
 from __future__ import annotations
 
 import dataclasses
+from functools import partial
 from itertools import islice
 from typing import Annotated
 
@@ -34,7 +35,7 @@ from amends.console.cli.output import (
     show_text,
     show_title,
 )
-from amends.console.client.backend import open_backend
+from amends.console.client.backend import find_console, open_backend
 from amends.console.client.decide import decide, print_write_result
 from amends.console.client.interface import Backend
 from amends.console.client.rollback import request_rollbacks
@@ -63,7 +64,10 @@ from amends.console.views.event_text import CLOSED_AS
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.timeline import WorkflowReport, build_workflow_report, paused_until, resume_advice
 from amends.console.views.waits import OBSTACLES
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import CLOSED_UNDO
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
+from amends.schemas.contract import is_restorable
 from amends.schemas.facts import Resolution
 from amends.schemas.text import escape_line, format_count
 
@@ -145,14 +149,14 @@ def show_workflow(
 ) -> None:
     """Show a workflow's timeline, steps, open items and next actions."""
     with open_backend(kafka) as backend:
-        report = _story(backend, workflow_id)
+        report = _story(backend, workflow_id, kafka)
         if not report.moments and report.echo is None:
             unknown = f"there is no workflow {workflow_id!r} on {backend.ledger_topic}"
             if not accepts_prefix(yes=False, as_json=as_json):
                 raise Stop(f"{unknown}. {WHOLE_ID_ADVICE}", NOT_FOUND)
             if (whole := complete_id(backend, workflow_id)) is None:
                 raise Stop(unknown, NOT_FOUND)
-            report = _story(backend, whole)
+            report = _story(backend, whole, kafka)
         case = _find_case(backend, report)
     if as_json:
         steps = [{**_as_dict(step), "status": step.status} for step in report.steps]
@@ -279,12 +283,28 @@ def _oldest_first(backend: Backend, wanted: IncidentFilter) -> list[Incident]:
     return sorted(backend.find_incidents(wanted, None).rows, key=lambda row: (row.opened_at_ms, row.incident_id))
 
 
-def _story(backend: Backend, workflow_id: str) -> WorkflowReport:
+def _story(backend: Backend, workflow_id: str, kafka: str | None) -> WorkflowReport:
     status = backend.workflow_status(workflow_id)
     start = status.workflow_offset if status is not None and status.workflow_offset >= 0 else None
     filters = [IncidentFilter(closed_too=True, workflow=workflow_id), *(IncidentFilter(kind=k) for k in OBSTACLES)]
     incidents = [incident for wanted in filters for incident in _oldest_first(backend, wanted)]
-    return build_workflow_report(workflow_id, status, backend.ledger_entries(workflow_id, start), incidents)
+    entries = backend.ledger_entries(workflow_id, start)
+    return build_workflow_report(workflow_id, status, entries, incidents, partial(_ask_console, kafka))
+
+
+def _ask_console(kafka: str | None, workflow: Workflow) -> dict[str, str]:
+    """Return the warnings about a run's undos, by step id. Only a console sees the other workflows."""
+    closed = (step for step in workflow.steps if step.undo is not None and step.undo.state in CLOSED_UNDO)
+    if not any(is_restorable(workflow.contract_of(step)) for step in closed):
+        return {}
+    try:
+        if console := find_console(kafka, dev_console=True):
+            return console.undo_warnings(workflow.header.workflow_id, workflow.header.started_offset)
+        why = "only a console can tell. Set AMENDS_CONSOLE__URL, and leave out --kafka"
+    except Stop as stop:
+        why = stop.message
+    show_note(f"amends did not check whether this rollback restored another failed workflow's value: {why}")
+    return {}
 
 
 def _find_case(backend: Backend, report: WorkflowReport) -> Case | None:

@@ -9,7 +9,7 @@ The console needs a contract that recognises the existing effect, with `replay_h
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
 
-`kept_values` finds a second kind of lost effect. Its newest 100 are listed too.
+`returned_values` finds a second kind of lost effect. Its newest 100 are listed too.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from amends.console.store import kept_values
+from amends.console.store import returned_values
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
 from amends.processors.aggregate.workflow import Workflow
@@ -102,7 +102,7 @@ def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
     sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
     since_ms = now_ms - SHOWN_FOR_MS
     found = [LostEffect(*row) for row in db.each(sql, since_ms, SHOWN_MAX)]
-    found += kept_values.list_recent(db, since_ms, SHOWN_MAX)
+    found += returned_values.list_recent(db, since_ms, SHOWN_MAX)
     return tuple(sorted(found, key=lambda each: -each.at_ms))
 
 
@@ -110,4 +110,4 @@ def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[Lo
     """Return the effects that a run received and has lost, however long ago."""
     sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
     found = [LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX)]
-    return (*found, *kept_values.list_kept_by(db, (workflow_id, run), SHOWN_MAX))
+    return (*found, *returned_values.list_written_by(db, (workflow_id, run), SHOWN_MAX))

@@ -173,7 +173,7 @@ class LostEffect:
     undone_by: str  # the workflow that was rolled back
     undone_by_offset: int
     at_ms: int
-    restoring_step_id: str = ""  # only for a kept value: the step of `undone_by` whose undo may have replaced it
+    restoring_step_id: str = ""  # the step of `undone_by` whose undo may have brought back this step's value
 
 
 @dataclass(frozen=True, slots=True)

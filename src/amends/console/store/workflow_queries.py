@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
-from amends.console.store.kept_values import warn_of_undos
 from amends.console.store.lost_effects import list_lost_effects_of_run
 from amends.console.store.paging import (
     SortKey,
@@ -25,6 +24,7 @@ from amends.console.store.paging import (
     read_sorted_page,
     rows_wanted,
 )
+from amends.console.store.returned_values import warn_of_undos
 from amends.console.store.rows import CallSummary, IncidentRow, Page, TimelineEvent, WorkflowDetail, WorkflowRow
 from amends.console.store.runs.archive import Archive, PayloadsUnavailableError
 from amends.console.store.runs.history import list_offsets, replay_run

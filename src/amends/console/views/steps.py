@@ -5,7 +5,7 @@ The states of the attempts and of the undo come from the processor's own transit
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, replace
 
 from amends.console.views.row_counts import RowCounts, read_row_counts
@@ -77,7 +77,9 @@ class StepRow:
         return "requested" if StepStatus.REQUESTED in ends else "absent"
 
 
-def build_step_rows(entries: Iterable[LedgerEntry], workflow: Workflow | None = None) -> list[StepRow]:
+def build_step_rows(
+    entries: Iterable[LedgerEntry], workflow: Workflow | None = None, needs_check: Container[str] = ()
+) -> list[StepRow]:
     """Return the steps of a workflow in the order in which they were started. Their undos need the replayed run."""
     rows: dict[str, StepRow] = {}
     steps: dict[str, Step] = {}
@@ -96,10 +98,10 @@ def build_step_rows(entries: Iterable[LedgerEntry], workflow: Workflow | None = 
             ends = {each.name: _status(each.state) for each in step.attempts}
             rows[step_id] = replace(row, attempts=tuple((dict(row.attempts) | ends).items()))
     found = sorted(rows.values(), key=lambda row: row.started_offset)
-    return found if workflow is None else [_with_undo(row, workflow) for row in found]
+    return found if workflow is None else [_with_undo(row, workflow, needs_check) for row in found]
 
 
-def _with_undo(row: StepRow, workflow: Workflow) -> StepRow:
+def _with_undo(row: StepRow, workflow: Workflow, needs_check: Container[str]) -> StepRow:
     if (step := workflow.find(row.step_id)) is None or (step.undo is None and step.origin is not Origin.EXISTED):
         return row
     if step.origin is Origin.EXISTED or (undo := step.undo) is None:
@@ -114,7 +116,10 @@ def _with_undo(row: StepRow, workflow: Workflow) -> StepRow:
         if undo.state is UndoState.UNDONE and undo.closed_by is ClosedBy.OPERATOR
         else _CLOSED[undo.state]
     )
-    text += ", needs a check" if find_undo_warnings(step)[0] else ", verified" * row.verified
+    if row.step_id in needs_check or find_undo_warnings(step)[0]:
+        text += ", needs a check"
+    elif row.verified:
+        text += ", verified"
     return replace(row, undo=text + " by its agent" * bool(undo.by_agent_at_ms), undo_closed=True)
 
 

@@ -7,7 +7,7 @@ read a few events earlier or later than the status record.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from amends.console.views.decision_outcomes import IGNORED, UNCONFIRMED
@@ -90,6 +90,7 @@ def build_workflow_report(
     status: WorkflowEcho | None,
     entries: Sequence[LedgerEntry],
     incidents: Sequence[Incident],
+    find_warnings: Callable[[Workflow], Mapping[str, str]] = lambda workflow: {},
 ) -> WorkflowReport:
     """Build the report for the latest run of a workflow.
 
@@ -97,12 +98,15 @@ def build_workflow_report(
         status: The workflow's latest status record, if there is one.
         entries: All ledger records with the workflow's key, in order.
         incidents: All incidents. Those of other workflows are ignored; those of tools and lanes explain a wait.
+        find_warnings: Returns why the run's closed undos need a check, by step id.
     """
     begin = status.workflow_offset if status is not None and status.workflow_offset >= 0 else _newest_start(entries)
     mine = [item for item in entries if _belongs(item, begin)]
     run = replay_entries(workflow_id, begin, entries, status)
     effective = (item for item in mine if run.outcomes.get(item.offset) not in (IGNORED, UNCONFIRMED))
-    steps = build_step_rows(effective, run.workflow)
+    warnings = {} if run.workflow is None else find_warnings(run.workflow)
+    steps = build_step_rows(effective, run.workflow, needs_check=warnings)
+    checks = [f"Check {s.tool} ({s.step_id[:8]}). {warnings[s.step_id]}." for s in steps if s.step_id in warnings]
     obstacles = find_obstacles((i.kind, i.tool_name, i.lane) for i in incidents if i.state is IncidentState.OPEN)
     tools = _names(steps)
     shown = [item for item in mine if not is_heartbeat(item.fact)]
@@ -121,7 +125,7 @@ def build_workflow_report(
         moments,
         tuple(steps),
         tuple(_open(run.workflow, steps, to_decide)),
-        (*_to_do(status, to_decide), *_waits(status, run.workflow, to_decide, obstacles)),
+        (*_to_do(status, to_decide), *_waits(status, run.workflow, to_decide, obstacles), *checks),
         len(mine) - len(shown),
         _parent(mine),
         _children(mine),

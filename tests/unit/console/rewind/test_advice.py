@@ -4,13 +4,15 @@ import html
 import random
 import re
 from contextlib import suppress
+from contextvars import Context
+from itertools import product
 from typing import Any
 
 import pytest
 from tests.support.console_pages import read_page
 from tests.support.empty_stores import DATABASES
 from tests.support.rewind_bench import UNDO
-from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm  # noqa: F401
+from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm  # noqa: F401 - fixtures
 
 from amends.compensators.declarative.connections import Connection
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
@@ -26,6 +28,8 @@ def bench(bench):
 
     @reversible("shop.put", idempotency="natural", settles_in="1s")
     def put(key: str, value: Any) -> None:
+        if bench.before_next_write:
+            bench.before_next_write.pop()()
         bench.records[key] = value
 
     @put.capture
@@ -36,6 +40,7 @@ def bench(bench):
     def put_back(key: str, value: Any) -> None:
         bench.records[key] = value
 
+    bench.before_next_write = []
     bench.set = put
     bench.pipeline.tools.add(put)
     return bench
@@ -56,7 +61,9 @@ def recommended(bench, incident):
 
 
 def press(bench, incident, action):
-    assert bench.service().perform(ActionRequest(action, Target.INCIDENT, incident.incident_id, "checked"), "ann").ok
+    is_forced = action is Action.UNDO_ANYWAY
+    request = ActionRequest(action, Target.INCIDENT, incident.incident_id, "checked", accept_risk=is_forced)
+    assert bench.service().perform(request, "ann").ok
     bench.pipeline.work(1)
 
 
@@ -212,7 +219,7 @@ def test_operators_are_alerted_when_the_newer_writer_fails_by_itself(bench, serv
     labels = [label_undo(step)[0] for step in bench.store.workflow("b").steps]
     assert labels == ["Undone, needs a check", "Undone"]
     for path in ("/", "/workflows/show?id=a"):
-        assert read_page(bench.store, path).count("An operator kept") == 1
+        assert read_page(bench.store, path).count("which was rolled back first") == 1
 
 
 @pytest.mark.parametrize(
@@ -225,6 +232,50 @@ def test_keeping_a_value_that_has_already_been_rolled_back_alerts_too(bench, act
     undo(bench, "b")
     press(bench, bench.open_incidents()[0], action)
     assert list_lost(bench) == lost
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("value", [1, 2], ids=["a retry", "another value"])
+def test_an_undo_between_another_calls_read_and_write_alerts_when_that_call_is_undone(bench, value):
+    bench.run("a", (bench.set, "ada", 1))
+    bench.before_next_write.append(lambda: Context().run(undo, bench, "a"))
+    bench.run("b", (bench.set, "ada", value))
+    assert list_lost(bench) == []
+    undo(bench, "b")
+    settle(bench)
+    assert (bench.records, list_lost(bench)) == ({"ada": 1}, [("a", "b")])
+    assert "needs a check" in label_undo(bench.store.workflow("b").steps[0])[0]
+
+
+def settle(bench):
+    bench.pipeline.pass_by(2_000)
+    bench.pipeline.work(3)
+
+
+@pytest.mark.parametrize("tools", list(product(["set", "overwrite"], repeat=2)), ids="-".join)
+@pytest.mark.parametrize("values", [(1, 0), (1, 1), (1, 2)], ids=str)
+@pytest.mark.parametrize("order", ["abAB", "abBA", "aAbB"])
+def test_after_two_rollbacks_there_is_an_alert_exactly_if_the_record_is_wrong(bench, tools, values, order):
+    """A small letter is a workflow's write, and its capital is its rollback. The operator forces every undo."""
+    calls = {name: (getattr(bench, tool), "ada", value) for name, tool, value in zip("ab", tools, values, strict=True)}
+    for letter in order:
+        if letter in calls:
+            bench.run(letter, calls[letter])
+            continue
+        undo(bench, letter.lower())
+        settle(bench)
+        for incident in bench.open_incidents():
+            press(bench, incident, Action.UNDO_ANYWAY)
+    assert list_lost(bench) == ([] if bench.records == {"ada": 0} else [("a", "b")])
+
+
+def test_calls_that_changed_nothing_or_other_records_do_not_alert(bench):
+    bench.run("a", (bench.set, "ada", 0), (bench.overwrite, "bob", 1))
+    bench.run("b", (bench.set, "ada", 0), (bench.overwrite, "cy", 1))
+    for name in "ab":
+        undo(bench, name)
+        settle(bench)
+    assert (set(bench.records.values()), list_lost(bench)) == ({0}, [])
 
 
 def test_a_parents_page_warns_of_its_childs_undo(bench, service):
@@ -248,7 +299,7 @@ def test_an_incident_warns_if_the_earlier_value_is_a_failed_workflows(bench, ser
     assert ("before the call by the failed workflow a." in text_of(bench, bench.open_incidents()[0])) == is_kept
 
 
-def test_a_rest_incident_names_the_remaining_fields_and_the_writers_of_its_own_record(bench, crm, client):  # noqa: F811
+def test_a_rest_incident_names_its_own_records_fields_and_writers(bench, crm, client):  # noqa: F811 - fixtures
     def patch(name, fields):
         client.patch(f"/contacts/{name}", json=fields)
 

@@ -24,14 +24,20 @@ CREATE TABLE lost_effects (
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 """
 
-# A step has a row for each name of its record, and `names_needed` of them identify that record. `from_ms` is the time
-# of its call, and `until_ms` that of its undo, or a time at which a newer value was kept. See `kept_values.py`.
+# `returned_values.py` describes these tables.
 _RESTORES = """
 CREATE TABLE restores (
-    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, name TEXT, names_needed INT, is_kept BOOL, from_ms INT,
-    until_ms INT, PRIMARY KEY (workflow_id, run, step_id, name, until_ms)
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, name TEXT, names_needed INT, is_earlier BOOL, called_ms INT,
+    ended_ms INT, compared_ms INT, closed_ms INT, has_written BOOL,
+    PRIMARY KEY (workflow_id, run, step_id, is_earlier, name, closed_ms)
 );
-CREATE INDEX restores_by_name ON restores (is_kept, name, from_ms, until_ms)
+CREATE INDEX restores_by_name ON restores (name, is_earlier, closed_ms, called_ms, ended_ms, compared_ms);
+CREATE TABLE returned_values (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, undone_by TEXT, undone_by_run INT, at_ms INT,
+    restoring_step_id TEXT, PRIMARY KEY (undone_by, undone_by_run, restoring_step_id, workflow_id, run)
+);
+CREATE INDEX returned_values_by_run ON returned_values (workflow_id, run);
+CREATE INDEX returned_values_by_time ON returned_values (at_ms)
 """
 
 # A run has either copies of its records in `events`, or a row here. `runs/summaries.py` defines the two JSON columns.

@@ -15,7 +15,6 @@ from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.store.runs.row_batch import Row, RowBatch
 from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
-from amends.console.views.effects.claims import list_restored_names
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
@@ -193,9 +192,10 @@ class RunTracker:
         for step in steps:
             if step.undo is None or step.undo.state not in CLOSED_UNDO:
                 continue
-            names = list_restored_names(step, workflow.contract_of(step), self._row_claims.get(step.step_id))
-            closed_at_ms = self._find_time(step.undo.over_offset)
-            batch.restores.add((workflow.header.workflow_id, self.run), step, names, closed_at_ms)
+            if (contract := workflow.contract_of(step)) is not None:
+                run = workflow.header.workflow_id, self.run
+                closed_ms = self._find_time(step.undo.over_offset)
+                batch.restores.add(run, step, contract, self._row_claims.get(step.step_id), closed_ms)
 
     def _find_time(self, offset: int | None) -> int:
         """Return the append time of one of the run's records, or of its last record if that one is not known."""

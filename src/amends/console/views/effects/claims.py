@@ -31,7 +31,7 @@ from collections.abc import Iterable, Sequence
 from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.safeguards.records import named_records, record_address
 from amends.processors.model.state import DataFlow, Step
-from amends.schemas.contract import PLAIN, Contract, is_restorable, lane_of
+from amends.schemas.contract import PLAIN, Contract, Effect, is_restorable, lane_of
 from amends.schemas.facts import Origin
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, id_digest, newly_made
 
@@ -120,14 +120,25 @@ def list_compared_names(step: Step, contract: Contract | None, claims: Iterable[
     return sorted(written & _name_record(step, contract) or written)
 
 
-def list_restored_names(step: Step, contract: Contract | None, rows: Sequence[str] | None) -> list[str]:
+def list_restored_names(step: Step, contract: Contract, rows: Sequence[str] | None) -> list[str]:
     """Return the names of what a call's undo sets back to an earlier value. `rows` are a transaction's claims."""
     if rows is not None:
         return [name for name in list_written(rows) if name.startswith(ROW)]
-    if contract is None or (contract.restores == PLAIN and not is_restorable(contract)):
+    if contract.restores == PLAIN and not is_restorable(contract):
         return []
     names = named_records(step) or _name_record(step, contract)
     return list(names or [step.tool_name])  # without an address, any two calls may share it
+
+
+def name_exact_record(step: Step, contract: Contract) -> str:
+    """Return one name for the record that a reversible call has set, or "" if it has none.
+
+    Other calls, such as a database's, may only have moved a counter, and their undos are then right in any order.
+    """
+    names = named_records(step) or _name_record(step, contract) | _as_resources(record_address(step, contract))
+    if contract.effect is not Effect.REVERSIBLE or not names or UNKNOWN_ID in names:
+        return ""
+    return names.pop() if len(names) == 1 else id_digest(" ".join(sorted(names)))
 
 
 def _name_record(step: Step, contract: Contract) -> set[str]:

@@ -1,0 +1,146 @@
+"""Finds the rollbacks that may have brought back a failed workflow's value.
+
+Workflow A changes a plan from basic to free, and B changes it to trial. B's before-image now holds A's value, so their
+rollbacks must run newest first. If A's undo closes first, for example because an operator keeps trial, B's undo later
+restores free. No processor sees both workflows, so the console stores both sides in `restores`. It adds a row to
+`returned_values` when the second side arrives, whichever that is, and reports that as a lost effect.
+
+Calls are matched by their record's id and their times, not by their fields or values, so a match can be harmless.
+"""
+
+# ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from amends.console.store.database import SHARED_ROWS, Reader, Transaction
+from amends.console.store.rows import LostEffect
+from amends.console.views.effects.claims import ROW, list_restored_names, name_exact_record
+from amends.console.views.effects.footprint import RunId
+from amends.processors.model.state import PRESENT, UNDO_NOTHING, UNDONE, ClosedBy, Step, UndoState
+from amends.processors.model.step_queries import call_status
+from amends.schemas.contract import PLAIN, Contract
+
+# B was called while A's write was in effect, and its undo closed after A's. Two such cases are harmless. If A's undo
+# still found its own value after B's call, B has written other fields, or its own comparison opens an incident. If
+# neither undo wrote anything, the record is as the calls found it, or as the operator wanted it.
+# All of one side's names must be among the other's, because two records can share a name such as their tenant.
+_MATCH = """
+    INSERT INTO returned_values
+    SELECT a.workflow_id, a.run, a.step_id, b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
+    FROM restores {new} CROSS JOIN restores {other}
+    WHERE {new}.workflow_id = ? AND {new}.run = ? AND {new}.step_id = ?
+    AND a.is_earlier = TRUE AND b.is_earlier = FALSE AND a.name = b.name
+    AND a.called_ms <= b.ended_ms AND b.called_ms <= a.closed_ms AND a.closed_ms < b.closed_ms
+    AND (a.compared_ms <= b.ended_ms OR b.compared_ms = 0)
+    AND (a.has_written OR b.has_written) AND (a.workflow_id, a.run) != (b.workflow_id, b.run)
+    GROUP BY a.workflow_id, a.run, a.step_id, a.closed_ms, b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
+    HAVING count(*) >= min(a.names_needed) OR count(*) >= min(b.names_needed)
+    ORDER BY a.closed_ms DESC LIMIT 100
+    ON CONFLICT DO NOTHING"""
+
+
+class _Side(NamedTuple):
+    """A closed step as workflow A or as workflow B. Most steps could be either."""
+
+    is_earlier: bool
+    called_ms: int
+    ended_ms: int  # when its call ended
+    compared_ms: int  # when its undo compared the record, or 0 if no comparison rules out another writer
+    closed_ms: int
+    has_written: bool  # whether its undo changed the record
+
+
+@dataclass(slots=True)
+class RestoreChanges:
+    """The restoring undos that have closed in one transaction."""
+
+    _rows: list[tuple[object, ...]] = field(default_factory=list)
+
+    def add(self, run: RunId, step: Step, contract: Contract, rows: Sequence[str] | None, closed_ms: int) -> None:
+        """Take a step whose undo is closed. `rows` are a transaction's claims."""
+        if names := list_restored_names(step, contract, rows):
+            for side, needed in _list_sides(step, contract, names, closed_ms):
+                self._rows += [(*run, step.step_id, step.tool_name, *name, *side) for name in needed.items()]
+
+    def write(self, db: Transaction) -> None:
+        """Store the steps and match them with those of other runs."""
+        if not self._rows:
+            return
+        db.lock(SHARED_ROWS)  # otherwise two consoles that each store one side at the same time would both miss it
+        db.insert("restores", self._rows, "ON CONFLICT DO NOTHING")
+        steps = list(dict.fromkeys(row[:3] for row in self._rows))
+        db.many(_MATCH.format(new="a", other="b"), steps)
+        db.many(_MATCH.format(new="b", other="a"), steps)
+
+
+def _list_sides(
+    step: Step, contract: Contract, names: Sequence[str], closed_ms: int
+) -> Iterator[tuple[_Side, dict[str, int]]]:
+    """Yield a step's sides. Each has its record's names, and for each name how many are needed to identify it."""
+    undo = step.undo
+    assert undo is not None
+    needed = {name: 1 if name.startswith(ROW) else len(names) for name in names}  # one row of a transaction is enough
+    called_ms = step.first_at_ms
+    ended_ms = max([called_ms, *(attempt.ended_at_ms for attempt in step.attempts)])
+
+    if undo.state is UndoState.LOSS or undo.closed_by is ClosedBy.OPERATOR:
+        for kept_ms in _list_kept_times(step, closed_ms):
+            yield _Side(True, called_ms, ended_ms, 0, kept_ms, has_written=False), needed
+        return
+    if undo.state is UNDO_NOTHING and call_status(step) is not PRESENT:
+        return
+
+    has_written = undo.state is UNDONE
+    has_compared = contract.restores != PLAIN and not undo.forced
+    compared_ms = (undo.opened_at_ms or closed_ms) if has_compared else 0
+    # Far more undos close by themselves than through an operator, so they match only by an exact name.
+    if exact_name := name_exact_record(step, contract):
+        needed[exact_name] = 1
+        found_own_value_ms = compared_ms if has_written else 0  # otherwise B may have set the old value again
+        yield _Side(True, called_ms, ended_ms, found_own_value_ms, closed_ms, has_written), {exact_name: 1}
+    yield _Side(False, called_ms, ended_ms, compared_ms, closed_ms, has_written), needed
+
+
+def _list_kept_times(step: Step, decided_ms: int) -> list[int]:
+    """Return when the record held a newer value that an operator has kept."""
+    conflicts_ms = [each.opened_at_ms for each in step.incidents if each.kind == "changed_since"]
+    if not conflicts_ms:
+        return []
+    # The page shows the value that the undo found, which may be gone by the time that the operator keeps it.
+    is_loss = step.undo is not None and step.undo.state is UndoState.LOSS
+    return [decided_ms, *conflicts_ms] if is_loss else [decided_ms]
+
+
+def list_recent(db: Reader, since_ms: int, limit: int) -> list[LostEffect]:
+    """Return the values that rollbacks may have brought back since a time, newest first."""
+    return _once_for_each_pair(_select(db, "at_ms >= ?", since_ms, limit))
+
+
+def list_written_by(db: Reader, run: RunId, limit: int) -> list[LostEffect]:
+    """Return a failed run's values that another rollback may have brought back."""
+    return _once_for_each_pair(_select(db, "workflow_id = ? AND run = ?", *run, limit))
+
+
+def warn_of_undos(db: Reader, run: RunId, limit: int) -> dict[str, str]:
+    """Return a sentence for each step of a run whose undo may have left a failed workflow's value, by step id."""
+    return {
+        each.restoring_step_id: f"The record may again hold a value of the failed workflow {each.workflow_id}"
+        for each in _select(db, "undone_by = ? AND undone_by_run = ?", *run, limit)
+    }
+
+
+def _select(db: Reader, condition: str, *parameters: object) -> list[LostEffect]:
+    sql = f"SELECT * FROM returned_values WHERE {condition} ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
+    return [LostEffect(*row) for row in db.each(sql, *parameters)]
+
+
+def _once_for_each_pair(found: list[LostEffect]) -> list[LostEffect]:
+    newest: dict[object, LostEffect] = {}
+    for lost in found:
+        pair = lost.workflow_id, lost.workflow_offset, lost.undone_by, lost.undone_by_offset
+        newest.setdefault((pair, lost.tool), lost)
+    return list(newest.values())
