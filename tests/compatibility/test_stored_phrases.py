@@ -7,20 +7,32 @@ from amends.console.rewind.model import ELSEWHERE
 from amends.console.store.audit import verdicts
 from amends.console.views import decision_outcomes
 from amends.console.views.effects.order import A_RESOURCE
-from amends.integrations.agents.conversation import turns
 from amends.processors.aggregate import abandoned_steps
-from amends.processors.model.state import AgentStop, ClosedBy, StopKind
+from amends.processors.model.state import (
+    BLANK_STEP,
+    UNDO_DEAD,
+    UNDONE,
+    AgentStop,
+    ClosedBy,
+    StopKind,
+    StoredIncident,
+    Undo,
+    replace,
+)
 from amends.processors.steps import undo_edits
 from amends.processors.store import older_layouts
+from amends.processors.store.changelog import decode_step, encode_step
+from amends.producers.model.rollback_report import build_workflow_story
 from amends.schemas import later_updates
-from amends.schemas.commands import ToldStep
+from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.contract import HAS_SECRETS
+from amends.schemas.rules.pauses import KEPT_OPEN_REASON, is_kept_open
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
 
 IN_THE_LEDGER = [
     (HIDDEN_TEXT, "(a secret that amends did not record)"),
     (HAS_SECRETS, "an argument is secret"),
-    (turns.REASON, "kept open for the next message"),
+    (KEPT_OPEN_REASON, "kept open for the next message"),
     (retry_risk.HELD_BACK_PHRASE, "held this undo back"),
     (retry_risk.TWICE_PHRASE, "undo the call twice"),
     (
@@ -37,8 +49,6 @@ IN_PROCESSOR_STATE = [
     (older_layouts._NOTE_PREFIXES["resend_refusal"], ". The re-send was refused: "),
     (older_layouts._STOP_PREFIXES[StopKind.PAUSE], "paused: "),
     (older_layouts._STOP_PREFIXES[StopKind.INTERRUPTION], "the agent was interrupted by "),
-    (ClosedBy.OPERATOR, "decided by "),
-    (ClosedBy.COVER, "undone with "),
     (abandoned_steps._NO_EFFECT, "it did not happen"),
     (undo_edits._REFUSED, "; the other arguments that "),
 ]
@@ -68,6 +78,45 @@ def test_a_stored_phrase_keeps_its_wording(current, released):
     assert current == released
 
 
-def test_a_status_record_says_in_its_text_that_a_call_was_undone():
-    assert ToldStep("step", "tool", "call", "undone, verified", is_open=False).is_undone
-    assert not ToldStep("step", "tool", "call", "not undone", is_open=False).is_undone
+@pytest.mark.parametrize(
+    ("attributes", "expected"),
+    [
+        ({"paused": "kept open for the next message: why"}, True),
+        ({"paused": "interrupt"}, False),
+        ({"paused": "reworded", "pause_kind": "next_message"}, True),
+        ({"paused": "kept open for the next message", "pause_kind": "resume"}, False),
+    ],
+)
+def test_the_reason_for_a_pause_decides_only_without_its_kind(attributes, expected):
+    assert is_kept_open(attributes) is expected
+
+
+@pytest.mark.parametrize(("attributes", "expected"), [({}, "a"), ({"undone_steps": "01"}, "b")])
+def test_the_fate_of_a_step_decides_only_without_the_attribute(attributes, expected):
+    steps = ToldStep("a", "tool", "", "undone", False), ToldStep("b", "tool", "", "reworded", False)
+    status = WorkflowEcho(
+        workflow_id="w",
+        workflow_offset=0,
+        epoch=1,
+        phase=Phase.COMPENSATED,
+        folded_to=9,
+        steps=steps,
+        attributes=attributes,
+    )
+    assert [step.step_id for step in build_workflow_story(status).undone] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("evidence", "closed_by"),
+    [("decided by ann", ClosedBy.OPERATOR), ("undone with t (step s)", ClosedBy.COVER), ("refunded", None)],
+)
+def test_older_state_says_in_its_evidence_what_closed_an_undo(evidence, closed_by):
+    step = replace(BLANK_STEP, undo=Undo(UNDONE, pending_by="ann", evidence=evidence))
+    assert decode_step(encode_step(step)).undo.closed_by is closed_by
+
+
+@pytest.mark.parametrize(("reason", "is_held_back"), [("why", True), ("rejected permanently: why", False)])
+def test_older_state_says_in_its_incident_that_an_undo_was_held_back(reason, is_held_back):
+    incident = StoredIncident("undo_failed", 1, reason, 0, 0)
+    step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, last_error="why"), incidents=(incident,))
+    assert decode_step(encode_step(step)).undo.is_held_back is is_held_back

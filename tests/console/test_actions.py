@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 from tests.architecture.source_roots import ROOT
+from tests.console import shop
 from tests.console import shop as tools
 from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
@@ -16,6 +17,7 @@ from tests.support.kafka_helpers import eventually
 from amends.console.client.kafka_backend import KafkaBackend
 from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.kafka.produce.publisher import Publisher
+from amends.producers import workflow
 
 BOTH = pytest.mark.parametrize("api", [False, True], ids=["kafka", "api"])
 GO = ("--reason", "it is back", "--yes")
@@ -231,3 +233,26 @@ def test_a_mistake_is_named(deployment, arguments, named):
 def test_a_pause_is_not_written_while_processors_of_the_last_release_may_run(deployment):
     code, _, err = deployment.cli("pause", "--lane", tools.LANE, *GO, AMENDS_KAFKA__RECORDS_OF="0.2.0")
     assert (code, "Nothing was written" in err, "0.2.0" in err) == (1, True, True), err
+
+
+def test_show_warns_that_a_rollback_has_restored_another_failed_workflows_value(deployment, tmp_path):
+    d = deployment
+    path = tmp_path / "plan.json"
+    path.write_text('"basic"')
+    older, newer = (f"{name}-{uuid.uuid4().hex[:8]}" for name in ("older", "newer"))
+
+    def show(name):
+        return succeed(d, True, "workflows", "show", name)
+
+    for name in (older, newer):
+        with workflow(name, runtime=d.runtime, confirm="raise"):
+            shop.overwrite(str(path), name)
+    for name in (older, newer):
+        succeed(d, False, "workflows", "undo", name, "--reason", "wrong", "--yes")
+        eventually(lambda name=name: "COMPENSATED" in show(name), DEADLINE_S, interval_s=0.5)
+    assert json.loads(path.read_text()) == older
+    shown = " ".join(show(newer).split())
+    assert "undone, needs a check" in shown
+    assert f"a value of the failed workflow {older}" in shown
+    assert "needs a check" not in show(older)
+    assert "did not check" in d.cli("workflows", "show", newer)[2]

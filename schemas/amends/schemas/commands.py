@@ -153,14 +153,9 @@ class ToldStep:
     step_id: str
     tool_name: str
     call_id: str
-    fate: str  # A readable description. It begins with "undone" if the call was undone, and readers rely on that.
+    fate: str  # A readable description. Agents up to 0.5.0 need that of an undone call to begin with "undone".
     is_open: bool  # The step is not resolved yet.
     residue: str = ""  # What even a successful undo leaves behind.
-
-    @property
-    def is_undone(self) -> bool:
-        """Whether the call took effect and was undone. Every release begins the `fate` of such a call alike."""
-        return self.fate.startswith("undone")
 
 
 class ToldApproval(Record):

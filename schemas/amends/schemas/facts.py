@@ -150,6 +150,8 @@ PAUSED_UNTIL = "paused_until_ms"
 """Attribute of a status record: when the pause expires, by the broker's clock."""
 OUTLASTED = "outlasted"
 """Attribute of a status record: the tools whose undo window closes before the pause expires."""
+UNDONE_STEPS = "undone_steps"
+"""Attribute of a status record: a digit for each of its `steps`, which is 1 if the call took effect and was undone."""
 
 COVERED_BY = "covered_by"
 """Attribute of an undo's STARTED: the space-separated ids of the steps whose undo may cover it."""

@@ -72,12 +72,14 @@ def evaluate_or_none(text: str, root: Mapping[str, Any]) -> Any:
     return None if contains_not_kept(value) else value
 
 
-def resolve_placeholders(request: RequestSpec, known: Mapping[str, Any], root: Mapping[str, Any]) -> dict[str, Any]:
+def resolve_placeholders(
+    request: RequestSpec, known: Mapping[str, Any], root: Mapping[str, Any], root_name: str = "the recorded step"
+) -> dict[str, Any]:
     """Return each placeholder's JSON value, taken from `known` or else evaluated against `root`. Raises Unfit."""
     values = {text: known[text] if text in known else evaluate_or_none(text, root) for text in request.placeholders}
     for text, value in values.items():
         if value is None or contains_not_kept(value):
-            raise Unfit(f"{{{text}}} finds nothing in the recorded step")
+            raise Unfit(f"{{{text}}} finds nothing in {root_name}")
     try:
         jsonable = cast("dict[str, Any]", to_jsonable_python(values))
         json.dumps(jsonable, allow_nan=False)

@@ -22,6 +22,7 @@ from amends.processors.model.state import (
     Attempt,
     AttemptState,
     CallStatus,
+    ClosedBy,
     Step,
     Undo,
     UndoState,
@@ -158,7 +159,7 @@ def close_if_agent_undid(workflow: WorkflowView, step: Step, offset: int, at_ms:
     return [closed for other in calls for closed in close_undone_by_agent(workflow, other, offset, at_ms)]
 
 
-def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int) -> Step:
+def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int, by: ClosedBy | None = None) -> Step:
     """Return the step with its undo and incidents closed, without running the undo. `how` becomes the evidence."""
     evidence = f"possibly {how}" if span.state is UndoState.LOSS else how
     undo = step.undo or Undo()
@@ -169,6 +170,7 @@ def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int) -> Step:
         over_offset=span.until,
         by_agent_at_ms=span.by_agent_at_ms,
         evidence=evidence,
+        closed_by=None if span.state is UndoState.LOSS else by,
         version=undo.version + 1,
     )
     for incident in step.incidents:

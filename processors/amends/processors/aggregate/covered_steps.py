@@ -154,7 +154,8 @@ def close_if_covered(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
     """Close a step that was entirely undone, or accepted as a loss, with another step. Return whether it was."""
     for coverer, span in _undoings(workflow, step) if can_be_closed(workflow, step) else ():
         if _was_made_before(step, workflow.contract_of(step), span):
-            workflow.put(close_step(step, span, f"{ClosedBy.COVER}{coverer.tool_name} (step {coverer.step_id})", at_ms))
+            how = f"undone with {coverer.tool_name} (step {coverer.step_id})"
+            workflow.put(close_step(step, span, how, at_ms, ClosedBy.COVER))
             return True
     return False
 

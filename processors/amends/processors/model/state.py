@@ -115,10 +115,10 @@ class Attempt(Record, array_like=True, gc=False):
 
 
 class ClosedBy(StrEnum):
-    """What can close an undo without running it. The values are stored, so do not reword them."""
+    """What can close an undo without running it."""
 
-    OPERATOR = "decided by "
-    COVER = "undone with "
+    OPERATOR = "operator"
+    COVER = "cover"  # the undo of another step
 
 
 class Undo(Record, array_like=True, gc=False):
@@ -164,13 +164,8 @@ class Undo(Record, array_like=True, gc=False):
     partial: str = ""  # the error of an attempt that restored a part and warned of later writes
     residue: str = ""  # what the undos of a child workflow have left behind
     recheck_at_ms: int = 0  # when to look for a request that has landed after it closed; 0: never (`undo_rechecks`)
-
-    @property
-    def closed_by(self) -> ClosedBy | None:
-        """What has closed it in place of an attempt. Every release has stored that at the start of the evidence."""
-        if self.evidence == ClosedBy.OPERATOR + self.pending_by:
-            return ClosedBy.OPERATOR
-        return ClosedBy.COVER if self.evidence.startswith(ClosedBy.COVER) else None
+    closed_by: ClosedBy | None = None  # what has last closed it in place of an attempt
+    is_held_back: bool = False  # the processor opened its last `undo_failed` for its own reason, not after an attempt
 
 
 class StoredIncident(Record, array_like=True, gc=False):
@@ -421,6 +416,7 @@ class Header(Record, array_like=True, gc=False):
     if_unanswered: str = ""  # the success that applies if its pause expires (`schemas.rules.unanswered_pauses`)
     refusal: str = ""  # why a block has refused it (`schemas.rules.blocks`)
     tenant: str = ""  # only for incidents and dead letters
+    pause_kind: str = ""  # of its last pause, for its status (`schemas.rules.pauses`); "" from an older agent
 
     @property
     def current_stop(self) -> AgentStop | None:

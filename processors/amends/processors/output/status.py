@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, Step
+from amends.processors.model.state import NOWHERE, UNDONE, Step
 from amends.processors.model.step_queries import find_residue
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
 from amends.processors.transitions import approvals, child_side
 from amends.schemas.commands import EndedEpoch, Phase, Resumption, ToldApproval, ToldStep, WorkflowEcho
+from amends.schemas.facts import UNDONE_STEPS, Origin
 
 STEPS_MAX = 200
 """How many steps a status record lists after a rollback."""
@@ -60,6 +63,11 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
     is_being_refused = header.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
+    attributes = status_attributes(workflow)
+    lists_steps = goes_on or (header.rollbacks and not open_undos)
+    steps: tuple[ToldStep, ...] = ()
+    if reported and lists_steps:
+        steps, attributes[UNDONE_STEPS] = _describe_steps(workflow, summaries.at_most(STEPS_MAX, reported))
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
@@ -72,14 +80,12 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
         started_at_ms=header.started_at_ms,
         answers_offset=header.asked_offset,
         timestamp_ms=now_ms,
-        attributes=status_attributes(workflow),
+        attributes=attributes,
         open_undos=open_undos,
         dead_undos=dead,
         savepoint=_savepoint(workflow),
         turns=tuple([EndedEpoch(t.epoch, t.offset) for t in header.rollbacks if t.epoch != NOWHERE]),
-        steps=tuple([_step_status(workflow, step) for step in summaries.at_most(STEPS_MAX, reported)])
-        if goes_on or (header.rollbacks and not open_undos)
-        else (),
+        steps=steps,
         approvals=approvals.approvals_for_status(workflow) if workflow.asked else (),
         scope=header.scope,
         spared=tuple(workflow.steps[n].step_id for n in sorted(workflow.spared)) if goes_on else (),
@@ -107,12 +113,18 @@ def _savepoint(workflow: Workflow) -> str:
     return next((s.name for s in workflow.header.savepoints if s.offset == rollbacks[-1].offset), "")
 
 
-def _step_status(workflow: Workflow, step: Step) -> ToldStep:
-    return ToldStep(
-        step.step_id,
-        step.tool_name,
-        step.call_id,
-        summaries.fate(workflow, step),
-        step.number in workflow.outstanding or step.number in workflow.undoing,
-        find_residue(step, workflow.contract_of(step)),
-    )
+def _describe_steps(workflow: Workflow, steps: Iterable[Step]) -> tuple[tuple[ToldStep, ...], str]:
+    """Return the steps as the agent gets them, and the value of `UNDONE_STEPS`."""
+    described = []
+    digits = ""
+    for step in steps:
+        is_outstanding = step.number in workflow.outstanding  # also if a new effect was found after its undo
+        is_open = is_outstanding or step.number in workflow.undoing
+        fate = summaries.fate(workflow, step)
+        residue = find_residue(step, workflow.contract_of(step))
+        described.append(ToldStep(step.step_id, step.tool_name, step.call_id, fate, is_open, residue))
+
+        was_undone = step.undo is not None and step.undo.state is UNDONE and step.origin is not Origin.EXISTED
+        is_undone = was_undone and step.number in workflow.marked and not is_outstanding
+        digits += "1" if is_undone else "0"
+    return tuple(described), digits

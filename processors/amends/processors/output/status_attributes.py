@@ -13,6 +13,7 @@ from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
+from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
 
 _TOOLS_MAX = 10
@@ -25,6 +26,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
     if header.stop is not None and (pause := header.pause) is not None:
         until_ms = header.armed_at_ms + header.lease_ms
         found = {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
+        if header.pause_kind:
+            found[PAUSE_KIND] = header.pause_kind
         if tools := _outlasted_tools(workflow, until_ms):
             found[OUTLASTED] = ", ".join(tools[:_TOOLS_MAX])
     if workflow.with_notes and not workflow.is_rolled_back:

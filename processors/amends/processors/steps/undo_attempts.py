@@ -187,6 +187,8 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     # An `unknown` incident that is already open keeps its version, so that a decision in flight stays valid.
     is_news = kind != "unknown" or find_open_incident(step.incidents, kind) is None
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
+    if kind == UNDO_FAILED:
+        dead = replace(dead, is_held_back=True)
     # The incident keeps the version that operators see, because the undo may be dropped. See `_first_undo`.
     version_min = dead.version if kind == "unknown" else 1
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms, version_min=version_min)
@@ -296,6 +298,7 @@ def _apply_closing_outcome(
         covered_before=since,
         over_offset=offset,
         evidence=truncate_text(event.evidence),
+        closed_by=None,
         pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
     )
@@ -488,7 +491,7 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
 def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind: str = UNDO_FAILED) -> Step:
     if undo.pending:  # an operator has already decided, while the attempt was running
         return close_by_operator(step, undo, offset, at_ms)
-    dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, owner="")
+    dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, owner="", is_held_back=False)
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms)
 
 
@@ -540,7 +543,8 @@ def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
         covered_before=offset,
         over_offset=offset,
         version=undo.version + 1,
-        evidence=ClosedBy.OPERATOR + by,
+        evidence=f"decided by {by}",
+        closed_by=ClosedBy.OPERATOR,
         pending="",
     )
     return close_undo_incidents(replace(step, undo=closed), at_ms, by)

@@ -34,6 +34,7 @@ from amends.processors.model.state import (
     Attempt,
     AttemptState,
     Child,
+    ClosedBy,
     DataFlow,
     Header,
     HeardCall,
@@ -68,7 +69,8 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 LAYOUT_OF_0_5 = 4
 """The layout number that is written while `RECORDS_OF` names 0.5.0.
 
-Of the fields of layout 5, only `Header.tenant` is set meanwhile. An older release drops it, so dead letters lack it.
+An older release drops the fields of layout 5 that are set meanwhile. Dead letters then lack `Header.tenant`, and
+`Header.pause_kind`, `Undo.closed_by` and `Undo.is_held_back` are read from the texts that go with them.
 """
 
 LAYOUT_OF_0_4 = 3
@@ -200,7 +202,8 @@ def encode_step(step: Step, layout: int = LAYOUT) -> bytes:
 
 
 def decode_step(data: bytes) -> Step:
-    return older_layouts.upgrade_step(_read_step(_decode(data)[1:]))
+    step = older_layouts.upgrade_step(_read_step(_decode(data)[1:]))
+    return older_layouts.upgrade_undo(step)
 
 
 def is_live(data: bytes) -> bool:
@@ -321,7 +324,7 @@ _read_step = _row_reader(
     origin=Origin,
     attempts=_rows(lambda name, state, *rest: Attempt(name, AttemptState(state), *rest)),
     undo_arguments=str.encode,
-    undo=_row_reader(Undo, state=UndoState, started=_pairs, overruled=tuple),
+    undo=_row_reader(Undo, state=UndoState, started=_pairs, overruled=tuple, closed_by=ClosedBy),
     incidents=_rows(StoredIncident),
     flow=_flow,
     output_ids=_pairs,

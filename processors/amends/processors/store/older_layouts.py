@@ -1,4 +1,4 @@
-"""Translate state from and to layouts 1 and 2, which releases 0.1.0 to 0.3.0 use. Only `changelog` needs this module.
+"""Translate state from and to the layouts of older releases. Only `changelog` needs this module.
 
 Release 0.3.0 kept the layout of 0.2.0, so it stores some state inside fields that have another purpose:
 
@@ -19,6 +19,7 @@ from amends.processors.model.state import (
     NO_NOTES,
     RUNNING,
     AgentStop,
+    ClosedBy,
     Header,
     Step,
     StopKind,
@@ -26,6 +27,7 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
+from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.rules.amounts import AMOUNT, CURRENCY, money_attributes, money_of
 
 _DRAFT = 0
@@ -65,10 +67,28 @@ def upgrade_step(step: Step) -> Step:
     )
 
 
+def upgrade_undo(step: Step) -> Step:
+    """Return a stored step with `closed_by` and `is_held_back`, which layouts up to 4 hold only in their texts."""
+    undo = step.undo
+    if undo is None or undo.closed_by is not None:
+        return step
+    if undo.evidence == f"decided by {undo.pending_by}":
+        undo = replace(undo, closed_by=ClosedBy.OPERATOR)
+    elif undo.evidence.startswith("undone with "):
+        undo = replace(undo, closed_by=ClosedBy.COVER)
+    # The processor stores its own reason as the last error. After a failed attempt, the reason only quotes that error.
+    failed = find_open_incident(step.incidents, "undo_failed") if undo.last_error else None
+    if failed is not None and failed.reason.startswith(undo.last_error[:80]):
+        undo = replace(undo, is_held_back=True)
+    return step if undo is step.undo else replace(step, undo=undo)
+
+
 def downgrade_step(step: Step) -> Step:
     """Return a step with its amount and notes stored as draft incidents, and without what only reports show."""
     if step.undo is not None:
-        step = replace(step, undo=replace(step.undo, partial="", residue="", recheck_at_ms=0))
+        step = replace(
+            step, undo=replace(step.undo, partial="", residue="", recheck_at_ms=0, closed_by=None, is_held_back=False)
+        )
     # An incident opens instead of the accepted loss. Only a process without `RECORDS_OF` can have set these times.
     step = replace(step, loss_accepted_by="", recheck_at_ms=0, reply_at_ms=0)
     if step.amount is None and step.notes == NO_NOTES:
@@ -112,6 +132,7 @@ def downgrade_header(header: Header) -> Header:
         if_unanswered="",
         refusal="",
         tenant="",
+        pause_kind="",
     )
 
 

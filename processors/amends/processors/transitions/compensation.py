@@ -291,8 +291,10 @@ def _is_given_up_unseen(step: Step) -> bool:
 def _proven_absent(undo: Undo) -> Undo:
     """Close an undo whose effect proved absent. An earlier effect that was accepted as a loss remains one."""
     if undo.was_lost:
-        return replace(undo, state=UndoState.LOSS, evidence="what was sent since is proven absent", owner="")
-    return replace(undo, state=UndoState.NOTHING, evidence="proven absent", owner="")
+        return replace(
+            undo, state=UndoState.LOSS, evidence="what was sent since is proven absent", closed_by=None, owner=""
+        )
+    return replace(undo, state=UndoState.NOTHING, evidence="proven absent", closed_by=None, owner="")
 
 
 def _cancel_due_undo(step: Step) -> Step:

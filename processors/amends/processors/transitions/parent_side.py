@@ -180,7 +180,9 @@ def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms
     text = {UndoState.UNDONE: "undone", UndoState.NOTHING: "never started"}.get(end, "closed with a loss")
     if step.child is not None and step.child.closed_as == Phase.SUCCEEDED.value:
         text = "kept for its other callers"
-    closed = replace(undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {text}")
+    closed = replace(
+        undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {text}", closed_by=None
+    )
     return without_incident(replace(step, undo=closed), CHILD_WAITS, at_ms, f"it was {text}")
 
 
@@ -196,6 +198,12 @@ def _with_warnings(step: Step, answer: WorkflowEvent) -> Step:
 def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     reason = truncate_text(f"{step.tool_name} is not undone: all its remaining steps wait for an operator")
     dead = replace(
-        undo, state=UndoState.DEAD, covered_before=NOWHERE, version=undo.version + 1, last_error=reason, evidence=""
+        undo,
+        state=UndoState.DEAD,
+        covered_before=NOWHERE,
+        version=undo.version + 1,
+        last_error=reason,
+        evidence="",
+        closed_by=None,
     )
     return with_incident(replace(step, undo=dead), CHILD_WAITS, reason, offset, at_ms)

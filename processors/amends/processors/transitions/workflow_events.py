@@ -62,6 +62,7 @@ from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import int_attribute
+from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import SHARED
 from amends.schemas.rules.unanswered_pauses import IF_UNANSWERED
 
@@ -148,6 +149,7 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
     if paused is not None:
         stop = AgentStop(StopKind.PAUSE, paused).truncated()
         header = replace(header, fenced_offset=header.folded_to)  # the agent awaits a status
+        header = replace(header, pause_kind=truncate_text(event.attributes.get(PAUSE_KIND, "")))
     elif event.error is not None:
         error = event.error.type + (f" ({event.error.message})" if event.error.message else "")
         stop = AgentStop(StopKind.INTERRUPTION, error).truncated()

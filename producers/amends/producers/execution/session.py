@@ -55,8 +55,9 @@ from amends.producers.model.call_results import Tracking
 from amends.producers.model.outcome import failure, redacted
 from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase
-from amends.schemas.facts import OUTLASTED
+from amends.schemas.facts import OUTLASTED, PAUSED
 from amends.schemas.policy import Policy, encode_policy
+from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
 from amends.schemas.rules.retention import RETENTION, longest_wait_ms, why_wait_too_long
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import current_runner
@@ -144,6 +145,7 @@ class Session:
         self._begun = False
         self._is_wait_checked = False
         self.pause_reason: str | None = None
+        self._pause_kind = PauseKind.RESUME
         self._failed: Failed | None = None  # set once `fail` has reported a failure
         self._secrets_around: set[str] = set()
 
@@ -380,7 +382,7 @@ class Session:
         scope = self._acting()
         return None if self.live is None or self.live.observe else scope
 
-    def pause(self, reason: str, lasting: Duration) -> None:
+    def pause(self, reason: str, lasting: Duration, kind: PauseKind = PauseKind.RESUME) -> None:
         """Have the end of the scope pause the workflow."""
         if not isinstance(reason, str) or not reason.strip():
             raise ValueError(f"workflow {self.id!r}: a pause needs a reason for operators, not {reason!r}")
@@ -388,6 +390,10 @@ class Session:
         scope = self._acting()
         self.leave_lease_ms = self._allow_wait("a pause", lease_ms, is_default=isinstance(lasting, DefaultDuration))
         self.pause_reason = redacted(reason, () if scope is None else scope.secrets)[:PAUSE_REASON_MAX]
+        self._pause_kind = kind
+
+    def _pause_attributes(self) -> dict[str, str] | None:
+        return None if self.pause_reason is None else {PAUSED: self.pause_reason, PAUSE_KIND: self._pause_kind.value}
 
     def leave_open(self, lease: Duration) -> None:
         """Have the end of the scope leave the workflow open."""
@@ -477,7 +483,7 @@ class Session:
             scope.standing_within_ms = min(scope.standing_within_ms, FAILING_WAITS_MS)
         if self.leave_lease_ms is not None:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
-            return leave_flow(scope.terms, self.leave_lease_ms, reason, self.pause_reason)
+            return leave_flow(scope.terms, self.leave_lease_ms, reason, self._pause_attributes())
         if error is None:
             ending = succeed_flow(
                 scope.terms,
@@ -553,7 +559,7 @@ class Session:
         assert self.live is not None
         self.outcome = LeftOpen(reason if self.pause_reason is None else f"paused: {self.pause_reason}")
         if self.leave_lease_ms is not None:
-            self.scope.events.leave(self.leave_lease_ms, self.pause_reason)
+            self.scope.events.leave(self.leave_lease_ms, self._pause_attributes())
         self.live.runtime.left(self.scope)
 
     @contextmanager

@@ -11,6 +11,8 @@ from amends.producers.model.interceptor import CallInterceptor, EventObserver
 from amends.producers.recorder import RecordedStep
 from amends.producers.workflow import workflow
 from amends.schemas._record import replace
+from amends.schemas.rules.pauses import PauseKind
+from amends.tools.definition.durations import Duration
 from amends.tools.runner import Runner
 
 
@@ -59,6 +61,11 @@ def find_interceptor(runner: object) -> CallInterceptor | None:
 def will_stay_open(entered: workflow) -> bool:
     """Return whether `leave_open` or `pause` has been called, so that the end of the block reports no outcome."""
     return entered._session.leave_lease_ms is not None
+
+
+def pause_for_message(entered: workflow, reason: str, lasting: Duration) -> None:
+    """Pause a chat's workflow as `workflow.pause` does, and record that its thread's next message continues it."""
+    entered._session.pause(reason, lasting, PauseKind.NEXT_MESSAGE)
 
 
 def why_cannot_pause(entered: workflow, lasting_ms: int) -> str:

@@ -14,7 +14,7 @@ leave    WriteEvent(HEARTBEAT) with the lease for which the workflow stays open.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator
+from collections.abc import Collection, Generator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -380,8 +380,8 @@ def await_rollback_flow(config: ScopeConfig, ending: EndFlow, *, has_shared_key:
     return outcome
 
 
-def leave_flow(config: ScopeConfig, lease_ms: int, reason: str, paused: str | None = None) -> EndFlow:
-    """Leave the workflow open with a lease of `lease_ms`. If `paused` is given, it is the reason for a pause."""
+def leave_flow(config: ScopeConfig, lease_ms: int, reason: str, paused: Mapping[str, str] | None = None) -> EndFlow:
+    """Leave the workflow open with a lease of `lease_ms`. If `paused` is given, it has the attributes of a pause."""
     status: StatusView | None = yield AwaitStatus()
     if status is None or status.phase is not Phase.RUNNING:
         return LeftOpen(reason)
@@ -390,7 +390,7 @@ def leave_flow(config: ScopeConfig, lease_ms: int, reason: str, paused: str | No
         config, status, WorkflowStatus.HEARTBEAT, now.wall_ms, lease_ms=lease_ms, instance=config.instance
     )
     if paused is not None:
-        event = with_reply_time(config, replace(event, attributes={PAUSED: paused}), 0)
+        event = with_reply_time(config, replace(event, attributes=paused), 0)
     is_next = paused is None or (yield AwaitPendingWrites())  # a heartbeat written after it would end the pause
     write: Write | None = (yield WriteEvent(event)) if is_next else None
     if not isinstance(write, Acknowledged):

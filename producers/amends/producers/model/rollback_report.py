@@ -8,7 +8,8 @@ from amends.producers.model.effects import StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
-from amends.schemas.facts import PAUSED
+from amends.schemas.facts import PAUSED, UNDONE_STEPS
+from amends.schemas.rules.pauses import is_kept_open
 
 _UNREAD_CALLS = (
     "The agent's latest calls may still be in effect, because the following report is older than they are. "
@@ -31,6 +32,7 @@ class Story:
         complete: False if the rollback had not finished when the report was made. `steps` may then be empty. A
             rollback has also finished if what remains waits for an operator.
         is_undone: Whether everything was undone. Ask this before you tell a user that nothing remains.
+        undone: Those of `steps` that took effect and were undone.
     """
 
     text: str
@@ -39,6 +41,7 @@ class Story:
     epoch: int = 0
     complete: bool = True
     is_undone: bool = False
+    undone: tuple[ToldStep, ...] = ()
 
     def __str__(self) -> str:
         return self.text
@@ -58,12 +61,14 @@ class WorkflowReport:
         phase: The workflow's phase.
         story: A report of the workflow's outcome and of what was undone.
         pause_reason: Why the workflow is paused, or None if it is not.
+        is_kept_open: Whether that pause waits for a chat's next message.
     """
 
     id: str
     phase: Phase
     story: Story
     pause_reason: str | None = None
+    is_kept_open: bool = False
 
     @property
     def rolled_back(self) -> bool:
@@ -72,14 +77,27 @@ class WorkflowReport:
 
 
 def build_workflow_report(status: WorkflowEcho) -> WorkflowReport:
-    return WorkflowReport(status.workflow_id, status.phase, build_workflow_story(status), status.attributes.get(PAUSED))
+    return WorkflowReport(
+        status.workflow_id,
+        status.phase,
+        build_workflow_story(status),
+        status.attributes.get(PAUSED),
+        is_kept_open(status.attributes),
+    )
 
 
 def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
     """Build the report of a whole workflow, in the processor's words."""
     is_over = is_rollback_over(status)
     is_undone = is_over and status.phase is Phase.COMPENSATED
-    return Story(status.story, status.steps, status.savepoint, status.epoch, is_over, is_undone)
+    return Story(status.story, status.steps, status.savepoint, status.epoch, is_over, is_undone, _list_undone(status))
+
+
+def _list_undone(status: StatusView | WorkflowEcho) -> tuple[ToldStep, ...]:
+    marks = status.attributes.get(UNDONE_STEPS)
+    if marks is None:  # a processor up to 0.5.0 says so only in words
+        return tuple(step for step in status.steps if step.fate.startswith("undone"))
+    return tuple(step for step, mark in zip(status.steps, marks, strict=False) if mark == "1")
 
 
 def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
@@ -115,7 +133,14 @@ def build_rollback_report(asked: str, status: StatusView) -> Story:
         lines.append(
             f"Not undone: {still_open}. An operator will decide; do not assume that these effects are present or gone."
         )
-    return Story("\n".join(lines), status.steps, status.savepoint, status.epoch, is_undone=not still_open)
+    return Story(
+        "\n".join(lines),
+        status.steps,
+        status.savepoint,
+        status.epoch,
+        is_undone=not still_open,
+        undone=_list_undone(status),
+    )
 
 
 def _line(step: ToldStep) -> str:

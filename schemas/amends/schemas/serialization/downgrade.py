@@ -70,6 +70,7 @@ from amends.schemas.contract import LANE, REQUESTS, Contract, ProbeTerms, UndoTe
 from amends.schemas.facts import (
     SCOPE,
     UNDO_UNRESOLVED,
+    UNDONE_STEPS,
     Origin,
     Resolution,
     StepEvent,
@@ -85,6 +86,7 @@ from amends.schemas.payload.placeholders import Reference
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
 from amends.schemas.rules.late_requests import LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
+from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.retries import NO_EFFECT
 from amends.schemas.serialization.codec import (
     RECORDS,
@@ -149,6 +151,7 @@ NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WIND
 NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, REQUESTS}), "0.2.0": frozenset({LANE})}
 """For each release, the contract attributes that were added after it and that it must not ignore."""
 
+_ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {PAUSE_KIND, UNDONE_STEPS}
 _KEY_REFUSED = "key_refused_when"
 _NEW_IN_PROBES = frozenset({"written", "unclear_when"})
 _TOO_LARGE = "the arguments are too large for the release in AMENDS_KAFKA__RECORDS_OF"
@@ -197,7 +200,7 @@ class _Translation:
         self._is_before_0_3 = _number(version) < [0, 3]
         self._is_before_0_4 = _number(version) < [0, 4]
         self._is_before_0_6 = _number(version) < [0, 6]
-        self._omitted = LATE_REQUEST_ATTRIBUTES if self._is_before_0_6 else frozenset[str]()
+        self._omitted = _ATTRIBUTES_OF_0_6 if self._is_before_0_6 else frozenset[str]()
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():

@@ -18,7 +18,6 @@ from langgraph.types import Command
 from amends.integrations._modes import Mode
 from amends.integrations._notes import insert_note
 from amends.integrations.agents import Protection, Run
-from amends.integrations.agents.conversation.turns import is_kept_open
 from amends.integrations.agents.errors import with_advice
 from amends.integrations.langchain.progress import find_messages
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
@@ -186,7 +185,7 @@ def _waits_at_interrupt(found: WorkflowReport | None) -> bool:
 
 
 def _is_kept(found: WorkflowReport | None) -> bool:
-    return found is not None and not found.rolled_back and is_kept_open(found.pause_reason)
+    return found is not None and not found.rolled_back and found.is_kept_open
 
 
 def _has_succeeded(found: WorkflowReport | None) -> bool:

@@ -287,9 +287,9 @@ class Gateway:
     async def _read(self, capture: RequestSpec, call: Message, upstream: Upstream) -> Any:
         root = {"input": _arguments_of(call)}
         try:
-            filled = fill_template(capture.template, resolve_placeholders(capture, {}, root))
+            filled = fill_template(capture.template, resolve_placeholders(capture, {}, root, "the call"))
         except Unfit as unfit:
-            return Unknown(str(unfit).replace("the recorded step", "the call"))
+            return Unknown(str(unfit))
         params = {"name": filled["tool"], "arguments": filled["arguments"]}
         return image_of(capture, messages.exchange_of(await self._ask(messages.CALL, params, call, upstream)), root)
 

@@ -11,7 +11,17 @@ from __future__ import annotations
 
 from amends.processors.aggregate import covered_steps
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import ABSENT, CLOSED_UNDO, UNDO_DUE, UNDONE, Step, Undo, replace, truncate_text
+from amends.processors.model.state import (
+    ABSENT,
+    CLOSED_UNDO,
+    UNDO_DUE,
+    UNDONE,
+    ClosedBy,
+    Step,
+    Undo,
+    replace,
+    truncate_text,
+)
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.schemas.keys import retried_step
@@ -22,7 +32,14 @@ def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset
     """Return the steps that change when an operator answers `mark_undone` to a step's incident of this kind."""
     by = truncate_text(by)
     if kind == ABANDONED_CALL and step.undo is None:
-        undo = Undo(UNDONE, covered_before=offset, over_offset=offset, pending_by=by, evidence=f"decided by {by}")
+        undo = Undo(
+            UNDONE,
+            covered_before=offset,
+            over_offset=offset,
+            pending_by=by,
+            evidence=f"decided by {by}",
+            closed_by=ClosedBy.OPERATOR,
+        )
         # Open incidents show the undo's version from now on, and a version never falls.
         return [replace(step, undo=replace(undo, version=max(each.version for each in step.incidents)))]
     meant = _find_tries(workflow, step) if kind == "duplicate_effect" else [step]

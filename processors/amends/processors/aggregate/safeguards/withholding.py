@@ -37,7 +37,9 @@ def guard_undo(workflow: WorkflowView, step: Step, contract: Contract | None, of
     shared = find_sharing(workflow, step, contract) if may_share else None
     if shared is not None and shared[0] is Sharing.NOTHING_TO_UNDO:
         evidence = f"it returned the same id as step {shared[1].step_id}"
-        closed = replace(undo, state=UNDO_NOTHING, evidence=evidence, over_offset=offset, version=undo.version + 1)
+        closed = replace(
+            undo, state=UNDO_NOTHING, evidence=evidence, closed_by=None, over_offset=offset, version=undo.version + 1
+        )
         return close_undo_incidents(replace(step, origin=Origin.EXISTED, undo=closed), at_ms, evidence)
     danger, reason = _find_danger(workflow, step, contract, undo, None if shared is None else shared[1])
     if undo.state is UNDO_DEAD:

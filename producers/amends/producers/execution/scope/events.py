@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 from amends.producers.deduplication.call_log import CallLog
@@ -54,7 +54,6 @@ from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import UndoTerms
 from amends.schemas.facts import (
     BEHIND,
-    PAUSED,
     UNDO_UNRESOLVED,
     Failure,
     StepEvent,
@@ -407,11 +406,11 @@ class EventTracker:
             self._mark_started(write.offset)
         return write
 
-    def leave(self, lease_ms: int, paused: str | None = None) -> None:
+    def leave(self, lease_ms: int, paused: Mapping[str, str] | None = None) -> None:
         """Queue a final heartbeat that sets the workflow's lease to `lease_ms`, and may pause it. Never waits."""
         for beat in self._heartbeats.of_agent(clock.wall_ms()):
             if isinstance(beat, WorkflowEvent) and beat.lease_ms is not None:
-                self.queue(replace(beat, lease_ms=lease_ms, attributes={} if paused is None else {PAUSED: paused}))
+                self.queue(replace(beat, lease_ms=lease_ms, attributes=paused or {}))
 
     def report_interruption(self, cause: Failure) -> None:
         """Queue a final heartbeat that says why no more will follow. Never waits."""

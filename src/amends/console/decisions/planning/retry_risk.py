@@ -50,20 +50,12 @@ def find_retry_risk(incident: Incident, context: Context) -> str:
         return f"An unreadable record of this workflow may report that the undo succeeded, {_TWICE}"
     if ancestor := find_deciding_ancestor(workflow.header, context):
         return f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand, {_TWICE}"
-    if incident.kind == UNDO_FAILED and _is_held_back(undo, stored.reason):
+    if incident.kind == UNDO_FAILED and undo.is_held_back:
         return f"amends {HELD_BACK_PHRASE}: {stored.reason}. A retry runs it anyway."
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
     if not (undo.doubt or is_untracked):
         return ""
     return _why_repeat_is_unsafe(contract, _first_sent_at_ms(step.step_id, undo, history) or now_ms, now_ms)
-
-
-def _is_held_back(undo: Undo, reason: str) -> bool:
-    """Whether the processor stopped the undo for a reason of its own, such as a later call that it would revert.
-
-    It then stores the reason as the last error. After a failed attempt, the reason only quotes that error.
-    """
-    return bool(undo.last_error) and reason.startswith(undo.last_error[:80])
 
 
 def _first_sent_at_ms(step_id: str, undo: Undo, history: RunHistory) -> int | None:

@@ -26,7 +26,6 @@ from weakref import WeakValueDictionary
 
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
-from amends.integrations.agents.conversation.turns import is_kept_open
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.identity import IdForm
 from amends.producers import Story
@@ -45,6 +44,7 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.late_requests import UNCHANGED
+from amends.schemas.rules.pauses import is_kept_open
 from amends.tools.definition.durations import Duration, duration_ms
 
 logger = logging.getLogger(__name__)
@@ -285,7 +285,7 @@ class EarlierTasks:
             self._await_end_of_pause(id)
             status = self._statuses[id]
         state = judge_status(status)
-        if status is not None and is_kept_open(status.attributes.get(PAUSED)):
+        if status is not None and is_kept_open(status.attributes):
             logger.warning(
                 "workflow %r is kept open, but the thread's next message began workflow %r instead, so the open task "
                 "will be rolled back when its pause expires. To continue a task, pass the conversation's stored state "

@@ -28,12 +28,12 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 from amends.integrations.agents.conversation.notices import Notice, join_notices
-from amends.integrations.agents.conversation.turns import is_kept_open
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
 from amends.producers import Story
 from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, build_workflow_story
 from amends.schemas.commands import Phase
 from amends.schemas.facts import PAUSED, StepEvent
+from amends.schemas.rules.pauses import is_kept_open
 
 logger = logging.getLogger(__name__)
 
@@ -129,7 +129,7 @@ def find_next_task(
         task = next(tasks)
         id = name(task)
         status = ledger.last_status(id)
-        if status is None or is_kept_open(status.attributes.get(PAUSED)):
+        if status is None or is_kept_open(status.attributes):
             return task
         if may_regenerate and status.phase is Phase.SUCCEEDED:
             with suppress(HistoryGone):

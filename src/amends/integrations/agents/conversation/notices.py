@@ -81,7 +81,7 @@ def name_step(step: ToldStep) -> str:
 def _describe_undos(report: Story, request: str) -> str:
     if not report.complete:
         return f"What was done for {request} is being undone, and some of it may remain."
-    undone = ", ".join(dict.fromkeys(name_step(step) for step in reversed(report.steps) if step.is_undone))
+    undone = ", ".join(dict.fromkeys(name_step(step) for step in reversed(report.undone)))
     left = ", ".join(dict.fromkeys(name_step(step) for step in reversed(report.open)))
     sentences = [f"These steps of {request} were undone: {undone}."] if undone else []
     if left:

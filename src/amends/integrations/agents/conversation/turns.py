@@ -5,18 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from amends.integrations.agents.ending import Ending, why_failed
+from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AmendsError
-
-REASON = "kept open for the next message"
-"""Begins the reason for such a pause. Released versions recognise the pause by these words, so they must not change."""
-
-
-def is_kept_open(pause_reason: str | None) -> bool:
-    """Return whether a stored pause waits for the thread's next message, and not at an interrupt.
-
-    A status record tells the two apart only by the reason. No other code may test its wording.
-    """
-    return pause_reason is not None and pause_reason.startswith(REASON)
 
 
 def name_pause(turn: int, response: str | None) -> str:
@@ -42,9 +32,9 @@ def ask_rule(rule: Callable[[Ending], bool], ending: Ending) -> tuple[str, Excep
         if not isinstance(wanted, bool):
             raise TypeError(f"the `keep_open` rule must return True or False, not a {type(wanted).__name__}")
     except Exception as error:
-        return f"{REASON}: its `keep_open` rule raised {type(error).__name__}", error
+        return f"{KEPT_OPEN_REASON}: its `keep_open` rule raised {type(error).__name__}", error
     if not wanted:
         return "", None
     raised = "" if ending.error is None else f"the run raised {type(ending.error).__name__}"
     why = "; ".join(filter(None, (raised, why_failed(ending, None))))
-    return (f"{REASON}: {why}" if why else REASON), None
+    return (f"{KEPT_OPEN_REASON}: {why}" if why else KEPT_OPEN_REASON), None

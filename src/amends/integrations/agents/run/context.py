@@ -23,7 +23,7 @@ from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Kind, Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, look_up, workflow
-from amends.producers.extension import Exclusive, configure, recording_runtime
+from amends.producers.extension import Exclusive, configure, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 from amends.tools.calling.blocks import Binding, find_owner
@@ -44,7 +44,8 @@ class RunContext:
         turn_message: The same, but also for a resume.
         calls, held, earlier: Its calls, those that wait for an operator, and its thread's other tasks. The start sets
             them, and the last two only if the workflow is recorded.
-        found_pause: The reason for the interrupt at which it has found its task, or None.
+        found_pause: The reason for the pause in which it has found its task, or None.
+        was_kept_open: Whether that pause waited for the thread's next message.
         found_success: The success that was prepared for that pause, or None.
     """
 
@@ -67,6 +68,7 @@ class RunContext:
         self.earlier: EarlierTasks | None = None
         self.report: Story | None = None
         self.found_pause: str | None = None
+        self.was_kept_open = False
         self.found_success: PreparedSuccess | None = None
         self.task = request.task
         self.previous = request.previous
@@ -242,7 +244,7 @@ class RunContext:
         """Have the workflow pause until the thread's next message when its block ends."""
         self.move(State.KEPT_OPEN)
         self.names.save(Note(kept_open=True))
-        self.workflow.pause(reason, lasting=lasting or self.settings.pause)
+        pause_for_message(self.workflow, reason, lasting or self.settings.pause)
 
     def has_unsettled(self, call_id: str | None = None) -> bool:
         """Return whether a late rollback could revert the next effect: that of another task or of a cancelled child.

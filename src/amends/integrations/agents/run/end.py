@@ -30,7 +30,7 @@ from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import name_step
-from amends.integrations.agents.conversation.turns import ask_rule, is_kept_open, may_keep_after, name_pause
+from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after, name_pause
 from amends.integrations.agents.ending import (
     CallRecord,
     Ending,
@@ -249,7 +249,7 @@ class _End:
         """Return whether the framework has raised before it did anything, and so still waits at its interrupt."""
         run = self._run
         reports = self._reports
-        was_interrupted = run.found_pause is not None and not is_kept_open(run.found_pause)
+        was_interrupted = run.found_pause is not None and not run.was_kept_open
         is_untouched = was_interrupted and run.adapter.reports_progress and not reports.has_progressed
         if not is_untouched or not isinstance(error, Exception):
             return False

@@ -42,7 +42,7 @@ from amends.integrations.agents.conversation.messages import find_next_task, nam
 from amends.integrations.agents.conversation.notes import Note, read_notes
 from amends.integrations.agents.conversation.open_tasks import KeptTask, OpenTasks, fail_task
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
-from amends.integrations.agents.conversation.turns import REASON, is_kept_open, name_pause
+from amends.integrations.agents.conversation.turns import name_pause
 from amends.integrations.agents.errors import (
     REPEATED_ID,
     EarlierTaskOpen,
@@ -60,6 +60,7 @@ from amends.producers.extension import Exclusive, handle_of, unbind
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, has_live_owner
 from amends.schemas.commands import Phase
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AlreadyRunning, LedgerUnavailable, Rejected, WorkflowTurned
 
 logger = logging.getLogger(__name__)
@@ -188,7 +189,7 @@ def _discard_pause(run: RunContext) -> None:
         if found.rolled_back:
             return
         # In a chat, `EarlierTasks` ends a task that waits at an interrupt, and keeps its work.
-        is_undone = run.reports.discards_kept_task if is_kept_open(found.pause_reason) else not run.settings.is_chat
+        is_undone = run.reports.discards_kept_task if found.is_kept_open else not run.settings.is_chat
         if is_undone:
             report = fail_task(id, "a new message replaced the paused task", run.settings, Exclusive())
             run.notice.undone_before[id] = report
@@ -284,6 +285,7 @@ def _read_history(run: RunContext) -> None:
         calls.load_invalid(read_notes(events), is_new_message=run.kind is Kind.NEXT_TURN)
         run.names.message = before.next_turn
         run.found_pause = before.pause_reason
+        run.was_kept_open = before.is_kept
         run.found_success = before.if_unanswered
         if run.kind is Kind.RESUME and name_pause(before.turn, run.reports.resumed_response) in before.answered:
             raise build_answered_error(run.workflow.id, "pause")
@@ -305,8 +307,8 @@ def _leave_as_found(run: RunContext, error: BaseException) -> BaseException:
     assert run.earlier is not None
     run.earlier.close()
     run.move(State.ENDING)
-    if run.kind is Kind.NEXT_TURN or is_kept_open(run.found_pause):
-        run.keep_open(run.found_pause or REASON)
+    if run.kind is Kind.NEXT_TURN or run.was_kept_open:
+        run.keep_open(run.found_pause or KEPT_OPEN_REASON)
         return error
     run.move(State.ENDED)
     if run.found_pause is not None:

@@ -1,0 +1,28 @@
+"""What a paused workflow waits for. Its agent's last HEARTBEAT says so, and its status record repeats that."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from amends.schemas.facts import PAUSED
+
+PAUSE_KIND = "pause_kind"
+"""Attribute beside `PAUSED`: a `PauseKind`."""
+
+KEPT_OPEN_REASON = "kept open for the next message"
+"""Begins the reason for a `NEXT_MESSAGE` pause. Releases up to 0.5.0 know it only by these words, so keep them."""
+
+
+class PauseKind(StrEnum):
+    """What ends a pause."""
+
+    RESUME = "resume"  # for example after an interrupt or an approval
+    NEXT_MESSAGE = "next_message"  # a chat's task is kept open
+
+
+def is_kept_open(attributes: Mapping[str, str]) -> bool:
+    """Return whether a status record's attributes show a pause that waits for the thread's next message."""
+    if PAUSE_KIND in attributes:
+        return attributes[PAUSE_KIND] == PauseKind.NEXT_MESSAGE
+    return attributes.get(PAUSED, "").startswith(KEPT_OPEN_REASON)
