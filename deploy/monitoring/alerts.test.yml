@@ -131,7 +131,7 @@ tests:
     eval_time: 2m
     exp_alerts:
     - exp_labels: {severity: critical, tool: charge, workflow: retry, undone_by: first}
-      exp_annotations: {summary: Workflow retry relies on a charge that first has undone, runbook_url: docs/operations/alerts.md#lost-effects}
+      exp_annotations: {summary: The undo of a charge in first conflicts with workflow retry, runbook_url: docs/operations/alerts.md#lost-effects}
 - name: AmendsUndoWaiting
   interval: 1m
   input_series:

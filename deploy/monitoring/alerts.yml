@@ -88,7 +88,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'Workflow {{ $labels.workflow }} relies on a {{ $labels.tool }} that {{ $labels.undone_by }} has undone'
+          summary: 'The undo of a {{ $labels.tool }} in {{ $labels.undone_by }} conflicts with workflow {{ $labels.workflow }}'
           runbook_url: '{{ $externalLabels.amends_docs_url }}docs/operations/alerts.md#lost-effects'
       - alert: AmendsUndoWaiting
         expr: >-

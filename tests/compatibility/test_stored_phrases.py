@@ -22,7 +22,8 @@ from amends.processors.model.state import (
 from amends.processors.steps import undo_edits
 from amends.processors.store import older_layouts
 from amends.processors.store.changelog import decode_step, encode_step
-from amends.producers.model.rollback_report import build_workflow_story
+from amends.producers.model.effects import StatusView
+from amends.producers.model.rollback_report import build_rollback_report, build_workflow_story
 from amends.schemas import later_updates
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.contract import HAS_SECRETS
@@ -120,3 +121,10 @@ def test_older_state_says_in_its_incident_that_an_undo_was_held_back(reason, is_
     incident = StoredIncident("undo_failed", 1, reason, 0, 0)
     step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, last_error="why"), incidents=(incident,))
     assert decode_step(encode_step(step)).undo.is_held_back is is_held_back
+
+
+def test_a_report_of_two_rollbacks_takes_each_steps_result_from_its_own_status():
+    steps = [ToldStep(name, "tool", "", "reworded", False) for name in "ab"]
+    first = StatusView(0, 1, Phase.RUNNING, steps=(steps[0],), attributes={"undone_steps": "0"})
+    second = StatusView(0, 2, Phase.RUNNING, steps=(steps[1],), attributes={"undone_steps": "1"})
+    assert build_rollback_report("", first, second).undone == (steps[1],)

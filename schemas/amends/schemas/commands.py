@@ -153,7 +153,7 @@ class ToldStep:
     step_id: str
     tool_name: str
     call_id: str
-    fate: str  # A readable description. Agents up to 0.5.0 need that of an undone call to begin with "undone".
+    fate: str  # A readable description. It begins with "undone" if the call was undone, which older agents rely on.
     is_open: bool  # The step is not resolved yet.
     residue: str = ""  # What even a successful undo leaves behind.
 

@@ -153,6 +153,9 @@ OUTLASTED = "outlasted"
 UNDONE_STEPS = "undone_steps"
 """Attribute of a status record: a digit for each of its `steps`, which is 1 if the call took effect and was undone."""
 
+ALREADY_RESTORED = "already_restored"
+"""Key in the output of a declared resource's undo: the call's fields that had their earlier values again."""
+
 COVERED_BY = "covered_by"
 """Attribute of an undo's STARTED: the space-separated ids of the steps whose undo may cover it."""
 

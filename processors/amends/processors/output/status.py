@@ -67,7 +67,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     lists_steps = goes_on or (header.rollbacks and not open_undos)
     steps: tuple[ToldStep, ...] = ()
     if reported and lists_steps:
-        steps, attributes[UNDONE_STEPS] = _describe_steps(workflow, summaries.at_most(STEPS_MAX, reported))
+        steps, digits = _describe_steps(workflow, summaries.at_most(STEPS_MAX, reported))
+        attributes[UNDONE_STEPS] = digits
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,

@@ -68,7 +68,10 @@ def upgrade_step(step: Step) -> Step:
 
 
 def upgrade_undo(step: Step) -> Step:
-    """Return a stored step with `closed_by` and `is_held_back`, which layouts up to 4 hold only in their texts."""
+    """Return a stored step with `closed_by` and `is_held_back`, which layouts up to 4 hold only in their texts.
+
+    A row does not name its layout, so this applies to every undo without `closed_by`.
+    """
     undo = step.undo
     if undo is None or undo.closed_by is not None:
         return step

@@ -114,13 +114,13 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     # If there is a rollback that the agent has not seen, this waits for it: a request for an ended epoch starts no
     # other.
     end = yield from _roll_back(config, before, name, reason, within_ms)
-    steps = {step.step_id: step for step in end.steps}
+    ends = [end]
     # another party's rollback came first and was too short
     while not _reaches(end, before.epoch, name, known[name].offset):
         end = yield from _roll_back(config, end, name, reason, within_ms)
-        steps |= {step.step_id: step for step in end.steps}
+        ends.append(end)
     yield ContinueInEpoch(end)
-    return build_rollback_report(name, replace(end, steps=tuple(steps.values())))
+    return build_rollback_report(name, *ends)
 
 
 def _reaches(end: StatusView, epoch: int, name: str, offset: int) -> bool:

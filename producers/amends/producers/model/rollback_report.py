@@ -117,8 +117,11 @@ def with_unread_calls(status: StatusView) -> StatusView:
     return replace(status, phase=Phase.TURNED, open_undos=max(1, status.open_undos)) if is_whole else status
 
 
-def build_rollback_report(asked: str, status: StatusView) -> Story:
-    """Build the report of the last rollback. `asked` is the savepoint that the agent requested."""
+def build_rollback_report(asked: str, *ends: StatusView) -> Story:
+    """Build one report of the rollbacks that reached the savepoint `asked`, from the status after each."""
+    steps = {step.step_id: step for end in ends for step in end.steps}
+    were_undone = {step for end in ends for step in _list_undone(end)}
+    status = replace(ends[-1], steps=tuple(steps.values()))
     target = f"savepoint {status.savepoint!r}" if status.savepoint else "the start of the workflow"
     lines = [f"The workflow was rolled back to {target} and continues from there."]
     if status.savepoint != asked:
@@ -139,7 +142,7 @@ def build_rollback_report(asked: str, status: StatusView) -> Story:
         status.savepoint,
         status.epoch,
         is_undone=not still_open,
-        undone=_list_undone(status),
+        undone=tuple(step for step in status.steps if step in were_undone),
     )
 
 

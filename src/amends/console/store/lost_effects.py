@@ -9,7 +9,10 @@ The console needs a contract that recognises the existing effect, with `replay_h
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
 
-`returned_values` finds a second kind of lost effect. Its newest 100 are listed too.
+A call that sets a value needs no such contract. If it repeats another workflow's call before that is undone, the undo
+finds the value that it expects, and takes back both.
+
+`stale_restores` finds a second kind of lost effect. Its newest 100 are listed too.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -20,9 +23,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from amends.console.store import returned_values
+from amends.console.store import stale_restores
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
+from amends.console.views.effects.claims import sets_value
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, Step
 from amends.processors.model.step_queries import call_status
@@ -35,14 +39,15 @@ _OWN = Origin.OWN
 
 # `u` was undone and `r` received it. The undone call must have begun before the other ended. Its undo must have ended
 # after the other began, unless that is a replay, which can report an effect that is already gone. One second allows for
-# the clocks of different brokers.
+# the clocks of different brokers. A call that wrote the value itself loses it only if it lies between those two times.
 _MATCH = """
     INSERT INTO lost_effects
     SELECT r.workflow_id, r.run, r.step_id, r.tool, u.workflow_id, u.run,
         CASE WHEN u.until_ms > r.until_ms THEN u.until_ms ELSE r.until_ms END
     FROM effects u JOIN effects r ON r.target = u.target AND u.is_undone = TRUE AND r.is_undone = FALSE
     WHERE (u.workflow_id, u.run) != (r.workflow_id, r.run) AND u.from_ms <= r.until_ms + 1000
-    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000) AND """
+    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000)
+    AND (NOT r.is_own_write OR (u.from_ms <= r.from_ms AND r.until_ms < u.until_ms)) AND """
 
 
 @dataclass(slots=True)
@@ -58,18 +63,22 @@ class EffectChanges:
         for step in steps:
             undone_offset = step.undo.over_offset if step.undo is not None and step.undo.state is UNDONE else None
             is_undone = undone_offset is not None
-            if step.origin is _OWN and not is_undone:
+            is_own_write = step.origin is _OWN and sets_value(step, workflow.contract_of(step))
+            may_rely = is_own_write or step.origin is not _OWN
+            if not may_rely and not is_undone:
                 continue
             name = header.workflow_id, header.started_offset, step.step_id
             is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
             target, is_exact = _identify(step)
-            is_received = is_kept and call_status(step) is PRESENT and (is_exact or step.origin is Origin.EXISTED)
-            if step.origin is not _OWN and not is_received:
+            is_shared = is_exact or is_own_write or step.origin is Origin.EXISTED
+            is_received = is_kept and is_shared and call_status(step) is PRESENT
+            if may_rely and not is_received:
                 self._released.append(name)
             if target and (is_undone or is_received):
                 until = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
                 effect = step.tool_name, digest(f"{step.tool_name}\n".encode() + target), is_undone
-                self._rows.append((*name, *effect, is_exact and step.shared_key, step.first_at_ms, find_time(until)))
+                times = step.first_at_ms, find_time(until)
+                self._rows.append((*name, *effect, is_exact and step.shared_key, *times, is_own_write))
 
     def write(self, db: Transaction) -> None:
         """Store the effects and match them with those of other runs."""
@@ -102,7 +111,7 @@ def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
     sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
     since_ms = now_ms - SHOWN_FOR_MS
     found = [LostEffect(*row) for row in db.each(sql, since_ms, SHOWN_MAX)]
-    found += returned_values.list_recent(db, since_ms, SHOWN_MAX)
+    found += stale_restores.list_recent(db, since_ms, SHOWN_MAX)
     return tuple(sorted(found, key=lambda each: -each.at_ms))
 
 
@@ -110,4 +119,4 @@ def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[Lo
     """Return the effects that a run received and has lost, however long ago."""
     sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
     found = [LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX)]
-    return (*found, *returned_values.list_written_by(db, (workflow_id, run), SHOWN_MAX))
+    return (*found, *stale_restores.list_written_by(db, (workflow_id, run), SHOWN_MAX))

@@ -24,13 +24,13 @@ from amends.console.store.paging import (
     read_sorted_page,
     rows_wanted,
 )
-from amends.console.store.returned_values import warn_of_undos
 from amends.console.store.rows import CallSummary, IncidentRow, Page, TimelineEvent, WorkflowDetail, WorkflowRow
 from amends.console.store.runs.archive import Archive, PayloadsUnavailableError
 from amends.console.store.runs.history import list_offsets, replay_run
 from amends.console.store.runs.parent_links import select_steps_at_risk
 from amends.console.store.runs.summaries import parse_calls
 from amends.console.store.runs.tracker import RunTracker
+from amends.console.store.stale_restores import warn_of_undos
 from amends.console.views.event_text import classify_event, describe_ledger_event
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order
 from amends.console.views.lists.shares import Stake

@@ -317,7 +317,7 @@ class Writer:
         self._db.many("DELETE FROM terms WHERE sort = ?", [row[2:] for row in runs])
         self._db.lock(SHARED_ROWS)
         history = self._prune_shared_history(max(expired_at_ms, default=0))
-        for table in ("effects", "lost_effects", "restores", "returned_values"):
+        for table in ("effects", "lost_effects", "restores", "stale_restores"):
             self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", [row[:2] for row in runs])
         self._db.many(  # the tombstone of a status record may have been compacted away before it was read
             "DELETE FROM statuses WHERE workflow_id = ?1 AND NOT EXISTS (SELECT 1 FROM runs WHERE workflow_id = ?1) "

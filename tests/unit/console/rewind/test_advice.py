@@ -5,7 +5,6 @@ import random
 import re
 from contextlib import suppress
 from contextvars import Context
-from itertools import product
 from typing import Any
 
 import pytest
@@ -252,12 +251,12 @@ def settle(bench):
     bench.pipeline.work(3)
 
 
-@pytest.mark.parametrize("tools", list(product(["set", "overwrite"], repeat=2)), ids="-".join)
-@pytest.mark.parametrize("values", [(1, 0), (1, 1), (1, 2)], ids=str)
+@pytest.mark.parametrize("tool", ["set", "overwrite"])
+@pytest.mark.parametrize("values", [(0, 1), (1, 0), (1, 1), (1, 2)], ids=str)
 @pytest.mark.parametrize("order", ["abAB", "abBA", "aAbB"])
-def test_after_two_rollbacks_there_is_an_alert_exactly_if_the_record_is_wrong(bench, tools, values, order):
+def test_after_two_rollbacks_there_is_an_alert_exactly_if_the_record_is_wrong(bench, tool, values, order):
     """A small letter is a workflow's write, and its capital is its rollback. The operator forces every undo."""
-    calls = {name: (getattr(bench, tool), "ada", value) for name, tool, value in zip("ab", tools, values, strict=True)}
+    calls = {name: (getattr(bench, tool), "ada", value) for name, value in zip("ab", values, strict=True)}
     for letter in order:
         if letter in calls:
             bench.run(letter, calls[letter])
@@ -276,6 +275,54 @@ def test_calls_that_changed_nothing_or_other_records_do_not_alert(bench):
         undo(bench, name)
         settle(bench)
     assert (set(bench.records.values()), list_lost(bench)) == ({0}, [])
+
+
+@pytest.fixture(params=["tool", "rest"])
+def plan(request, bench, crm, client):  # noqa: F811 - fixtures
+    """Functions that set and read a plan, which is "basic" at first."""
+    bench.records["ada"] = "basic"
+    if request.param == "tool":
+        yield (lambda value: bench.set("ada", value)), (lambda: bench.records["ada"])
+        return
+    contracts = resource("shop.contact", referenced_by=[], collection=f"{crm.url}/contacts")
+    bench.pipeline.tools.add(*(each.tool for each in contracts))
+    bench.pipeline.connections["shop"] = Connection(url=crm.url, token=TOKEN)
+    with intercept(contracts=[contracts]):
+        yield (lambda value: client.patch("/contacts/ada", json={"plan": value})), (lambda: crm.contacts["ada"]["plan"])
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize(("order", "left"), [("abA", "basic"), ("aAb", "pro"), ("baA", "pro")])
+def test_an_undo_that_takes_back_a_successful_retry_alerts(bench, plan, order, left):
+    write, read = plan
+    for letter in order:
+        if letter == "A":
+            undo(bench, "a")
+        else:
+            bench.run(letter, (write, "pro"))
+    settle(bench)
+    assert (read(), list_lost(bench)) == (left, [] if left == "pro" else [("b", "a")])
+    undo(bench, "b")
+    assert ("b", "a") not in list_lost(bench)
+
+
+def test_a_value_that_was_set_and_set_back_alerts_if_the_older_workflow_fails_first(bench, plan):
+    write, read = plan
+    bench.run("a", (write, "pro"))
+    bench.run("b", (write, "basic"))
+    bench.pipeline.pass_by(100_000)
+    for name in "ab":
+        undo(bench, name)
+        settle(bench)
+    assert (read(), list_lost(bench)) == ("pro", [("a", "b")])
+
+
+def test_each_undo_on_a_busy_record_names_only_its_nearest_writer(bench):
+    for number, name in enumerate("abcd", start=1):
+        bench.run(name, (bench.overwrite, "ada", number))
+    for name in "abcd":
+        undo(bench, name)
+    assert list_lost(bench) == [("c", "d"), ("b", "c"), ("a", "b")]
 
 
 def test_a_parents_page_warns_of_its_childs_undo(bench, service):

@@ -24,20 +24,21 @@ CREATE TABLE lost_effects (
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 """
 
-# `returned_values.py` describes these tables.
+# `lost_effects.py` and `stale_restores.py` describe these tables.
 _RESTORES = """
+ALTER TABLE effects ADD COLUMN is_own_write BOOL DEFAULT FALSE;
 CREATE TABLE restores (
-    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, name TEXT, names_needed INT, is_earlier BOOL, called_ms INT,
-    ended_ms INT, compared_ms INT, closed_ms INT, has_written BOOL,
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, name TEXT, names_needed INT, is_earlier BOOL,
+    called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,
     PRIMARY KEY (workflow_id, run, step_id, is_earlier, name, closed_ms)
 );
-CREATE INDEX restores_by_name ON restores (name, is_earlier, closed_ms, called_ms, ended_ms, compared_ms);
-CREATE TABLE returned_values (
+CREATE INDEX restores_by_name ON restores (name, is_earlier, closed_ms, called_ms);
+CREATE TABLE stale_restores (
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, undone_by TEXT, undone_by_run INT, at_ms INT,
-    restoring_step_id TEXT, PRIMARY KEY (undone_by, undone_by_run, restoring_step_id, workflow_id, run)
+    restoring_step_id TEXT, PRIMARY KEY (undone_by, undone_by_run, restoring_step_id)
 );
-CREATE INDEX returned_values_by_run ON returned_values (workflow_id, run);
-CREATE INDEX returned_values_by_time ON returned_values (at_ms)
+CREATE INDEX stale_restores_by_run ON stale_restores (workflow_id, run);
+CREATE INDEX stale_restores_by_time ON stale_restores (at_ms)
 """
 
 # A run has either copies of its records in `events`, or a row here. `runs/summaries.py` defines the two JSON columns.

@@ -10,7 +10,7 @@ from amends.console.store.audit.tables import store_results, store_settlements
 from amends.console.store.database import Transaction, replacing
 from amends.console.store.events import EventRow
 from amends.console.store.lost_effects import EffectChanges
-from amends.console.store.returned_values import RestoreChanges
+from amends.console.store.stale_restores import RestoreChanges
 
 Row = tuple[object, ...]
 _PROGRESS = "last_offset, updated_at_ms, steps, tools, reason"

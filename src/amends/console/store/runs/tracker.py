@@ -15,6 +15,7 @@ from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.store.runs.row_batch import Row, RowBatch
 from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
+from amends.console.store.stale_restores import StepFacts
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
@@ -23,10 +24,12 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import Carry, Fact, Resolution, StepEvent
+from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, UndoEvent
+from amends.schemas.keys import digest
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
+_ALREADY_RESTORED = b'{"%b":' % ALREADY_RESTORED.encode()  # saves decoding each undo's output
 _NOTHING: Mapping[int, int] = {}
 
 
@@ -45,9 +48,9 @@ class RunTracker:
     """
 
     __slots__ = (
-        "_changed", "_contexts", "_is_exceptional", "_offsets", "_resources", "_results", "_row_claims", "_state",
-        "_steps_basis", "_tables", "_terms", "_times", "_tools", "_waiting", "_with_rows", "is_stored", "partition",
-        "run",
+        "_already_restored", "_changed", "_contexts", "_images", "_is_exceptional", "_offsets", "_resources",
+        "_results", "_row_claims", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_waiting",
+        "_with_rows", "is_stored", "partition", "run",
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
@@ -60,6 +63,8 @@ class RunTracker:
         self._resources: dict[str, dict[str, str]] = {}  # by step id
         self._tables: dict[str, tuple[RowCounts, ...]] = {}
         self._row_claims: dict[str, tuple[str, ...]] = {}
+        self._images: dict[str, str] = {}  # the digests of before-images
+        self._already_restored: dict[str, None] = {}
         self._is_exceptional = False
         self._terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
@@ -83,11 +88,16 @@ class RunTracker:
         if type(event) is StepEvent:
             if event.external_resource_ids:
                 self._note_resources(event)
+            if event.captured is not None:
+                self._images.setdefault(event.step_id, digest(event.captured)[:16])
             if event.touches:
                 self._terms += (("touches", truncate_text(each)) for each in event.touches)
             if event.tool_name == POSTGRES_TRANSACTION and (tables := read_row_counts(event)):
                 self._tables[event.step_id] = tables[:TABLES_MAX]
                 self._row_claims[event.step_id] = read_row_claims(event)
+        elif type(event) is UndoEvent:
+            if (event.output_payload or b"").startswith(_ALREADY_RESTORED):
+                self._already_restored[event.step_id] = None
         elif type(event) is Resolution:
             self._note_resources(event)
         elif event is None or type(event) is Carry:
@@ -193,9 +203,13 @@ class RunTracker:
             if step.undo is None or step.undo.state not in CLOSED_UNDO:
                 continue
             if (contract := workflow.contract_of(step)) is not None:
-                run = workflow.header.workflow_id, self.run
-                closed_ms = self._find_time(step.undo.over_offset)
-                batch.restores.add(run, step, contract, self._row_claims.get(step.step_id), closed_ms)
+                facts = StepFacts(
+                    rows=self._row_claims.get(step.step_id),
+                    image=self._images.get(step.step_id),
+                    was_already_restored=step.step_id in self._already_restored,
+                    closed_ms=self._find_time(step.undo.over_offset),
+                )
+                batch.restores.add((workflow.header.workflow_id, self.run), step, contract, facts)
 
     def _find_time(self, offset: int | None) -> int:
         """Return the append time of one of the run's records, or of its last record if that one is not known."""

@@ -130,15 +130,25 @@ def list_restored_names(step: Step, contract: Contract, rows: Sequence[str] | No
     return list(names or [step.tool_name])  # without an address, any two calls may share it
 
 
-def name_exact_record(step: Step, contract: Contract) -> str:
-    """Return one name for the record that a reversible call has set, or "" if it has none.
+def sets_value(step: Step, contract: Contract | None) -> bool:
+    """Return whether a call is known to replace a value, as a reversible tool or a declared resource's update does.
 
     Other calls, such as a database's, may only have moved a counter, and their undos are then right in any order.
     """
-    names = named_records(step) or _name_record(step, contract) | _as_resources(record_address(step, contract))
-    if contract.effect is not Effect.REVERSIBLE or not names or UNKNOWN_ID in names:
+    if contract is None or not contract.captures or not is_restorable(contract):
+        return False
+    return contract.effect is Effect.REVERSIBLE or bool(named_records(step))
+
+
+def name_exact_record(step: Step, contract: Contract) -> str:
+    """Return one name for the record whose value a call has set, or "" if that is not known."""
+    declared = set((step.flow or _NO_FLOW).touches)
+    address = _as_resources(record_address(step, contract))
+    names = named_records(step) or (declared | address)
+    if not sets_value(step, contract) or not names or UNKNOWN_ID in names:
         return ""
-    return names.pop() if len(names) == 1 else id_digest(" ".join(sorted(names)))
+    scope = "" if declared else step.tool_name  # another tool's id 42 may be another kind of record
+    return id_digest(" ".join([scope, *sorted(names)]))
 
 
 def _name_record(step: Step, contract: Contract) -> set[str]:

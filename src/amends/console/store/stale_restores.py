@@ -3,9 +3,10 @@
 Workflow A changes a plan from basic to free, and B changes it to trial. B's before-image now holds A's value, so their
 rollbacks must run newest first. If A's undo closes first, for example because an operator keeps trial, B's undo later
 restores free. No processor sees both workflows, so the console stores both sides in `restores`. It adds a row to
-`returned_values` when the second side arrives, whichever that is, and reports that as a lost effect.
+`stale_restores` when the second side arrives, whichever that is, and reports that as a lost effect.
 
-Calls are matched by their record's id and their times, not by their fields or values, so a match can be harmless.
+That row has the fields of a `LostEffect`. Calls are matched by their record, not by their fields, so a match can be
+harmless.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -24,23 +25,37 @@ from amends.processors.model.state import PRESENT, UNDO_NOTHING, UNDONE, ClosedB
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import PLAIN, Contract
 
-# B was called while A's write was in effect, and its undo closed after A's. Two such cases are harmless. If A's undo
-# still found its own value after B's call, B has written other fields, or its own comparison opens an incident. If
-# neither undo wrote anything, the record is as the calls found it, or as the operator wanted it.
+# B was called while A's write was in effect, and its undo closed after A's. Three such cases are harmless:
+# - Both calls found the same value, so both undos restore that.
+# - Neither undo wrote anything.
+# - A's undo still found A's value after B's call, and B's undo compares. B has then written other fields, or the same
+#   value, in which case its undo opens an incident.
 # All of one side's names must be among the other's, because two records can share a name such as their tenant.
 _MATCH = """
-    INSERT INTO returned_values
+    INSERT INTO stale_restores
     SELECT a.workflow_id, a.run, a.step_id, b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
     FROM restores {new} CROSS JOIN restores {other}
     WHERE {new}.workflow_id = ? AND {new}.run = ? AND {new}.step_id = ?
     AND a.is_earlier = TRUE AND b.is_earlier = FALSE AND a.name = b.name
-    AND a.called_ms <= b.ended_ms AND b.called_ms <= a.closed_ms AND a.closed_ms < b.closed_ms
-    AND (a.compared_ms <= b.ended_ms OR b.compared_ms = 0)
-    AND (a.has_written OR b.has_written) AND (a.workflow_id, a.run) != (b.workflow_id, b.run)
-    GROUP BY a.workflow_id, a.run, a.step_id, a.closed_ms, b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
+    AND (a.workflow_id, a.run) != (b.workflow_id, b.run)
+    AND a.called_ms <= b.called_ms AND a.closed_ms BETWEEN b.called_ms AND b.closed_ms AND a.opened_ms < b.closed_ms
+    AND (a.image = b.image) IS NOT TRUE
+    AND (a.has_written OR b.has_written)
+    AND NOT (a.has_compared AND a.has_written AND a.opened_ms > b.ended_ms AND b.has_compared)
+    GROUP BY a.workflow_id, a.run, a.step_id, a.called_ms, a.closed_ms,
+        b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
     HAVING count(*) >= min(a.names_needed) OR count(*) >= min(b.names_needed)
-    ORDER BY a.closed_ms DESC LIMIT 100
+    ORDER BY a.called_ms DESC LIMIT 100
     ON CONFLICT DO NOTHING"""
+
+
+class StepFacts(NamedTuple):
+    """What a step's events show, and the processor's state does not keep."""
+
+    rows: Sequence[str] | None  # a transaction's claims
+    image: str | None  # the digest of its before-image
+    was_already_restored: bool  # in some of its fields, when its undo came
+    closed_ms: int
 
 
 class _Side(NamedTuple):
@@ -49,8 +64,9 @@ class _Side(NamedTuple):
     is_earlier: bool
     called_ms: int
     ended_ms: int  # when its call ended
-    compared_ms: int  # when its undo compared the record, or 0 if no comparison rules out another writer
+    opened_ms: int  # when the last attempt of its undo began
     closed_ms: int
+    has_compared: bool  # whether its undo would have stopped at another writer's value
     has_written: bool  # whether its undo changed the record
 
 
@@ -60,11 +76,13 @@ class RestoreChanges:
 
     _rows: list[tuple[object, ...]] = field(default_factory=list)
 
-    def add(self, run: RunId, step: Step, contract: Contract, rows: Sequence[str] | None, closed_ms: int) -> None:
-        """Take a step whose undo is closed. `rows` are a transaction's claims."""
-        if names := list_restored_names(step, contract, rows):
-            for side, needed in _list_sides(step, contract, names, closed_ms):
-                self._rows += [(*run, step.step_id, step.tool_name, *name, *side) for name in needed.items()]
+    def add(self, run: RunId, step: Step, contract: Contract, facts: StepFacts) -> None:
+        """Take a step whose undo is closed."""
+        if names := list_restored_names(step, contract, facts.rows):
+            for side, needed in _list_sides(step, contract, names, facts):
+                self._rows += [
+                    (*run, step.step_id, step.tool_name, facts.image, *name, *side) for name in needed.items()
+                ]
 
     def write(self, db: Transaction) -> None:
         """Store the steps and match them with those of other runs."""
@@ -73,36 +91,38 @@ class RestoreChanges:
         db.lock(SHARED_ROWS)  # otherwise two consoles that each store one side at the same time would both miss it
         db.insert("restores", self._rows, "ON CONFLICT DO NOTHING")
         steps = list(dict.fromkeys(row[:3] for row in self._rows))
+        db.many(_MATCH.format(new="b", other="a"), steps)  # first, because B keeps one match: its nearest writer
         db.many(_MATCH.format(new="a", other="b"), steps)
-        db.many(_MATCH.format(new="b", other="a"), steps)
 
 
 def _list_sides(
-    step: Step, contract: Contract, names: Sequence[str], closed_ms: int
+    step: Step, contract: Contract, names: Sequence[str], facts: StepFacts
 ) -> Iterator[tuple[_Side, dict[str, int]]]:
     """Yield a step's sides. Each has its record's names, and for each name how many are needed to identify it."""
     undo = step.undo
     assert undo is not None
     needed = {name: 1 if name.startswith(ROW) else len(names) for name in names}  # one row of a transaction is enough
-    called_ms = step.first_at_ms
-    ended_ms = max([called_ms, *(attempt.ended_at_ms for attempt in step.attempts)])
-
+    side = _Side(
+        is_earlier=True,
+        called_ms=step.first_at_ms,
+        ended_ms=max([step.first_at_ms, *(attempt.ended_at_ms for attempt in step.attempts)]),
+        opened_ms=undo.opened_at_ms or facts.closed_ms,
+        closed_ms=facts.closed_ms,
+        # An undo that is repeated after it took effect can mistake another undo's value for its call's.
+        has_compared=contract.restores != PLAIN and not undo.forced and not undo.doubt,
+        has_written=undo.state is UNDONE,
+    )
     if undo.state is UndoState.LOSS or undo.closed_by is ClosedBy.OPERATOR:
-        for kept_ms in _list_kept_times(step, closed_ms):
-            yield _Side(True, called_ms, ended_ms, 0, kept_ms, has_written=False), needed
+        for kept_ms in _list_kept_times(step, facts.closed_ms):
+            yield side._replace(closed_ms=kept_ms, has_written=False), needed
         return
     if undo.state is UNDO_NOTHING and call_status(step) is not PRESENT:
         return
-
-    has_written = undo.state is UNDONE
-    has_compared = contract.restores != PLAIN and not undo.forced
-    compared_ms = (undo.opened_at_ms or closed_ms) if has_compared else 0
-    # Far more undos close by themselves than through an operator, so they match only by an exact name.
+    # A mass failure closes many undos without an operator. Matching those loosely would raise false alerts.
     if exact_name := name_exact_record(step, contract):
         needed[exact_name] = 1
-        found_own_value_ms = compared_ms if has_written else 0  # otherwise B may have set the old value again
-        yield _Side(True, called_ms, ended_ms, found_own_value_ms, closed_ms, has_written), {exact_name: 1}
-    yield _Side(False, called_ms, ended_ms, compared_ms, closed_ms, has_written), needed
+        yield side._replace(has_compared=side.has_compared and not facts.was_already_restored), {exact_name: 1}
+    yield side._replace(is_earlier=False), needed
 
 
 def _list_kept_times(step: Step, decided_ms: int) -> list[int]:
@@ -134,7 +154,7 @@ def warn_of_undos(db: Reader, run: RunId, limit: int) -> dict[str, str]:
 
 
 def _select(db: Reader, condition: str, *parameters: object) -> list[LostEffect]:
-    sql = f"SELECT * FROM returned_values WHERE {condition} ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
+    sql = f"SELECT * FROM stale_restores WHERE {condition} ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
     return [LostEffect(*row) for row in db.each(sql, *parameters)]
 
 
