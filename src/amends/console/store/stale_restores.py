@@ -28,8 +28,8 @@ from amends.schemas.contract import PLAIN, Contract
 # B was called while A's write was in effect, and its undo closed after A's. Three such cases are harmless:
 # - Both calls found the same value, so both undos restore that.
 # - Neither undo wrote anything.
-# - A's undo still found A's value after B's call, and B's undo compares. B has then written other fields, or the same
-#   value, in which case its undo opens an incident.
+# - Both undos compare, and A's found A's value and closed after B's call had ended. B has then written other fields or
+#   the same value. B's undo does not overwrite what A's has restored.
 # All of one side's names must be among the other's, because two records can share a name such as their tenant.
 _MATCH = """
     INSERT INTO stale_restores
@@ -41,7 +41,7 @@ _MATCH = """
     AND a.called_ms <= b.called_ms AND a.closed_ms BETWEEN b.called_ms AND b.closed_ms AND a.opened_ms < b.closed_ms
     AND (a.image = b.image) IS NOT TRUE
     AND (a.has_written OR b.has_written)
-    AND NOT (a.has_compared AND a.has_written AND a.opened_ms > b.ended_ms AND b.has_compared)
+    AND NOT (a.has_compared AND a.has_written AND a.closed_ms > b.ended_ms AND b.has_compared)
     GROUP BY a.workflow_id, a.run, a.step_id, a.called_ms, a.closed_ms,
         b.tool, b.workflow_id, b.run, b.closed_ms, b.step_id
     HAVING count(*) >= min(a.names_needed) OR count(*) >= min(b.names_needed)
@@ -108,8 +108,7 @@ def _list_sides(
         ended_ms=max([step.first_at_ms, *(attempt.ended_at_ms for attempt in step.attempts)]),
         opened_ms=undo.opened_at_ms or facts.closed_ms,
         closed_ms=facts.closed_ms,
-        # An undo that is repeated after it took effect can mistake another undo's value for its call's.
-        has_compared=contract.restores != PLAIN and not undo.forced and not undo.doubt,
+        has_compared=contract.restores != PLAIN and not undo.forced,
         has_written=undo.state is UNDONE,
     )
     if undo.state is UndoState.LOSS or undo.closed_by is ClosedBy.OPERATOR:
@@ -122,7 +121,8 @@ def _list_sides(
     if exact_name := name_exact_record(step, contract):
         needed[exact_name] = 1
         yield side._replace(has_compared=side.has_compared and not facts.was_already_restored), {exact_name: 1}
-    yield side._replace(is_earlier=False), needed
+    # An undo that is repeated after it took effect can mistake another undo's value for its call's.
+    yield side._replace(is_earlier=False, has_compared=side.has_compared and not undo.doubt), needed
 
 
 def _list_kept_times(step: Step, decided_ms: int) -> list[int]:
