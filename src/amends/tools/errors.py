@@ -237,6 +237,7 @@ class ContractError(AmendsError):
     whose_fault = Fault.DEVELOPER
     effect = CallEffect.NOT_CALLED
     unknown_options: tuple[str, ...] = ()  # lets a contract file's error point to the option's line
+    option_path: tuple[str, ...] = ()  # likewise, for a known option
 
 
 class NoHandler(AmendsError):

@@ -221,7 +221,7 @@ def _at_its_option(entry: Entry, error: ContractError) -> ContractError:
     message = error.message.removeprefix(f"{entry.location()}: ")
     if message.startswith(entry.source):
         return error
-    keys = ["capture", "writes"] if "`writes`" in message else _quoted_option(error)
+    keys = error.option_path or _quoted_option(error)
     return ContractError(f"{entry.location(*keys)}: {message}")
 
 

@@ -165,12 +165,12 @@ def check_capture(tool: ToolDeclaration, handler: Handler, writes: str) -> None:
     check_takes_handlers(tool, predicts)
     check_before_call(tool, predicts, ("captured",))
     if predicts.asynchronous > handler.asynchronous:
-        raise ContractError(
+        raise _writes_error(
             f"{predicts.location}: the capture of {tool.name} is synchronous, so its `writes` function cannot be "
             "awaited. Make both plain functions, or both coroutine functions."
         )
     if "captured" in list(tool.shape.recorded):  # a contract whose tool is not known yet "has" every name
-        raise ContractError(
+        raise _writes_error(
             f"{predicts.location}: a `writes` function receives the before-image as `captured`, which is also an "
             f"argument of {tool.name}. Rename that argument, or give `writes` as a JMESPath expression."
         )
@@ -314,7 +314,7 @@ def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
     if compares and tool.capture is not None:
         _check_runs_in_compensator(tool, tool.capture, contract)
     if tool.capture is not None and (contract.writes or tool.capture.predicts) and not compares:
-        raise ContractError(
+        raise _writes_error(
             f"{tool.capture.location}: `writes` is used only by an undo that compares before it restores. "
             f'Set restores="compare" on the undo of {tool.name}, or remove `writes`.'
         )
@@ -455,3 +455,9 @@ def call_with_recorded_input(tool: ToolDeclaration, recorded: Mapping[str, Any],
     if shape.key_name is not None:
         keywords[shape.key_name] = key
     return shape.function(*positional, **keywords)
+
+
+def _writes_error(message: str) -> ContractError:
+    error = ContractError(message)
+    error.option_path = ("capture", "writes")
+    return error
