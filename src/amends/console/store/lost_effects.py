@@ -19,7 +19,7 @@ finds the value that it expects, and takes back both.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -28,7 +28,7 @@ from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
 from amends.console.views.effects.claims import sets_value
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, Step
+from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, ClosedBy, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.facts import Origin
 from amends.schemas.keys import digest
@@ -39,7 +39,10 @@ _OWN = Origin.OWN
 
 # `u` was undone and `r` received it. The undone call must have begun before the other ended. Its undo must have ended
 # after the other began, unless that is a replay, which can report an effect that is already gone. One second allows for
-# the clocks of different brokers. A call that wrote the value itself loses it only if it lies between those two times.
+# the clocks of different brokers.
+#
+# A row has an `image`, the digest of its before-image, if its call or undo has set a value. Such a value is lost if the
+# undo has restored another one than `r` found. Only the last call before that undo is reported.
 _MATCH = """
     INSERT INTO lost_effects
     SELECT r.workflow_id, r.run, r.step_id, r.tool, u.workflow_id, u.run,
@@ -47,7 +50,9 @@ _MATCH = """
     FROM effects u JOIN effects r ON r.target = u.target AND u.is_undone = TRUE AND r.is_undone = FALSE
     WHERE (u.workflow_id, u.run) != (r.workflow_id, r.run) AND u.from_ms <= r.until_ms + 1000
     AND (r.is_replay OR r.from_ms <= u.until_ms + 1000)
-    AND (NOT r.is_own_write OR (u.from_ms <= r.from_ms AND r.until_ms < u.until_ms)) AND """
+    AND (r.image IS NULL OR (r.image != u.image AND u.from_ms <= r.from_ms AND r.until_ms = (
+        SELECT max(until_ms) FROM effects WHERE target = u.target AND is_undone = FALSE AND until_ms < u.until_ms
+    ))) AND """
 
 
 @dataclass(slots=True)
@@ -57,13 +62,27 @@ class EffectChanges:
     _rows: list[tuple[Any, ...]] = field(default_factory=list)
     _released: list[tuple[str, int, str]] = field(default_factory=list)
 
-    def add(self, workflow: Workflow, steps: Iterable[Step], find_time: Callable[[int | None], int]) -> None:
-        """Take some steps of a run. `find_time` returns the append time of one of its records."""
+    def add(
+        self,
+        workflow: Workflow,
+        steps: Iterable[Step],
+        find_time: Callable[[int | None], int],
+        images: Mapping[str, str],
+        unwritten: Container[str],
+    ) -> None:
+        """Take some steps of a run.
+
+        Args:
+            find_time: Returns the append time of one of its records.
+            images: The digests of before-images, by step id.
+            unwritten: The ids of the steps whose undo has reported that it wrote nothing.
+        """
         header = workflow.header
         for step in steps:
             undone_offset = step.undo.over_offset if step.undo is not None and step.undo.state is UNDONE else None
             is_undone = undone_offset is not None
-            is_own_write = step.origin is _OWN and sets_value(step, workflow.contract_of(step))
+            has_image = step.step_id in images
+            is_own_write = has_image and step.origin is _OWN and sets_value(step, workflow.contract_of(step))
             may_rely = is_own_write or step.origin is not _OWN
             if not may_rely and not is_undone:
                 continue
@@ -77,8 +96,11 @@ class EffectChanges:
             if target and (is_undone or is_received):
                 until = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
                 effect = step.tool_name, digest(f"{step.tool_name}\n".encode() + target), is_undone
+                is_manual = step.undo is not None and step.undo.closed_by is ClosedBy.OPERATOR
+                has_left_value = is_undone and (is_manual or step.step_id in unwritten)
+                image = images[step.step_id] if is_own_write and not has_left_value else None
                 times = step.first_at_ms, find_time(until)
-                self._rows.append((*name, *effect, is_exact and step.shared_key, *times, is_own_write))
+                self._rows.append((*name, *effect, is_exact and step.shared_key, *times, image))
 
     def write(self, db: Transaction) -> None:
         """Store the effects and match them with those of other runs."""
@@ -89,10 +111,11 @@ class EffectChanges:
         db.many(f"DELETE FROM effects {own} AND NOT is_undone", self._released)
         db.many(f"DELETE FROM lost_effects {own}", self._released)
         db.insert("effects", self._rows, "ON CONFLICT DO NOTHING")
-        sql = "SELECT DISTINCT target FROM effects WHERE is_undone = FALSE AND target IN"
-        received = {target for (target,) in db.among(sql, list({row[4] for row in self._rows}))}
         for side, is_undone in (("u", True), ("r", False)):
-            names = [row[:3] for row in self._rows if row[4] in received and row[5] is is_undone]
+            rows = [row for row in self._rows if row[5] is is_undone]
+            sql = f"SELECT DISTINCT target FROM effects WHERE is_undone = {not is_undone} AND target IN"
+            on_other_side = {target for (target,) in db.among(sql, list({row[4] for row in rows}))}
+            names = [row[:3] for row in rows if row[4] in on_other_side]
             own = f"{side}.workflow_id = ? AND {side}.run = ? AND {side}.step_id = ?"
             db.many(f"{_MATCH}{own} ON CONFLICT DO NOTHING", names)
 

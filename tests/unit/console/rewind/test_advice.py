@@ -306,6 +306,26 @@ def test_an_undo_that_takes_back_a_successful_retry_alerts(bench, plan, order, l
     assert ("b", "a") not in list_lost(bench)
 
 
+@pytest.mark.parametrize("database", DATABASES)
+def test_a_periodic_job_alerts_once_and_only_for_the_run_that_changed_the_value(bench, plan, crm):  # noqa: F811 - fixture
+    write, read = plan
+    for name in "abcd":
+        crm.contacts["ada"]["city"] = name  # a colleague's edit
+        bench.run(name, (write, "pro"))
+    bench.pipeline.pass_by(100_000)
+    undo(bench, "b")
+    assert (read(), list_lost(bench)) == ("pro", [])
+    undo(bench, "a")
+    assert (read(), list_lost(bench)) == ("basic", [("d", "a")])
+
+
+def test_marking_a_call_as_undone_takes_nothing_from_its_rerun(bench, service):
+    incident = collide(bench, service, 0, 1, 2)
+    bench.run("rerun", (bench.set, "ada", 1))
+    press(bench, incident, Action.MARK_UNDONE)
+    assert (bench.records, list_lost(bench)) == ({"ada": 1}, [])
+
+
 def test_a_value_that_was_set_and_set_back_alerts_if_the_older_workflow_fails_first(bench, plan):
     write, read = plan
     bench.run("a", (write, "pro"))

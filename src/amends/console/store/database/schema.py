@@ -26,7 +26,9 @@ CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 
 # `lost_effects.py` and `stale_restores.py` describe these tables.
 _RESTORES = """
-ALTER TABLE effects ADD COLUMN is_own_write BOOL DEFAULT FALSE;
+ALTER TABLE effects ADD COLUMN image TEXT;
+DROP INDEX effects_by_target;
+CREATE INDEX effects_by_target ON effects (target, is_undone, until_ms);
 CREATE TABLE restores (
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, name TEXT, names_needed INT, is_earlier BOOL,
     called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,

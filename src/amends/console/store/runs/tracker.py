@@ -24,12 +24,11 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, UndoEvent
+from amends.schemas.facts import ALREADY_RESTORED, WROTE_NOTHING, Carry, Fact, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import digest
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
-_ALREADY_RESTORED = b'{"%b":' % ALREADY_RESTORED.encode()  # saves decoding each undo's output
 _NOTHING: Mapping[int, int] = {}
 
 
@@ -49,8 +48,8 @@ class RunTracker:
 
     __slots__ = (
         "_already_restored", "_changed", "_contexts", "_images", "_is_exceptional", "_offsets", "_resources",
-        "_results", "_row_claims", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_waiting",
-        "_with_rows", "is_stored", "partition", "run",
+        "_results", "_row_claims", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_unwritten",
+        "_waiting", "_with_rows", "is_stored", "partition", "run",
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
@@ -64,7 +63,8 @@ class RunTracker:
         self._tables: dict[str, tuple[RowCounts, ...]] = {}
         self._row_claims: dict[str, tuple[str, ...]] = {}
         self._images: dict[str, str] = {}  # the digests of before-images
-        self._already_restored: dict[str, None] = {}
+        self._already_restored: dict[str, None] = {}  # the steps whose undo's output has `ALREADY_RESTORED`
+        self._unwritten: dict[str, None] = {}  # likewise for `WROTE_NOTHING`
         self._is_exceptional = False
         self._terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
@@ -96,8 +96,8 @@ class RunTracker:
                 self._tables[event.step_id] = tables[:TABLES_MAX]
                 self._row_claims[event.step_id] = read_row_claims(event)
         elif type(event) is UndoEvent:
-            if (event.output_payload or b"").startswith(_ALREADY_RESTORED):
-                self._already_restored[event.step_id] = None
+            if event.output_payload:
+                self._note_undo_output(event.step_id, event.output_payload)
         elif type(event) is Resolution:
             self._note_resources(event)
         elif event is None or type(event) is Carry:
@@ -114,6 +114,11 @@ class RunTracker:
             self._results = self._results or ResultTracker(has_start=self._offsets[0] == self.run)
             now = Moment(workflow, replay.tenant(workflow), event, self._offsets[-1], self._times[-1])
             self._changed += self._results.note(now)
+
+    def _note_undo_output(self, step_id: str, output: bytes) -> None:
+        for key, steps in ((ALREADY_RESTORED, self._already_restored), (WROTE_NOTHING, self._unwritten)):
+            if f'"{key}":'.encode() in output:  # a search is cheaper than decoding every undo's output
+                steps[step_id] = None
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
@@ -166,7 +171,7 @@ class RunTracker:
                 batch.without_steps.append((replay.workflow_id, self.run))
             self._add_step_rows(batch, replay, workflow, steps)
             self._add_restores(batch, workflow, steps)
-        batch.effects.add(workflow, steps, self._find_time)
+        batch.effects.add(workflow, steps, self._find_time, self._images, self._unwritten)
         if (tracked := self._results) is not None:
             batch.results += tracked.results
             batch.settlements += tracked.settlements
