@@ -318,7 +318,8 @@ def test_a_partial_undo_needs_a_check_after_the_rest_is_accepted(shop, sandbox, 
     fail_before(sandbox, shop, "update orders set state = 'secret', stock = stock - 1", outside)
     sandbox.decide(sandbox.incidents()[0], "edit-args", arguments={"skip_conflicts": True})
     [incident] = sandbox.incidents()
-    assert "(id = 1) of orders has another value in state now. Check totals" in incident.detail
+    conflict = "(id = 1) of orders has another value in state now (the call's change is still in stock)"
+    assert f"{conflict}. Check totals" in incident.detail
     if has_error:
         shop.run("alter table amends.closed rename to away")
         sandbox.decide(incident, "retry")
