@@ -9,7 +9,6 @@ from contextlib import ExitStack, closing
 
 import pytest
 from tests.architecture.source_roots import ROOT
-from tests.console import shop
 from tests.console import shop as tools
 from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
@@ -246,7 +245,7 @@ def test_show_warns_that_a_rollback_has_restored_another_failed_workflows_value(
 
     for name in (older, newer):
         with workflow(name, runtime=d.runtime, confirm="raise"):
-            shop.overwrite(str(path), name)
+            tools.overwrite(str(path), name)
     for name in (older, newer):
         succeed(d, False, "workflows", "undo", name, "--reason", "wrong", "--yes")
         eventually(lambda name=name: "COMPENSATED" in show(name), DEADLINE_S, interval_s=0.5)

@@ -86,6 +86,8 @@ class EffectChanges:
             may_rely = is_own_write or step.origin is not _OWN
             if not may_rely and not is_undone:
                 continue
+
+            # A call that is rolled back too no longer relies on another workflow's effect.
             name = header.workflow_id, header.started_offset, step.step_id
             is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
             target, is_exact = _identify(step)
@@ -93,9 +95,11 @@ class EffectChanges:
             is_received = is_kept and is_shared and call_status(step) is PRESENT
             if may_rely and not is_received:
                 self._released.append(name)
+
             if target and (is_undone or is_received):
                 until = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
                 effect = step.tool_name, digest(f"{step.tool_name}\n".encode() + target), is_undone
+                # An undo that wrote nothing cannot have taken a value back, so its row has no image to match.
                 is_manual = step.undo is not None and step.undo.closed_by is ClosedBy.OPERATOR
                 has_left_value = is_undone and (is_manual or step.step_id in unwritten)
                 image = images[step.step_id] if is_own_write and not has_left_value else None
