@@ -96,7 +96,7 @@ def test_a_slow_undo_is_logged_and_shown_until_the_retry_is_rolled_back_too(shop
         sample = f'amends_effects_lost{{tool="{PAY}",undone_by="first",workflow="retry"}} 1.0'
         assert sample in render_metrics(store, sandbox.now_ms).decode()
         for path in ("/", "/workflows/show?id=retry"):
-            assert f"retry</a> found the effect of {PAY} already there" in read_page(store, path)
+            assert f"retry</a> relies on its {PAY}" in read_page(store, path)
         assert store.lost_effects(sandbox.now_ms + 8 * 86_400_000) == ()
     sandbox.roll_back("retry")
     with read_into_console(sandbox) as store:
@@ -132,3 +132,16 @@ def test_the_refund_of_an_equal_payment_under_another_key_is_not_reported(shop, 
     sandbox.advance("10m")
     with read_into_console(sandbox) as store:
         assert (kept(shop), lost(store, sandbox)) == (PAID["amount"], [])
+
+
+@pytest.mark.parametrize("wanted", [{"name": "Ada", "phone": "1"}, {"phone": "1"}], ids=str)
+def test_the_console_reports_a_field_that_is_set_back_after_the_retry_has_set_it(shop, sandbox, wanted):
+    customers = shop.api.customers
+    customer = shop.front.answer.act("POST", "customers", name="Old")["id"]
+    be_killed_after(sandbox, lambda: customers.update(customer, {"name": "Ada"}))
+    with workflow("retry"):
+        customers.update(customer, wanted)
+    sandbox.advance("10m")
+    assert customers.retrieve(customer).name == "Old"
+    with read_into_console(sandbox) as store:
+        assert lost(store, sandbox) == ([("retry", "first")] if "name" in wanted else [])

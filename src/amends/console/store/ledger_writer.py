@@ -23,6 +23,7 @@ from amends.console.store.events import (
     read_rows,
     start_replay,
 )
+from amends.console.store.lost_effects import EFFECT_TABLES
 from amends.console.store.runs.archive import Archive, LedgerSource
 from amends.console.store.runs.history import NEIGHBOURS
 from amends.console.store.runs.loaded import LoadedWorkflow, restore_copies
@@ -239,7 +240,7 @@ class LedgerWriter:
         db.many(_MOVE_EVENT, moves)
         db.lock(SHARED_ROWS)
         db.execute("DELETE FROM terms WHERE sort IN (SELECT sort FROM runs WHERE workflow_id = ?)", workflow_id)
-        for table in ("runs", "summaries", "steps", "effects", "lost_effects", "restores", "stale_restores"):
+        for table in ("runs", "summaries", "steps", *EFFECT_TABLES):
             db.execute(f"DELETE FROM {table} WHERE workflow_id = ?", workflow_id)  # noqa: S608
         self._replay(workflow_id, loaded.partition)
 

@@ -9,30 +9,28 @@ The console needs a contract that recognises the existing effect, with `replay_h
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
 
-A call that sets a value needs no such contract. If it repeats another workflow's call before that is undone, the undo
-finds the value that it expects, and takes back both.
-
-`stale_restores` finds a second kind of lost effect. Its newest 100 are listed too.
+`lost_values` adds rows for calls that set a value, which need no such contract. `stale_restores` finds another kind of
+lost effect, and its newest 100 are listed too.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from amends.console.store import stale_restores
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
-from amends.console.views.effects.claims import sets_value
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, ClosedBy, Step
+from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.facts import Origin
 from amends.schemas.keys import digest
 
+EFFECT_TABLES = ("effects", "value_writes", "lost_effects", "restores", "stale_restores")
 SHOWN_FOR_MS = 7 * 86_400_000
 SHOWN_MAX = 100
 _OWN = Origin.OWN
@@ -40,19 +38,13 @@ _OWN = Origin.OWN
 # `u` was undone and `r` received it. The undone call must have begun before the other ended. Its undo must have ended
 # after the other began, unless that is a replay, which can report an effect that is already gone. One second allows for
 # the clocks of different brokers.
-#
-# A row has an `image`, the digest of its before-image, if its call or undo has set a value. Such a value is lost if the
-# undo has restored another one than `r` found. Only the last call before that undo is reported.
 _MATCH = """
     INSERT INTO lost_effects
     SELECT r.workflow_id, r.run, r.step_id, r.tool, u.workflow_id, u.run,
         CASE WHEN u.until_ms > r.until_ms THEN u.until_ms ELSE r.until_ms END
     FROM effects u JOIN effects r ON r.target = u.target AND u.is_undone = TRUE AND r.is_undone = FALSE
     WHERE (u.workflow_id, u.run) != (r.workflow_id, r.run) AND u.from_ms <= r.until_ms + 1000
-    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000)
-    AND (r.image IS NULL OR (r.image != u.image AND u.from_ms <= r.from_ms AND r.until_ms = (
-        SELECT max(until_ms) FROM effects WHERE target = u.target AND is_undone = FALSE AND until_ms < u.until_ms
-    ))) AND """
+    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000) AND """
 
 
 @dataclass(slots=True)
@@ -62,28 +54,13 @@ class EffectChanges:
     _rows: list[tuple[Any, ...]] = field(default_factory=list)
     _released: list[tuple[str, int, str]] = field(default_factory=list)
 
-    def add(
-        self,
-        workflow: Workflow,
-        steps: Iterable[Step],
-        find_time: Callable[[int | None], int],
-        images: Mapping[str, str],
-        unwritten: Container[str],
-    ) -> None:
-        """Take some steps of a run.
-
-        Args:
-            find_time: Returns the append time of one of its records.
-            images: The digests of before-images, by step id.
-            unwritten: The ids of the steps whose undo has reported that it wrote nothing.
-        """
+    def add(self, workflow: Workflow, steps: Iterable[Step], find_time: Callable[[int | None], int]) -> None:
+        """Take some steps of a run. `find_time` returns the append time of one of its records."""
         header = workflow.header
         for step in steps:
             undone_offset = step.undo.over_offset if step.undo is not None and step.undo.state is UNDONE else None
             is_undone = undone_offset is not None
-            has_image = step.step_id in images
-            is_own_write = has_image and step.origin is _OWN and sets_value(step, workflow.contract_of(step))
-            may_rely = is_own_write or step.origin is not _OWN
+            may_rely = step.origin is not _OWN
             if not may_rely and not is_undone:
                 continue
 
@@ -91,7 +68,7 @@ class EffectChanges:
             name = header.workflow_id, header.started_offset, step.step_id
             is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
             target, is_exact = _identify(step)
-            is_shared = is_exact or is_own_write or step.origin is Origin.EXISTED
+            is_shared = is_exact or step.origin is Origin.EXISTED
             is_received = is_kept and is_shared and call_status(step) is PRESENT
             if may_rely and not is_received:
                 self._released.append(name)
@@ -99,12 +76,8 @@ class EffectChanges:
             if target and (is_undone or is_received):
                 until = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
                 effect = step.tool_name, digest(f"{step.tool_name}\n".encode() + target), is_undone
-                # An undo that wrote nothing cannot have taken a value back, so its row has no image to match.
-                is_manual = step.undo is not None and step.undo.closed_by is ClosedBy.OPERATOR
-                has_left_value = is_undone and (is_manual or step.step_id in unwritten)
-                image = images[step.step_id] if is_own_write and not has_left_value else None
                 times = step.first_at_ms, find_time(until)
-                self._rows.append((*name, *effect, is_exact and step.shared_key, *times, image))
+                self._rows.append((*name, *effect, is_exact and step.shared_key, *times))
 
     def write(self, db: Transaction) -> None:
         """Store the effects and match them with those of other runs."""

@@ -163,7 +163,8 @@ class RatePoint:
 class LostEffect:
     """An effect that a step relies on, and that the rollback of another workflow has undone.
 
-    Either the step's call found the effect already there, or its undo found it as a newer value that an operator kept.
+    The step's call found the effect already there, or set a field that the rollback has set back. With
+    `restoring_step_id`, the step was itself rolled back, and the other rollback may have brought its value back.
     """
 
     workflow_id: str  # the workflow that still relies on the effect

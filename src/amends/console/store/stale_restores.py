@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
-from amends.console.views.effects.claims import ROW, list_restored_names, name_exact_record
+from amends.console.views.effects.claims import ROW, list_restored_names, name_exact_record, sets_value
 from amends.console.views.effects.footprint import RunId
 from amends.processors.model.state import PRESENT, UNDO_NOTHING, UNDONE, ClosedBy, Step, UndoState
 from amends.processors.model.step_queries import call_status
@@ -118,7 +118,8 @@ def _list_sides(
     if undo.state is UNDO_NOTHING and call_status(step) is not PRESENT:
         return
     # A mass failure closes many undos without an operator. Matching those loosely would raise false alerts.
-    if exact_name := name_exact_record(step, contract):
+    exact_name = name_exact_record(step, contract)
+    if exact_name and sets_value(step, contract):
         needed[exact_name] = 1
         yield side._replace(has_compared=side.has_compared and not facts.was_already_restored), {exact_name: 1}
     # An undo that is repeated after it took effect can mistake another undo's value for its call's.

@@ -15,6 +15,7 @@ from amends.console.store.database import SHARED_ROWS, StoreError, Transaction, 
 from amends.console.store.decision_writer import TEXT_MAX, DecisionWriter
 from amends.console.store.events import portable_value
 from amends.console.store.ledger_writer import Counts, LedgerWriter
+from amends.console.store.lost_effects import EFFECT_TABLES
 from amends.console.store.runs.archive import LedgerSource
 from amends.console.views.incident_versions import (
     combine_partition_records,
@@ -317,7 +318,7 @@ class Writer:
         self._db.many("DELETE FROM terms WHERE sort = ?", [row[2:] for row in runs])
         self._db.lock(SHARED_ROWS)
         history = self._prune_shared_history(max(expired_at_ms, default=0))
-        for table in ("effects", "lost_effects", "restores", "stale_restores"):
+        for table in EFFECT_TABLES:
             self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", [row[:2] for row in runs])
         self._db.many(  # the tombstone of a status record may have been compacted away before it was read
             "DELETE FROM statuses WHERE workflow_id = ?1 AND NOT EXISTS (SELECT 1 FROM runs WHERE workflow_id = ?1) "

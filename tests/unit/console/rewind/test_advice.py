@@ -239,7 +239,7 @@ def test_an_undo_between_another_calls_read_and_write_alerts_when_that_call_is_u
     bench.run("a", (bench.set, "ada", 1))
     bench.before_next_write.append(lambda: Context().run(undo, bench, "a"))
     bench.run("b", (bench.set, "ada", value))
-    assert list_lost(bench) == []
+    assert list_lost(bench) == [("b", "a")]  # the ledger does not show which of the two wrote last
     undo(bench, "b")
     settle(bench)
     assert (bench.records, list_lost(bench)) == ({"ada": 1}, [("a", "b")])
@@ -317,6 +317,8 @@ def test_a_periodic_job_alerts_once_and_only_for_the_run_that_changed_the_value(
     assert (read(), list_lost(bench)) == ("pro", [])
     undo(bench, "a")
     assert (read(), list_lost(bench)) == ("basic", [("d", "a")])
+    undo(bench, "d")
+    assert ("c", "a") in list_lost(bench)
 
 
 def test_marking_a_call_as_undone_takes_nothing_from_its_rerun(bench, service):

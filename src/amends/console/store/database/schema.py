@@ -24,11 +24,13 @@ CREATE TABLE lost_effects (
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 """
 
-# `lost_effects.py` and `stale_restores.py` describe these tables.
+# `lost_values.py` and `stale_restores.py` describe these tables.
 _RESTORES = """
-ALTER TABLE effects ADD COLUMN image TEXT;
-DROP INDEX effects_by_target;
-CREATE INDEX effects_by_target ON effects (target, is_undone, until_ms);
+CREATE TABLE value_writes (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, record TEXT, is_undone BOOL, from_ms INT, until_ms INT,
+    image TEXT, fields TEXT, PRIMARY KEY (workflow_id, run, step_id)
+);
+CREATE INDEX value_writes_by_record ON value_writes (record, is_undone, until_ms);
 CREATE TABLE restores (
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, name TEXT, names_needed INT, is_earlier BOOL,
     called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,

@@ -17,6 +17,7 @@ from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
 from amends.console.store.stale_restores import StepFacts
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
+from amends.console.views.effects.written_values import WrittenValues
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
 from amends.console.views.run_detail import RESOURCES_MAX
@@ -24,8 +25,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import ALREADY_RESTORED, WROTE_NOTHING, Carry, Fact, Resolution, StepEvent, UndoEvent
-from amends.schemas.keys import digest
+from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, UndoEvent
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
@@ -47,9 +47,9 @@ class RunTracker:
     """
 
     __slots__ = (
-        "_already_restored", "_changed", "_contexts", "_images", "_is_exceptional", "_offsets", "_resources",
-        "_results", "_row_claims", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_unwritten",
-        "_waiting", "_with_rows", "is_stored", "partition", "run",
+        "_changed", "_contexts", "_is_exceptional", "_offsets", "_resources", "_results", "_row_claims", "_state",
+        "_steps_basis", "_tables", "_terms", "_times", "_tools", "_values", "_waiting", "_with_rows", "is_stored",
+        "partition", "run",
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
@@ -62,9 +62,7 @@ class RunTracker:
         self._resources: dict[str, dict[str, str]] = {}  # by step id
         self._tables: dict[str, tuple[RowCounts, ...]] = {}
         self._row_claims: dict[str, tuple[str, ...]] = {}
-        self._images: dict[str, str] = {}  # the digests of before-images
-        self._already_restored: dict[str, None] = {}  # the steps whose undo's output has `ALREADY_RESTORED`
-        self._unwritten: dict[str, None] = {}  # likewise for `WROTE_NOTHING`
+        self._values: dict[str, WrittenValues] = {}
         self._is_exceptional = False
         self._terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
@@ -88,16 +86,15 @@ class RunTracker:
         if type(event) is StepEvent:
             if event.external_resource_ids:
                 self._note_resources(event)
-            if event.captured is not None:
-                self._images.setdefault(event.step_id, digest(event.captured)[:16])
+            self._note_values(event)
             if event.touches:
                 self._terms += (("touches", truncate_text(each)) for each in event.touches)
             if event.tool_name == POSTGRES_TRANSACTION and (tables := read_row_counts(event)):
                 self._tables[event.step_id] = tables[:TABLES_MAX]
                 self._row_claims[event.step_id] = read_row_claims(event)
         elif type(event) is UndoEvent:
-            if event.output_payload:
-                self._note_undo_output(event.step_id, event.output_payload)
+            if event.output_payload and event.step_id in self._values:
+                self._values[event.step_id].note_undo(event.output_payload)
         elif type(event) is Resolution:
             self._note_resources(event)
         elif event is None or type(event) is Carry:
@@ -115,10 +112,11 @@ class RunTracker:
             now = Moment(workflow, replay.tenant(workflow), event, self._offsets[-1], self._times[-1])
             self._changed += self._results.note(now)
 
-    def _note_undo_output(self, step_id: str, output: bytes) -> None:
-        for key, steps in ((ALREADY_RESTORED, self._already_restored), (WROTE_NOTHING, self._unwritten)):
-            if f'"{key}":'.encode() in output:  # a search is cheaper than decoding every undo's output
-                steps[step_id] = None
+    def _note_values(self, event: StepEvent) -> None:
+        if event.captured is not None and event.step_id not in self._values:
+            self._values[event.step_id] = WrittenValues.of_call(event)
+        if event.written is not None and event.step_id in self._values:
+            self._values[event.step_id].note_after_image(event.written)
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
@@ -171,7 +169,10 @@ class RunTracker:
                 batch.without_steps.append((replay.workflow_id, self.run))
             self._add_step_rows(batch, replay, workflow, steps)
             self._add_restores(batch, workflow, steps)
-        batch.effects.add(workflow, steps, self._find_time, self._images, self._unwritten)
+        batch.effects.add(workflow, steps, self._find_time)
+        for step in steps:
+            if values := self._values.get(step.step_id):
+                batch.values.add(workflow, step, values, self._find_time)
         if (tracked := self._results) is not None:
             batch.results += tracked.results
             batch.settlements += tracked.settlements
@@ -208,10 +209,11 @@ class RunTracker:
             if step.undo is None or step.undo.state not in CLOSED_UNDO:
                 continue
             if (contract := workflow.contract_of(step)) is not None:
+                values = self._values.get(step.step_id)
                 facts = StepFacts(
                     rows=self._row_claims.get(step.step_id),
-                    image=self._images.get(step.step_id),
-                    was_already_restored=step.step_id in self._already_restored,
+                    image=None if values is None else values.before,
+                    was_already_restored=values is not None and values.was_already_restored,
                     closed_ms=self._find_time(step.undo.over_offset),
                 )
                 batch.restores.add((workflow.header.workflow_id, self.run), step, contract, facts)

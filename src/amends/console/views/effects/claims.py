@@ -141,11 +141,11 @@ def sets_value(step: Step, contract: Contract | None) -> bool:
 
 
 def name_exact_record(step: Step, contract: Contract) -> str:
-    """Return one name for the record whose value a call has set, or "" if that is not known."""
+    """Return one name for the record that a call has written, or "" if that is not known."""
     declared = set((step.flow or _NO_FLOW).touches)
     address = _as_resources(record_address(step, contract))
     names = named_records(step) or (declared | address)
-    if not sets_value(step, contract) or not names or UNKNOWN_ID in names:
+    if not names or UNKNOWN_ID in names:
         return ""
     scope = "" if declared else step.tool_name  # another tool's id 42 may be another kind of record
     return id_digest(" ".join([scope, *sorted(names)]))
