@@ -5,13 +5,17 @@ from contextvars import Context
 
 import pytest
 from tests.support.sandbox_console import read_into_console
-from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm, declare  # noqa: F401 - fixtures
-from tests.unit.integrations.catalog.test_resource_shapes import archive  # noqa: F401 - fixture
+from tests.unit.integrations.catalog import declared_crm
+from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, declare
 
 from amends.integrations import intercept
 from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import compensable, reversible
+
+crm = declared_crm.crm
+client = declared_crm.client
+archive = declared_crm.archive
 
 PRO = "PATCH", "/contacts/ada", {"plan": "pro"}
 OSLO = "PATCH", "/contacts/ada", {"city": "Oslo"}
@@ -57,7 +61,7 @@ def find_lost(sandbox, first, retry):
         (PRO, ("PATCH", "/contacts/ada", {"plan": "basic"}), False),
     ],
 )
-def test_a_request_is_reported_if_a_field_that_it_set_is_set_back(crm, client, archive, first, retry, is_lost):  # noqa: F811
+def test_a_request_is_reported_if_a_field_that_it_set_is_set_back(crm, client, archive, first, retry, is_lost):
     def send(method, path, body):
         return lambda: client.request(method, path, json=body).raise_for_status()
 

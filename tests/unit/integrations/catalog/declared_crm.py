@@ -43,3 +43,32 @@ def failing(crm, **options):
 
 def told(box):
     return " ".join(each.detail for each in box.incidents())
+
+
+def habit(crm):
+    """Return a decorator whose function answers in place of the service, and can call `usual` to let it answer."""
+    answer = crm.answer
+
+    def install(function):
+        def answer_instead(method, target, token, body):
+            def usual(method=method, target=target, body=body):
+                return answer(method, target, token, body)
+
+            return function(usual, method, target, body)
+
+        crm.answer = answer_instead
+
+    return install
+
+
+@pytest.fixture
+def archive(crm):
+    crm.contacts["ada"] |= {"archived": False, "state": "open"}
+
+    @habit(crm)
+    def act(usual, method, target, body):
+        if target.endswith("/close"):
+            return usual("PATCH", target.removesuffix("/close"), {"state": "closed"})
+        return usual("PATCH", body={"archived": True}) if method == "DELETE" else usual()
+
+    return {"soft_delete": {"archived": True}, "actions": {"close": ["state"]}}

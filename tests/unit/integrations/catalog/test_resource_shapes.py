@@ -10,7 +10,7 @@ import jsonpatch
 import pytest
 from tests.support.rest_service import TOKEN
 from tests.unit.integrations.catalog import declared_crm
-from tests.unit.integrations.catalog.declared_crm import ADA, declare, failing, told
+from tests.unit.integrations.catalog.declared_crm import ADA, declare, failing, habit, told
 
 from amends.integrations import intercept
 from amends.integrations.catalog.rest.observer import ResourceObserver
@@ -19,22 +19,7 @@ from amends.testing import Sandbox, _resources, check_resource
 
 crm = declared_crm.crm
 client = declared_crm.client
-
-
-def habit(crm):
-    """Return a decorator whose function answers in place of the service, and can call `usual` to let it answer."""
-    answer = crm.answer
-
-    def install(function):
-        def answer_instead(method, target, token, body):
-            def usual(method=method, target=target, body=body):
-                return answer(method, target, token, body)
-
-            return function(usual, method, target, body)
-
-        crm.answer = answer_instead
-
-    return install
+archive = declared_crm.archive
 
 
 def is_undo(crm):
@@ -53,19 +38,6 @@ def tenants(crm):
         return usual()
 
     return tables
-
-
-@pytest.fixture
-def archive(crm):
-    crm.contacts["ada"] |= {"archived": False, "state": "open"}
-
-    @habit(crm)
-    def act(usual, method, target, body):
-        if target.endswith("/close"):
-            return usual("PATCH", target.removesuffix("/close"), {"state": "closed"})
-        return usual("PATCH", body={"archived": True}) if method == "DELETE" else usual()
-
-    return {"soft_delete": {"archived": True}, "actions": {"close": ["state"]}}
 
 
 @pytest.mark.parametrize("header", ["X-Tenant", "X-Odd"])
