@@ -62,6 +62,12 @@ IF_OPEN = "if_open"
 ACCEPTED_RISK = "accepted_risk"
 """Attribute of an operator's event: the warning that the operator was given, and accepted."""
 
+ACCEPTED_RISK_KINDS = "accepted_risk_kinds"
+"""Attribute beside `ACCEPTED_RISK` since 0.6.0: the kinds of harm that the warning names, separated by commas.
+
+Older releases ignore it. It stays in their formats, because an event is signed before it is converted.
+"""
+
 OUTSTANDING_UNDO = "owed"
 """Attribute of an `unknown` incident: the call is marked for compensation, although the workflow may continue."""
 

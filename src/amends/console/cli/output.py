@@ -106,7 +106,8 @@ def show_json(value: Any, *, one_line: bool = False) -> None:
 def as_json(value: Any) -> Any:
     """Convert a record or row to JSON types. Bytes are parsed as JSON, or else shown as text or in hexadecimal."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {field.name: as_json(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        shown = (field.name for field in dataclasses.fields(value) if not field.metadata.get("exclude"))
+        return {name: as_json(getattr(value, name)) for name in shown}
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, bytes):

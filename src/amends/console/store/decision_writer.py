@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from amends.console.store.audit.amounts import list_stakes
-from amends.console.store.audit.entries import JUDGED, NAME_MAX, UNPLACED, UNSIGNED, DecisionEntry, pack_amounts
+from amends.console.store.audit.entries import (
+    JUDGED,
+    NAME_MAX,
+    UNPLACED,
+    UNSIGNED,
+    DecisionEntry,
+    pack_amounts,
+    summarize_risk,
+)
+from amends.console.store.audit.older_entries import parse_risk_kinds
 from amends.console.store.audit.tables import WAITS_FOR_ATTEMPT, store_decision
 from amends.console.store.database import SHARED_ROWS, Transaction, replacing
 from amends.console.store.events import portable_value
@@ -15,7 +25,6 @@ from amends.console.views.decision_outcomes import (
     CONFIRMED_BY_NOTE,
     CONFIRMS_NOTE,
     IGNORED,
-    NO_RUN,
     STARTED_BY_NOTE,
     UNVERIFIED,
     RunState,
@@ -32,7 +41,12 @@ from amends.processors.state_machine.decode import read_breaker_retry
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Fact, Resolution, WorkflowEvent
 from amends.schemas.keys import digest, incident_id
-from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, BREAKER_RESET_TOOL, UNREADABLE_COMMAND
+from amends.schemas.rules.incident_decisions import (
+    ACCEPTED_RISK,
+    ACCEPTED_RISK_KINDS,
+    BREAKER_RESET_TOOL,
+    UNREADABLE_COMMAND,
+)
 from amends.schemas.rules.operator_actions import (
     AGENT,
     BULK_ID,
@@ -55,6 +69,15 @@ from amends.schemas.signing.screen import REMEMBERED_MS, Screen
 TEXT_MAX = 2_000
 BULK_ID_MAX = 64
 _NO_EFFECT_NOTE = " (no earlier attempt took effect)"
+
+
+class _Outcome(NamedTuple):
+    """What a decision did, as far as the console can tell when it reads the event."""
+
+    name: str
+    why: str = ""
+    version: int = JUDGED
+    was_deferred: bool = False
 
 
 class DecisionWriter:
@@ -94,7 +117,7 @@ class DecisionWriter:
     def audit(self, record: Record, event: Fact, ignored: str, before: RunState | None, after: Workflow | None) -> None:
         """Record a decision about a workflow, given its run before and after the decision."""
         assert isinstance(event, (Resolution, WorkflowEvent))
-        outcome = (UNVERIFIED, ignored + CANNOT_TELL) if ignored else find_outcome(event, record.offset, before, after)
+        outcome = _judge(event, record.offset, ignored, before, after)
         step_id = (event.step_id if isinstance(event, Resolution) else None) or ""
         step = None if after is None else after.find(step_id)
         contract = None if after is None or step is None else after.contract_of(step)
@@ -103,8 +126,8 @@ class DecisionWriter:
         lane = "" if contract is None else lane_of(contract)
         action = action_name(event)
         undo = None if step is None else step.undo
-        if outcome[0] == APPLIED and undo is not None and undo.pending == action:
-            outcome = APPLIED, WAITS_FOR_ATTEMPT
+        if outcome.name == APPLIED and undo is not None and undo.pending == action:
+            outcome = _Outcome(APPLIED, WAITS_FOR_ATTEMPT, was_deferred=True)
         amounts, children = list_stakes(after, step_id)
         identity = f"{record.partition}:{record.offset}:{event.timestamp_ms}"  # a recreated ledger repeats offsets
         total = None if children else pack_amounts(add_money(amounts))
@@ -131,7 +154,7 @@ class DecisionWriter:
         action = action_of(event)
         target = target_of(event)
         subject = event.attributes.get(BREAKER_RESET_TOOL, "")
-        outcome = (UNVERIFIED, ignored + CANNOT_TELL) if ignored else (APPLIED, "")
+        outcome = _Outcome(UNVERIFIED, ignored, UNSIGNED) if ignored else _Outcome(APPLIED)
         incident = event.attributes.get(INCIDENT_ID, "")
         tool = target.name if target is not None and target.kind == TOOL else subject if action is None else ""
         lane = target.name if target is not None and target.kind == LANE else ""
@@ -139,10 +162,10 @@ class DecisionWriter:
             incident = incident_id("", -1, UNREADABLE_COMMAND, lane)
         elif target is not None and action in SWITCHES:
             if target.kind == AGENT and not ignored:
-                outcome = APPLIED, f"agent {target.name}"
+                outcome = _Outcome(APPLIED, f"agent {target.name}")
             incident = target.incident_id
             if not ignored and not self._raise_version(f"pause {record.partition} {incident}", event.version or 0):
-                outcome = IGNORED, "another pause or resume came first"
+                outcome = _Outcome(IGNORED, "another pause or resume came first")
         identity = digest(repr((subject, event.by, event.version, event.timestamp_ms, bool(ignored))).encode())
         name = "reset_breaker" if action is None else action.value
         self._insert(identity, record, event, name, (-1, "", tool, lane), outcome, incident)
@@ -161,22 +184,19 @@ class DecisionWriter:
         event: Resolution | WorkflowEvent,
         action: str,
         subject: tuple[int, str, str, str],
-        outcome: tuple[str, str],
+        outcome: _Outcome,
         incident: str,
         amounts: str | None = "",
     ) -> None:
         """Add an entry for a (run, step, tool, lane). With `amounts` None, `audit/completion.py` adds them up later."""
         by = deciding_operator(event)
         reason = event.reason
-        note = outcome[1]
         if isinstance(event, Resolution):
             reason += f" (evidence: {event.evidence})" if event.evidence else ""
             if NO_EFFECT in event.attributes:
                 reason = reason[: TEXT_MAX - len(_NO_EFFECT_NOTE)] + _NO_EFFECT_NOTE
-            note = note or (f"{CONFIRMS_NOTE} {event.by}" if event.approved_by else "")
-        for name, words in ((STARTED_BY, STARTED_BY_NOTE), (CONFIRMED_BY, CONFIRMED_BY_NOTE)):
-            if outcome[0] != UNVERIFIED and (other := event.attributes.get(name)):
-                note = "; ".join(filter(None, (note, f"{words} {other}")))
+        note, lasting_note = _build_notes(event, outcome)
+        trusted_attributes = {} if outcome.name == UNVERIFIED else event.attributes
         signature = parse_signature(event.attributes.get(SIGNATURE, "")) if self._keyring else None
         run, step_id, tool, lane = subject
         entry = DecisionEntry(
@@ -191,13 +211,49 @@ class DecisionWriter:
             step_id=step_id[:NAME_MAX],
             tool=truncate_text(tool),
             lane=truncate_text(lane),
-            outcome=outcome[0],
+            outcome=outcome.name,
             note=truncate_text(note),
             key_id=signature.key_id if signature else "",
             incident_id=truncate_text(incident),
             accepted_risk=event.attributes.get(ACCEPTED_RISK, "")[:TEXT_MAX],
             amounts=amounts,
             bulk_id=event.attributes.get(BULK_ID, "")[:BULK_ID_MAX],
-            version=UNPLACED if outcome[1] == NO_RUN else UNSIGNED if outcome[0] == UNVERIFIED else JUDGED,
+            version=outcome.version,
+            has_facts=True,
+            risk_summary=_summarize_accepted_risk(action, event.attributes),
+            was_deferred=outcome.was_deferred,
+            lasting_note=truncate_text(lasting_note),
+            started_by=truncate_text(trusted_attributes.get(STARTED_BY, "")) or None,
+            confirmed_by=truncate_text(trusted_attributes.get(CONFIRMED_BY, "")) or None,
         )
         store_decision(self.db, entry, reason.strip()[:TEXT_MAX])
+
+
+def _judge(event: Fact, offset: int, ignored: str, before: RunState | None, after: Workflow | None) -> _Outcome:
+    if ignored:
+        return _Outcome(UNVERIFIED, ignored, UNSIGNED)
+    name, why = find_outcome(event, offset, before, after)
+    has_run = before is not None and after is not None
+    return _Outcome(name, why, JUDGED if has_run else UNPLACED)
+
+
+def _build_notes(event: Resolution | WorkflowEvent, outcome: _Outcome) -> tuple[str, str]:
+    """Return a decision's note, and the part of it that remains true if a processor rejects the signature."""
+    if outcome.name == UNVERIFIED:
+        return outcome.why + CANNOT_TELL, outcome.why
+    operators: list[str] = []
+    is_confirmation = isinstance(event, Resolution) and bool(event.approved_by)
+    if is_confirmation and not outcome.why:
+        operators.append(f"{CONFIRMS_NOTE} {event.by}")
+    for name, words in ((STARTED_BY, STARTED_BY_NOTE), (CONFIRMED_BY, CONFIRMED_BY_NOTE)):
+        if other := event.attributes.get(name):
+            operators.append(f"{words} {other}")
+    note = "; ".join(filter(None, (outcome.why, *operators)))
+    return note, "; ".join(operators)
+
+
+def _summarize_accepted_risk(action: str, attributes: Mapping[str, str]) -> str:
+    warning = attributes.get(ACCEPTED_RISK, "")
+    if ACCEPTED_RISK_KINDS in attributes:
+        return summarize_risk(action, warning, attributes[ACCEPTED_RISK_KINDS].split(","))
+    return summarize_risk(action, warning, parse_risk_kinds(warning))

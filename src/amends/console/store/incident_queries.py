@@ -29,6 +29,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from amends.console.store.audit.entries import ACTIVITY_PARTITION, parse_amounts
+from amends.console.store.audit.older_entries import OLDER_NOTE_NAMES_OPERATOR
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.filters import AuditQuery, DeadLetterQuery
 from amends.console.store.paging import (
@@ -44,7 +45,6 @@ from amends.console.store.paging import (
 from amends.console.store.rows import AuditRow, IncidentChange, IncidentRow, Page
 from amends.console.store.runs.parent_links import IS_CHILD, select_steps_at_risk
 from amends.console.views.causes import CHILD_DECISIONS, find_cause
-from amends.console.views.decision_outcomes import CONFIRMED_BY_NOTE, STARTED_BY_NOTE
 from amends.console.views.incident_versions import combine_partition_records, is_open
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order
 from amends.console.views.lists.shares import CallId, Stake
@@ -260,15 +260,10 @@ def _build_audit_row(row: Sequence[Any]) -> AuditRow:
 
 def list_audit(db: Reader, query: AuditQuery, after: str | None, limit: int | None) -> Page[AuditRow]:
     where = Where(workflow_id=query.workflow, action=query.action, outcome=query.outcome, bulk_id=query.bulk_id)
-    if query.by is not None:  # the note names the other operators of a rewind
-        parts = "'; ' || note || ';'"
-        is_named = f"bulk_id != '' AND replace(replace({parts}, ?, ''), ?, '') != {parts}"
-        where.add(
-            f"(t.by = ? OR ({is_named}))",
-            query.by,
-            f"; {CONFIRMED_BY_NOTE} {query.by};",
-            f"; {STARTED_BY_NOTE} {query.by};",
-        )
+    if query.by is not None:
+        is_other_operator = f"? IN (started_by, confirmed_by) OR ({OLDER_NOTE_NAMES_OPERATOR})"
+        condition = f"(t.by = ? OR (bulk_id != '' AND ({is_other_operator})))"
+        where.add(condition, query.by, query.by, query.by, query.by)
     if query.since_ms is not None:
         where.add("sort >= ?", sort_key(query.since_ms))
     if query.until_ms is not None:

@@ -240,7 +240,7 @@ class LedgerWriter:
         db.many(_MOVE_EVENT, moves)
         db.lock(SHARED_ROWS)
         db.execute("DELETE FROM terms WHERE sort IN (SELECT sort FROM runs WHERE workflow_id = ?)", workflow_id)
-        for table in ("runs", "summaries", "steps", *EFFECT_TABLES):
+        for table in ("runs", "paused_runs", "summaries", "steps", *EFFECT_TABLES):
             db.execute(f"DELETE FROM {table} WHERE workflow_id = ?", workflow_id)  # noqa: S608
         self._replay(workflow_id, loaded.partition)
 

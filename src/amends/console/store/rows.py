@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from amends.console.views.causes import Cause
@@ -16,6 +16,8 @@ from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.undo_checks import UndoCheck
 
 T = TypeVar("T")
+_NOT_IN_JSON = {"exclude": True}
+"""Marks a field that only the pages use. Pydantic omits it from the API, and `as_json` from the CLI's output."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,7 @@ class WorkflowRow:
     release: str = ""
     is_vacant: bool = False  # it waits for an agent to resume it
     is_superseded: bool = False  # a newer run has the same id
+    is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,6 +293,7 @@ class CaseMember:
     amounts: CaseAmounts
     calls: tuple[CaseCall, ...]  # the few that matter most
     calls_omitted: int
+    is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
 
 
 @dataclass(frozen=True, slots=True)

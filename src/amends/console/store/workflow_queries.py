@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from amends.console.store.database import Reader, sort_key
+from amends.console.store.database.schema import IS_PAUSED
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
 from amends.console.store.lost_effects import list_lost_effects_of_run
@@ -221,6 +222,7 @@ def list_names(db: Reader, kind: str) -> list[str]:
 def _build_row(db: Reader, row: Any) -> WorkflowRow:
     sort, workflow_id, run, phase, agent, tenant, started_at_ms, updated_at_ms, steps, tools, reason = row
     own = "WHERE workflow_id = ? AND run = ?"
+    is_vacant, is_paused = db.all(f"SELECT is_vacant, {IS_PAUSED} FROM runs WHERE sort = ?", sort)[0]
     return WorkflowRow(
         *(workflow_id, run, Phase(phase), agent, tenant, started_at_ms, updated_at_ms, steps),
         tools=tuple(json.loads(tools)),
@@ -228,7 +230,8 @@ def _build_row(db: Reader, row: Any) -> WorkflowRow:
         release=db.one(_RELEASE, sort) or "",
         incidents_open=db.one(f"SELECT count(*) FROM incidents {own} AND +is_open", workflow_id, run),
         at_risk=sum_amounts(db.each(_CALLS_AT_RISK, workflow_id, run)),
-        is_vacant=bool(db.one("SELECT is_vacant FROM runs WHERE sort = ?", sort)),
+        is_vacant=bool(is_vacant),
+        is_paused=bool(is_paused),
         is_superseded=db.one(_NEWER_RUN, workflow_id, run, Phase.NONE.value) is not None,
     )
 

@@ -313,7 +313,7 @@ class Writer:
         )
         for workflow_id, _, _ in runs:
             self._ledger.forget(workflow_id)
-        for table in ("events", "summaries", "steps", "runs"):
+        for table in ("events", "summaries", "steps", "paused_runs", "runs"):
             self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", [row[:2] for row in runs])
         self._db.many("DELETE FROM terms WHERE sort = ?", [row[2:] for row in runs])
         self._db.lock(SHARED_ROWS)

@@ -7,7 +7,7 @@ import pytest
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, MemberState, Outcome, Target
 from amends.producers import workflow
 from amends.schemas.facts import Decision
-from amends.schemas.rules.incident_decisions import ACCEPTED_RISK
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, ACCEPTED_RISK_KINDS
 
 
 def on(incident, action, **more):
@@ -43,6 +43,7 @@ def test_a_retry_after_a_lost_answer_needs_the_risk_accepted_and_records_it(benc
     assert bench.service().perform(replace(request, accept_risk=True), "ann").outcome is Outcome.WRITTEN
     (decision,) = bench.decisions()
     assert "may have taken effect" in decision.attributes[ACCEPTED_RISK]
+    assert decision.attributes[ACCEPTED_RISK_KINDS] == "undone_twice"
 
 
 def test_accepting_a_risk_that_does_not_exist_records_none(bench):

@@ -12,7 +12,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.second_person import require_person
 from amends.schemas.commands import Incident
-from amends.schemas.rules.incident_decisions import ACCEPTED_RISK
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, ACCEPTED_RISK_KINDS
 
 TEXT_CHARACTERS_MAX = 10_000
 RISK_CHARACTERS_MAX = 1_000
@@ -62,6 +62,9 @@ def _complete(plan: Plan, request: ActionRequest, incident: Incident | None, con
     if not plan.consequence and incident is not None:
         plan = replace(plan, consequence=describe_consequence(request.action, incident))
     if plan.risk and request.accept_risk:
-        accepted = {ACCEPTED_RISK: plan.risk[:RISK_CHARACTERS_MAX]}
+        accepted = {
+            ACCEPTED_RISK: plan.risk[:RISK_CHARACTERS_MAX],
+            ACCEPTED_RISK_KINDS: ",".join(sorted(plan.risk_kinds)),
+        }
         plan = replace(plan, events=tuple(replace(e, attributes={**e.attributes, **accepted}) for e in plan.events))
     return require_person(plan, context)

@@ -26,7 +26,7 @@ from amends.console.decisions.planning.child_workflows import require_finished_c
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, RivalTest, find_rival, lost_to
-from amends.console.decisions.planning.retry_risk import find_retry_risk
+from amends.console.decisions.planning.retry_risk import Risk, find_retry_risk
 from amends.console.decisions.planning.second_person import require_other_than_requester
 from amends.processors.steps.operator_decisions import can_be_run
 from amends.processors.transitions import two_person_rule
@@ -89,9 +89,11 @@ def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: 
         require_finished_child(incident, context)
     if (decision in EVIDENCE and incident.kind == "unknown") or incident.kind == "window_closing":
         events = [_only_if_open(event, incident) for event in events]
-    risk = find_retry_risk(incident, context) if decision in (Decision.RETRY, Decision.EDIT_ARGS) else ""
+    risk = find_retry_risk(incident, context) if decision in (Decision.RETRY, Decision.EDIT_ARGS) else Risk()
     run = incident.workflow_id, incident.workflow_offset
-    return Plan(tuple(events), "", _is_rival(incident), *run, incident, incident.version, risk)
+    return Plan(
+        tuple(events), "", _is_rival(incident), *run, incident, incident.version, risk.text, risk_kinds=risk.kinds
+    )
 
 
 def plan_redrive(request: ActionRequest, context: Context) -> Plan:

@@ -49,6 +49,7 @@ class Plan:
     version: int | None = None
     risk: str = ""
     warning: str = ""
+    risk_kinds: frozenset[str] = frozenset()  # `retry_risk.py` defines them
 
 
 def find_rival(decisions: Iterable[RecordedDecision], is_rival: RivalTest, now_ms: int) -> RecordedDecision | None:

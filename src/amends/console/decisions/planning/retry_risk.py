@@ -13,6 +13,8 @@ waiting decision instead of confirming it.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from amends.console.decisions.planning.child_workflows import find_deciding_ancestor
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RunHistory
@@ -26,17 +28,27 @@ from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 KEY_MARGIN_MS = 60_000
 """How long a key must still be remembered. A retry that reaches the ledger after the key expires is sent anyway."""
 
-# The ledger stores an accepted risk only as text, in which the audit trail looks for these phrases. Never reword them.
+# The kinds of risk, as the ledger stores them.
+HELD_BACK = "held_back"
+UNDONE_TWICE = "undone_twice"
+
+# Consoles up to 0.5.0 look for these phrases instead of the kinds.
 HELD_BACK_PHRASE = "held this undo back"
 TWICE_PHRASE = "undo the call twice"
 
-_TWICE = f"so a retry could {TWICE_PHRASE}. Check the service first."
+
+@dataclass(frozen=True, slots=True)
+class Risk:
+    """A warning for the operator, and the kinds of harm that it names. Both are empty if a retry is safe."""
+
+    text: str = ""
+    kinds: frozenset[str] = frozenset()
 
 
-def find_retry_risk(incident: Incident, context: Context) -> str:
-    """Return why a retry could do harm, or "" if it is safe."""
+def find_retry_risk(incident: Incident, context: Context) -> Risk:
+    """Return how a retry could do harm."""
     if incident.kind in (BREAKER_OPEN, "child_waits"):
-        return ""
+        return Risk()
     history = context.history_of(incident)
     now_ms = context.now_ms
     workflow = history.workflow
@@ -44,18 +56,20 @@ def find_retry_risk(incident: Incident, context: Context) -> str:
     stored = history.find_open(incident)
     contract = workflow.contract_of(step) if workflow is not None and step is not None else None
     if workflow is None or step is None or step.undo is None or stored is None or contract is None:
-        return f"The ledger no longer shows whether an earlier attempt took effect, {_TWICE}"
+        return _warn_of_repeat("The ledger no longer shows whether an earlier attempt took effect")
     undo = step.undo
     if workflow.header.unread:
-        return f"An unreadable record of this workflow may report that the undo succeeded, {_TWICE}"
+        return _warn_of_repeat("An unreadable record of this workflow may report that the undo succeeded")
     if ancestor := find_deciding_ancestor(workflow.header, context):
-        return f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand, {_TWICE}"
+        return _warn_of_repeat(
+            f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand"
+        )
     if incident.kind == UNDO_FAILED and undo.is_held_back:
-        return f"amends {HELD_BACK_PHRASE}: {stored.reason}. A retry runs it anyway."
+        return Risk(f"amends {HELD_BACK_PHRASE}: {stored.reason}. A retry runs it anyway.", frozenset({HELD_BACK}))
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
     if not (undo.doubt or is_untracked):
-        return ""
-    return _why_repeat_is_unsafe(contract, _first_sent_at_ms(step.step_id, undo, history) or now_ms, now_ms)
+        return Risk()
+    return _find_repeat_risk(contract, _first_sent_at_ms(step.step_id, undo, history) or now_ms, now_ms)
 
 
 def _first_sent_at_ms(step_id: str, undo: Undo, history: RunHistory) -> int | None:
@@ -75,10 +89,16 @@ def _first_sent_at_ms(step_id: str, undo: Undo, history: RunHistory) -> int | No
     return None
 
 
-def _why_repeat_is_unsafe(contract: Contract, first_at_ms: int, now_ms: int) -> str:
+def _find_repeat_risk(contract: Contract, first_at_ms: int, now_ms: int) -> Risk:
     terms = contract.undo
     if terms is None or can_be_tried_again(terms, contract, first_at_ms, now_ms + KEY_MARGIN_MS):
-        return ""
+        return Risk()
     if terms.idempotency is Idempotency.KEY:
-        return f"An earlier attempt may have taken effect and its idempotency key has expired or is about to, {_TWICE}"
-    return f"An earlier attempt may have taken effect and the service cannot recognise a repeat, {_TWICE}"
+        return _warn_of_repeat(
+            "An earlier attempt may have taken effect and its idempotency key has expired or is about to"
+        )
+    return _warn_of_repeat("An earlier attempt may have taken effect and the service cannot recognise a repeat")
+
+
+def _warn_of_repeat(why: str) -> Risk:
+    return Risk(f"{why}, so a retry could {TWICE_PHRASE}. Check the service first.", frozenset({UNDONE_TWICE}))

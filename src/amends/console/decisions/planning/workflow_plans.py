@@ -153,7 +153,7 @@ def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
         named = {(undo.step_id, undo.version) for undo in rival.shown} if isinstance(rival, Resolution) else set()
         return isinstance(rival, Resolution) and not versions.isdisjoint(named or {(rival.step_id, rival.version)})
 
-    risks = ((each.tool_name, find_retry_risk(each, context)) for each in shown)
+    risks = [(each.tool_name, find_retry_risk(each, context)) for each in shown]
     children = sum(each.kind == CHILD_WAITS for each in shown)
     undos = len(shown) - children
     runs = f"Runs {format_count(undos, 'abandoned undo')} of this workflow again." if undos else ""
@@ -166,7 +166,8 @@ def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
         shown[0].workflow_offset,
         shown[0],
         version,
-        " ".join(dict.fromkeys(f"{tool}: {risk}" for tool, risk in risks if risk)),
+        " ".join(dict.fromkeys(f"{tool}: {risk.text}" for tool, risk in risks if risk.text)),
+        risk_kinds=frozenset(kind for _, risk in risks for kind in risk.kinds),
     )
 
 

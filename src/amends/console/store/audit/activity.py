@@ -5,6 +5,8 @@ Such an entry has the form of a decision in a partition that no ledger has, so e
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from amends.console.decisions.model import Activity
 from amends.console.store.audit.entries import ACTIVITY_PARTITION, NAME_MAX, SETTLED, DecisionEntry
 from amends.console.store.audit.tables import store_decision
@@ -24,4 +26,4 @@ def store_activity(
     outcome = IGNORED if action is Activity.REFUSED_LOGIN else APPLIED
     place = identity, ACTIVITY_PARTITION, int(identity[:12], 16), at_ms
     entry = DecisionEntry(*place, by, action.value, "", -1, "", "", "", outcome, note, "", "", "", "", bulk_id, SETTLED)
-    store_decision(db, entry, reason="")
+    store_decision(db, replace(entry, has_facts=True), reason="")

@@ -5,14 +5,14 @@ Add fields only with a default, because the topic outlasts many releases.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from decimal import Decimal
 from enum import StrEnum
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from amends.console.decisions.planning.retry_risk import HELD_BACK_PHRASE, TWICE_PHRASE
+from amends.console.decisions.planning.retry_risk import HELD_BACK, UNDONE_TWICE
 from amends.console.views.money import Money
 
 _AMOUNT = r"[0-9]{1,40}(\.[0-9]{1,18})?"
@@ -27,7 +27,10 @@ Span = tuple[Time, Time]
 ACTIVITY_PARTITION = 2**16 - 1
 """The partition of the entries that come from no ledger event. See `activity.py`."""
 UNPLACED, UNSIGNED, JUDGED, SETTLED = range(4)
-"""The versions of a decision. `UNPLACED` means that the ledger no longer held the start of its workflow."""
+"""The versions of a decision. `UNPLACED` means that the ledger no longer held the start of its workflow.
+
+A processor's verdict on the signature adds `SETTLED` to the version. See `verdicts.py`.
+"""
 
 _FORCED = "The undo was forced, although it could overwrite or remove other work."
 _HELD_BACK = "amends held this undo back, and the retry ran it anyway."
@@ -57,6 +60,12 @@ class DecisionEntry(Struct, frozen=True, tag="decision"):
     amounts: Annotated[str, Meta(pattern=rf"\A({_AMOUNT} {_CURRENCY},)*\Z")] | None  # None until they are added up
     bulk_id: Name
     version: Number
+    has_facts: bool = False  # Releases up to 0.5.0 wrote none of the following fields. See `older_entries.py`.
+    risk_summary: Name = ""  # replaces the whole warning in the topic, and in the database once the text has expired
+    was_deferred: bool = False  # it had to wait for a running attempt of the undo
+    lasting_note: Name = ""  # the part of the note that remains true if a processor rejects the signature
+    started_by: Name | None = None  # the other operators of a rewind
+    confirmed_by: Name | None = None
 
 
 class Result(StrEnum):
@@ -98,14 +107,14 @@ ITEMIZED = "+"
 """Appended to the identity of a lost child, this names the entry which says that all its calls have their own."""
 
 
-def summarize_risk(action: str, warning: str) -> str:
+def summarize_risk(action: str, warning: str, kinds: Collection[str]) -> str:
     """Return a fixed text for an accepted warning, because the warning itself may quote errors and values."""
     if not warning:
         return ""
     known = [
         (_FORCED, action == "undo_anyway"),
-        (_HELD_BACK, HELD_BACK_PHRASE in warning),
-        (_TWICE, TWICE_PHRASE in warning),
+        (_HELD_BACK, HELD_BACK in kinds),
+        (_TWICE, UNDONE_TWICE in kinds),
     ]
     return " ".join(text for text, applies in known if applies) or _OTHER
 

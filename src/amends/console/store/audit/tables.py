@@ -11,14 +11,8 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import astuple, replace
 
-from amends.console.store.audit.entries import (
-    ACTIVITY_PARTITION,
-    SETTLED,
-    DecisionEntry,
-    Result,
-    ResultEntry,
-    summarize_risk,
-)
+from amends.console.store.audit.entries import ACTIVITY_PARTITION, JUDGED, SETTLED, DecisionEntry, Result, ResultEntry
+from amends.console.store.audit.older_entries import with_older_facts
 from amends.console.store.audit.results import Settlement
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction, replacing, sort_key
 from amends.console.store.runs.parent_links import NEAREST_AGENT, match_run
@@ -28,9 +22,10 @@ WAITS_FOR_ATTEMPT = "it waits for the running attempt of the undo, whose success
 WITHOUT_AGENT = "child != '' AND at_ms <= ?"
 _DECISION = (
     "identity, part, offset, at_ms, by, action, workflow_id, run, step_id, tool, lane, outcome, note, key_id, "
-    "incident_id, accepted_risk, amounts, bulk_id, version"
+    "incident_id, accepted_risk, amounts, bulk_id, version, has_facts, risk_summary, was_deferred, lasting_note, "
+    "started_by, confirmed_by"
 )
-_INSERT_DECISION = f"INSERT INTO audit ({_DECISION}, sort, reason, has_text, is_published) VALUES ({'?, ' * 22}?)"
+_INSERT_DECISION = f"INSERT INTO audit ({_DECISION}, sort, reason, has_text, is_published) VALUES ({'?, ' * 28}?)"
 _RESULT = "version, at_ms, result, tenant, agent, tool, amount, currency, took_ms, shared_effect, kept_by, child"
 
 
@@ -56,6 +51,17 @@ def store_decision(db: Transaction, entry: DecisionEntry, reason: str | None = N
             reason = known_reason
         db.execute(f"DELETE FROM audit {same[0]}", *same[1:])
     db.execute(_INSERT_DECISION, *astuple(entry), sort, reason or "", reason is not None, is_published)
+
+
+def list_decisions(db: Reader, condition: str, *parameters: object) -> list[DecisionEntry]:
+    """Return the decisions `t` that meet a condition, which may end with an order and a limit."""
+    rows = db.all(f"SELECT {_DECISION} FROM audit t WHERE {condition}", *parameters)
+    return [with_older_facts(_with_booleans(DecisionEntry(*row))) for row in rows]
+
+
+def _with_booleans(entry: DecisionEntry) -> DecisionEntry:
+    """Convert SQLite's 0 and 1, which the readers of the topic would reject."""
+    return replace(entry, has_facts=bool(entry.has_facts), was_deferred=bool(entry.was_deferred))
 
 
 def correct_decision(db: Transaction, partition: int, offset: int, outcome: str, note: str) -> None:
@@ -87,15 +93,17 @@ def inherit_agents(db: Transaction, until_ms: int) -> None:
 def store_settlements(db: Transaction, settlements: Sequence[Settlement]) -> None:
     """Give their outcome to the decisions that have waited for an attempt of an undo."""
     for *step, applied in settlements:
-        sql = "SELECT part, offset, action FROM audit WHERE workflow_id = ? AND run = ? AND step_id = ? AND note = ?"
-        for partition, offset, action in db.all(sql, *step, WAITS_FOR_ATTEMPT):
+        unsettled = list_decisions(db, "workflow_id = ? AND run = ? AND step_id = ? AND version = ?", *step, JUDGED)
+        for entry in unsettled:
+            if not entry.was_deferred:
+                continue
             why = "a later decision replaced it" if applied else "the running attempt ended the undo first"
             db.lock(SHARED_ROWS)
             db.execute(
                 f"UPDATE audit SET outcome = ?, note = ?, version = {SETTLED}, is_published = FALSE "
                 "WHERE workflow_id = ? AND part = ? AND offset = ?",
-                *((APPLIED, "") if action == applied else (IGNORED, why)),
-                *(step[0], partition, offset),
+                *((APPLIED, "") if entry.action == applied else (IGNORED, why)),
+                *(entry.workflow_id, entry.partition, entry.offset),
             )
 
 
@@ -104,11 +112,10 @@ def list_unpublished(db: Reader, until_ms: int, limit: int) -> list[DecisionEntr
     due = "NOT is_published AND at_ms <= ? ORDER BY at_ms LIMIT ?"
     # No ledger event completes the start of a rewind, and a new console needs it, so it does not wait.
     is_ready = f"at_ms <= ? OR part = {ACTIVITY_PARTITION} AND bulk_id != ''"
-    sql = f"SELECT {_DECISION} FROM audit WHERE NOT is_published AND ({is_ready}) ORDER BY at_ms LIMIT ?"
-    decisions = (DecisionEntry(*row) for row in db.all(sql, until_ms, limit))
+    decisions = list_decisions(db, f"NOT is_published AND ({is_ready}) ORDER BY at_ms LIMIT ?", until_ms, limit)
     results = db.all(f"SELECT identity, {_RESULT} FROM results WHERE child = '' AND {due}", until_ms, limit)
     return [
-        *(replace(each, accepted_risk=summarize_risk(each.action, each.accepted_risk)) for each in decisions),
+        *(replace(each, accepted_risk=each.risk_summary) for each in decisions),
         *(replace(ResultEntry(*row), result=Result(row[3])) for row in results),
     ]
 
@@ -128,10 +135,10 @@ def mark_all_unpublished(db: Transaction) -> None:
 
 def expire_texts(db: Transaction, condition: str, *parameters: object) -> int:
     """Remove the free text of the decisions `t` that meet a condition, and return how many had some."""
-    rows = db.all(f"SELECT action, accepted_risk, sort FROM audit t WHERE has_text AND {condition}", *parameters)
-    sql = "UPDATE audit SET has_text = FALSE, reason = '', accepted_risk = ? WHERE sort = ?"
-    db.many(sql, [(summarize_risk(action, warning), sort) for action, warning, sort in rows])
-    return len(rows)
+    entries = list_decisions(db, f"has_text AND {condition}", *parameters)
+    sql = "UPDATE audit SET has_text = FALSE, reason = '', accepted_risk = ? WHERE identity = ?"
+    db.many(sql, [(each.risk_summary, each.identity) for each in entries])
+    return len(entries)
 
 
 def delete_entries(db: Transaction, before_ms: int) -> int:

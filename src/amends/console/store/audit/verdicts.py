@@ -4,6 +4,9 @@ Their trust file can differ from the console's, as after `amends keys init`, and
 report every decision that they ignore in an `unverified_decision` incident. So a decision that such an incident lists
 is `rejected`, and one that a processor has passed without reporting it is `applied`. Until one of these is known, which
 may be never, a decision whose signature the console does not accept stays `unverified`.
+
+Only such a correction raises a decision's version above `SETTLED`. With that version, `applied` therefore means that a
+processor accepted a signature which the console did not, and `unverified` that a processor later contradicted this.
 """
 
 from __future__ import annotations
@@ -11,26 +14,19 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 
-from amends.console.store.audit.tables import correct_decision
+from amends.console.store.audit.entries import SETTLED, DecisionEntry
+from amends.console.store.audit.tables import correct_decision, list_decisions
 from amends.console.store.audit.trail import Trail
 from amends.console.store.database import Reader
 from amends.console.store.store import Store
-from amends.console.views.decision_outcomes import (
-    APPLIED,
-    CANNOT_TELL,
-    CONFIRMED_BY_NOTE,
-    CONFIRMS_NOTE,
-    REJECTED,
-    STARTED_BY_NOTE,
-    UNVERIFIED,
-)
+from amends.console.views.decision_outcomes import APPLIED, REJECTED, UNVERIFIED
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.rules.incident_decisions import IGNORED_RANGES, UNVERIFIED_DECISION
 from amends.schemas.rules.lookups import Skips, parse_skips
 from amends.schemas.serialization.codec import decode_as
 
 IGNORED_NOTE = "the processor ignored it, because its trust file does not accept the signature or there is none"
-# Stored rows are recognised by this note, so rewording it needs a migration.
+# Consoles up to 0.5.0 recognise a corrected decision by the next two notes.
 ACCEPTED_NOTE = "the processor accepted it, but the console's trust file does not accept the signature or there is none"
 CONTRADICTED_NOTE = (
     "the console cannot tell whether it took effect: a processor seemed to accept it, but later reported it as "
@@ -64,34 +60,32 @@ def correct_verdicts(store: Store, trail: Trail, now_ms: int, ledger_retention_m
 
 def list_refused_keys(db: Reader) -> set[str]:
     """Return the keys of the decisions whose signature the console, or a processor, has not accepted."""
-    sql = "SELECT DISTINCT key_id FROM audit WHERE has_text AND (outcome IN (?, ?) OR note = ?)"
-    return {key_id for (key_id,) in db.all(sql, REJECTED, UNVERIFIED, ACCEPTED_NOTE)}
+    sql = "SELECT DISTINCT key_id FROM audit WHERE has_text AND (outcome IN (?, ?) OR version > ?)"
+    return {key_id for (key_id,) in db.all(sql, REJECTED, UNVERIFIED, SETTLED)}
 
 
 def _find_ignored(db: Reader, incidents: Sequence[Incident]) -> list[Correction]:
-    sql = (
-        "SELECT offset, outcome, note FROM audit WHERE part = ? AND offset BETWEEN ? AND ? AND has_text "
-        "AND outcome != ? AND note != ? LIMIT ?"
+    condition = (
+        "part = ? AND offset BETWEEN ? AND ? AND has_text AND outcome != ? "
+        "AND NOT (outcome = ? AND version > ?) LIMIT ?"
     )
-    conditions = REJECTED, CONTRADICTED_NOTE, CORRECTED_AT_ONCE
+    parameters = REJECTED, UNVERIFIED, SETTLED, CORRECTED_AT_ONCE
     return [
-        (each.partition, offset, *_judge_ignored(outcome, note))
+        (entry.partition, entry.offset, *_judge_ignored(entry))
         for each in incidents
         for offsets in _list_ranges(each)
-        for offset, outcome, note in db.all(sql, each.partition, *offsets, *conditions)
+        for entry in list_decisions(db, condition, each.partition, *offsets, *parameters)
     ]
 
 
-def _judge_ignored(outcome: str, note: str) -> tuple[str, str]:
+def _judge_ignored(entry: DecisionEntry) -> tuple[str, str]:
     """Return the new outcome and note of a decision that a processor has reported as ignored."""
-    if note == ACCEPTED_NOTE:
+    was_accepted = entry.outcome == APPLIED and entry.version > SETTLED
+    if was_accepted:
         return UNVERIFIED, CONTRADICTED_NOTE
-    if outcome == UNVERIFIED:
-        return REJECTED, note.removesuffix(CANNOT_TELL)
-    operators = (
-        part for part in note.split("; ") if part.startswith((STARTED_BY_NOTE, CONFIRMED_BY_NOTE, CONFIRMS_NOTE))
-    )
-    return REJECTED, "; ".join((IGNORED_NOTE, *operators))
+    if entry.outcome == UNVERIFIED:
+        return REJECTED, entry.lasting_note
+    return REJECTED, "; ".join(filter(None, (IGNORED_NOTE, entry.lasting_note)))
 
 
 def _find_accepted(
@@ -101,12 +95,12 @@ def _find_accepted(
     reports = [(incident, _list_ranges(incident)) for incident in incidents]
     find_position = functools.cache(functools.partial(_find_position, db))
     sql = (
-        "SELECT part, offset, at_ms, incident_id FROM audit WHERE has_text AND outcome = ? AND note != ? "
+        "SELECT part, offset, at_ms, incident_id FROM audit WHERE has_text AND outcome = ? AND version <= ? "
         "AND at_ms BETWEEN ? AND ?"
     )
     return [
         (partition, offset, APPLIED, ACCEPTED_NOTE)
-        for partition, offset, at_ms, name in db.all(sql, UNVERIFIED, CONTRADICTED_NOTE, *period)
+        for partition, offset, at_ms, name in db.all(sql, UNVERIFIED, SETTLED, *period)
         if not any(
             each.partition == partition and _may_include(each, ranges, offset, at_ms) for each, ranges in reports
         )

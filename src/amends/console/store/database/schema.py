@@ -74,6 +74,14 @@ _INHERITED_AGENTS = """
 ALTER TABLE results ADD COLUMN child TEXT DEFAULT '';
 CREATE INDEX results_of_children ON results (at_ms) WHERE child != ''
 """
+_AUDIT_FACTS = """
+ALTER TABLE audit ADD COLUMN has_facts BOOL DEFAULT FALSE;
+ALTER TABLE audit ADD COLUMN risk_summary TEXT DEFAULT '';
+ALTER TABLE audit ADD COLUMN was_deferred BOOL DEFAULT FALSE;
+ALTER TABLE audit ADD COLUMN lasting_note TEXT DEFAULT '';
+ALTER TABLE audit ADD COLUMN started_by TEXT;
+ALTER TABLE audit ADD COLUMN confirmed_by TEXT
+"""
 _OLD_AUDIT = """
 UPDATE audit SET version = 1, outcome = 'unverified',
     note = note || ', and the console cannot tell whether the processor ignored it' WHERE outcome = 'rejected';
@@ -81,6 +89,18 @@ UPDATE audit SET version = 0 WHERE note = 'the ledger holds no such workflow run
 INSERT INTO meta VALUES ('results after', '00')
 """
 _OLD_LINKS = "INSERT INTO meta VALUES ('links after', '00')"  # for `runs/old_links.py`
+
+# A run is paused while its `last_offset` is the one here. This is not a column of `runs`, because a 0.5.0 console that
+# still runs on the same PostgreSQL database writes whole rows to that table.
+_PAUSED_RUNS = "CREATE TABLE paused_runs (workflow_id TEXT, run INT, last_offset INT, PRIMARY KEY (workflow_id, run))"
+_OLD_PAUSES = """
+INSERT INTO paused_runs SELECT workflow_id, run, last_offset FROM runs
+    WHERE phase = 'RUNNING' AND substr(reason, 1, 8) = 'paused: '
+"""
+IS_PAUSED = (
+    "EXISTS (SELECT 1 FROM paused_runs p "
+    "WHERE p.workflow_id = runs.workflow_id AND p.run = runs.run AND p.last_offset = runs.last_offset)"
+)
 
 # A rebuild would lose what Kafka has compacted away, such as the history of incidents, so older databases are migrated.
 # Before version 4, a skipped ledger record left no note (`writer.skipped_note`), so any of them may have been skipped.
@@ -99,7 +119,7 @@ MIGRATIONS = {
     5: _FOOTPRINTS,
     6: f"{_LASTING_AUDIT}; {_OLD_AUDIT}; {_OLD_LINKS}",
     7: _INHERITED_AGENTS,
-    8: _RESTORES,
+    8: f"{_RESTORES}; {_AUDIT_FACTS}; {_PAUSED_RUNS}; {_OLD_PAUSES}",
 }
 """The statements that bring a database from a version to the next. Versions before 4 existed only for SQLite."""
 
@@ -174,7 +194,9 @@ CREATE INDEX audit_by_position ON audit (part, offset);
 {_SUMMARIES};
 {_FOOTPRINTS};
 {_LASTING_AUDIT};
-{_INHERITED_AGENTS}
+{_INHERITED_AGENTS};
+{_AUDIT_FACTS};
+{_PAUSED_RUNS}
 """
 TABLES: tuple[str, ...] = tuple(re.findall(r"CREATE TABLE (\w+)", SCHEMA))
 

@@ -10,6 +10,7 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from amends.console.store.database import Reader
+from amends.console.store.database.schema import IS_PAUSED
 from amends.console.store.incident_queries import NEEDS_ATTENTION, read_incident_row
 from amends.console.store.rows import Case, CaseAmounts, CaseCall, CaseMember, RunName
 from amends.console.store.runs.footprints import RunReader
@@ -26,7 +27,7 @@ CALLS_LISTED = 3
 INCIDENTS_MAX = 50
 CACHED_MAX = 50_000
 """How many runs and calls are remembered."""
-_RUNS = "SELECT workflow_id, run, last_offset, started_at_ms, phase, reason, is_vacant FROM runs"
+_RUNS = f"SELECT workflow_id, run, last_offset, started_at_ms, phase, reason, is_vacant, {IS_PAUSED} FROM runs"
 _STATES = ("at_risk", "lost", "in_effect", "undone")  # what an operator most needs to see comes first
 
 
@@ -38,6 +39,7 @@ class _Run(NamedTuple):
     phase: str
     reason: str
     is_vacant: bool
+    is_paused: bool
 
     @property
     def id(self) -> RunId:
@@ -159,7 +161,8 @@ def _classify(call: Call) -> str:
 def _build_member(run: _Run, depth: int, incidents_open: int, calls: Sequence[CaseCall]) -> CaseMember:
     first = tuple(sorted(calls, key=lambda call: _STATES.index(call.state))[:CALLS_LISTED])
     state = Phase(run.phase), run.reason, bool(run.is_vacant), incidents_open
-    return CaseMember(run.workflow_id, run.offset, depth, *state, _add_amounts(calls), first, len(calls) - len(first))
+    listed = _add_amounts(calls), first, len(calls) - len(first)
+    return CaseMember(run.workflow_id, run.offset, depth, *state, *listed, is_paused=bool(run.is_paused))
 
 
 def _add_amounts(calls: Iterable[CaseCall]) -> CaseAmounts:

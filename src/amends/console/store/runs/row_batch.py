@@ -16,6 +16,7 @@ from amends.console.store.stale_restores import RestoreChanges
 Row = tuple[object, ...]
 _PROGRESS = "last_offset, updated_at_ms, steps, tools, reason"
 _MOVE_RUN = replacing("sort", _PROGRESS)
+_MOVE_PAUSE = replacing("workflow_id, run", "last_offset")
 _REPLACE_RUN = replacing(
     "workflow_id, run", f"sort, phase, is_open, is_vacant, agent, tenant, started_at_ms, {_PROGRESS}"
 )
@@ -34,6 +35,7 @@ class RowBatch:
     new_runs: list[Row] = field(default_factory=list)
     changed_runs: list[Row] = field(default_factory=list)
     moved_runs: list[Row] = field(default_factory=list)  # only their progress has changed, which spares most indexes
+    paused_runs: list[Row] = field(default_factory=list)
     new_terms: list[Row] = field(default_factory=list)  # certainly not stored yet
     terms: list[Row] = field(default_factory=list)
     without_steps: list[tuple[str, int]] = field(default_factory=list)
@@ -54,6 +56,7 @@ class RowBatch:
         db.insert("runs", self.new_runs)
         db.insert("runs", self.changed_runs, _REPLACE_RUN)
         db.insert("runs", self.moved_runs, _MOVE_RUN)
+        db.insert("paused_runs", self.paused_runs, _MOVE_PAUSE)
         db.insert("terms", self.new_terms)
         db.insert("terms", self.terms, "ON CONFLICT DO NOTHING")
         db.many(f"DELETE FROM steps {_OF_RUN}", self.without_steps)  # noqa: S608

@@ -22,7 +22,7 @@ from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
 from amends.console.views.run_detail import RESOURCES_MAX
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, truncate_text
+from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, StopKind, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, UndoEvent
@@ -160,6 +160,8 @@ class RunTracker:
         self._state = (state, header.resumptions, releases)
         row = (sort, *position, *state, at_ms, len(workflow.steps), tools, header.latest_reason)
         (rows if was_stored else batch.new_runs).append(row)
+        if header.stop is not None and header.stop.kind is StopKind.PAUSE:
+            batch.paused_runs.append((replay.workflow_id, self.run, offset))
         if self._terms:
             terms = batch.terms if was_stored else batch.new_terms
             terms += [(kind, value, sort) for kind, value in set(self._terms) if value]

@@ -120,7 +120,7 @@ def label_phase(run: WorkflowRow | CaseMember) -> Label:
     """Return the state of a run. The phase RUNNING also covers runs in which no agent is at work."""
     if run.phase is Phase.RUNNING and run.is_vacant:
         return ("Awaiting an agent", "warn")
-    if run.phase is Phase.RUNNING and run.reason.startswith("paused: "):
+    if run.phase is Phase.RUNNING and run.is_paused:
         return ("Paused", "warn")
     return label(PHASES, run.phase)
 
