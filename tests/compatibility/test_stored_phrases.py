@@ -50,6 +50,8 @@ IN_PROCESSOR_STATE = [
     (older_layouts._NOTE_PREFIXES["resend_refusal"], ". The re-send was refused: "),
     (older_layouts._STOP_PREFIXES[StopKind.PAUSE], "paused: "),
     (older_layouts._STOP_PREFIXES[StopKind.INTERRUPTION], "the agent was interrupted by "),
+    (older_layouts._NO_EFFECT, "it did not happen"),
+    (older_layouts._EDIT_REJECTED, "; the other arguments that "),
     (abandoned_steps._NO_EFFECT, "it did not happen"),
     (undo_edits._REFUSED, "; the other arguments that "),
 ]

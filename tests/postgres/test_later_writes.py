@@ -11,7 +11,7 @@ from tests.postgres.databases import column, commit, wait_for_waiters
 
 from amends.producers import workflow
 from amends.schemas.facts import UndoEvent, UndoStatus
-from amends.schemas.later_updates import find_later_update
+from amends.schemas.later_updates import read_warnings, read_warnings_of_0_5
 
 SHOP = """
 create table orders (id int primary key, state text, note text, stock int, updated_at int);
@@ -113,7 +113,7 @@ def test_an_unrelated_write_does_not_stop_the_undo(shop, sandbox, case):
     fail_before(sandbox, shop, own, other)
     assert (sandbox.incidents(), shop.contents()["orders"]) == ([], before["orders"])
     assert len(shop.contents()["labels"]) == 1 + (other == LABEL)
-    assert find_later_update(read_evidence(sandbox)) == ""
+    assert read_warnings_of_0_5(read_evidence(sandbox)).later_update == ""
 
 
 @pytest.mark.parametrize("lost_answers", [0, 1])
@@ -122,7 +122,7 @@ def test_an_update_of_other_columns_is_kept_and_named(shop, sandbox, lost_answer
         sandbox.lose_undo_answer("postgres.transaction")
     fail_before(sandbox, shop, "update orders set state = 'secret'", "update orders set note = 'secret' where id = 2")
     assert shop.run("select state, note from orders where id = 2") == [("open", "secret")]
-    text = find_later_update(read_evidence(sandbox))
+    text = read_warnings_of_0_5(read_evidence(sandbox)).later_update
     assert "updated the row (id = 2) of orders" in text
     assert "secret" not in text
 
@@ -131,7 +131,7 @@ def test_the_result_names_the_updated_rows_of_every_table(shop, sandbox):
     shop.run("insert into orders (id) select generate_series(4, 9)")
     statements = "update orders set {0} = 'a'; update twin set {0} = 'a' where id < 3"
     fail_before(sandbox, shop, statements.format("state"), statements.format("note"))
-    orders, twin = find_later_update(read_evidence(sandbox)).split(", and ")
+    orders, twin = read_warnings_of_0_5(read_evidence(sandbox)).later_update.split(", and ")
     assert re.search(r"of orders and 8 more \((id = \d; ){4}\.\.\.\)$", orders), orders
     assert set(re.findall(r"id = \d|twin and 1 more", twin)) == {"id = 1", "id = 2", "twin and 1 more"}
 
@@ -232,3 +232,31 @@ def test_the_undo_sees_a_transaction_that_began_earlier_and_commits_while_it_wai
         committed.result()
     assert [each.kind for each in sandbox.incidents()] == ["changed_since"]
     assert column(shop, "select state from orders where id = 1") == ["secret"]
+
+
+def read_last_warnings(sandbox):
+    event = [each for each in sandbox.events("own") if isinstance(each, UndoEvent)][-1]
+    return read_warnings(event.evidence if event.error is None else event.error.message, event.attributes)
+
+
+@pytest.mark.parametrize("is_partial", [False, True])
+@pytest.mark.parametrize("is_answer_lost", [False, True])
+def test_a_reworded_warning_reaches_the_ledger(shop, sandbox, monkeypatch, is_answer_lost, is_partial):
+    monkeypatch.setattr("amends.integrations.postgres.undo.results.describe_later_update", "Check {}".format)
+    with sandbox.failing_workflow("own"):
+        commit(shop, "update orders set state = 'secret'")
+        succeed(shop, "update orders set note = 'n' where id = 2", CANCEL)
+    if is_answer_lost:
+        sandbox.lose_undo_answer("postgres.transaction")
+    if is_partial:
+        sandbox.decide(sandbox.incidents()[0], "edit-args", arguments={"skip_conflicts": True})
+    else:
+        sandbox.decide(sandbox.incidents()[0], "undo-anyway")
+    assert read_last_warnings(sandbox).later_update.startswith("Check the row (id = ")
+
+
+def test_an_installation_of_0_5_keeps_a_warning_whose_answer_is_lost(shop, sandbox):
+    shop.run("alter table amends.closed drop warnings")
+    sandbox.lose_undo_answer("postgres.transaction")
+    fail_before(sandbox, shop, CANCEL, "update orders set note = 'n' where id = 1")
+    assert "updated the row (id = 1) of orders" in read_last_warnings(sandbox).later_update

@@ -59,6 +59,7 @@ class Succeeded(Struct, frozen=True):
     external_resource_ids: Mapping[str, str] = field(default_factory=dict)
     origin: Origin = Origin.OWN
     generated_id: str = ""
+    attributes: Mapping[str, str] = field(default_factory=dict)  # an undo's warnings (`later_updates`)
 
 
 class Refused(Struct, frozen=True):
@@ -69,6 +70,7 @@ class Refused(Struct, frozen=True):
     key_refused: bool = False
     retry_after_ms: int = 0
     check: str = ""  # see `InUse`
+    attributes: Mapping[str, str] = field(default_factory=dict)  # an undo's warnings (`later_updates`)
 
 
 class Uncertain(Struct, frozen=True):
@@ -103,6 +105,7 @@ CallAnswer = Succeeded | Refused | Uncertain | NotBegun | NotDeployed | Deferred
 
 class IsUndone(Struct, frozen=True):
     evidence: str = ""
+    attributes: Mapping[str, str] = field(default_factory=dict)  # an undo's warnings (`later_updates`)
 
 
 class IsStillThere(Struct, frozen=True):

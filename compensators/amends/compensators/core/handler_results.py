@@ -51,6 +51,7 @@ from amends.schemas.payload.codec import (
 )
 from amends.schemas.rules.late_requests import HAS_KEY, PROVISIONAL
 from amends.schemas.rules.truncation import whole_ids
+from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
     Absent,
     Accepted,
@@ -140,6 +141,10 @@ def undo_answer(value: object) -> CallAnswer:
     if odd is not None:
         return Uncertain(odd)
     match value:
+        case UndoneWithWarnings():
+            return Succeeded(evidence=_evidence(value.evidence), attributes=value.attributes)
+        case InUseWithWarnings():
+            return Refused(in_use_failure(value.evidence), check=value.check, attributes=value.attributes)
         case Undone(evidence=evidence):
             return Succeeded(evidence=_evidence(evidence))
         case AlreadyUndone(evidence=evidence):
@@ -199,6 +204,8 @@ def verify_answer(value: object) -> VerifyAnswer:
     if odd is not None:
         return Inconclusive(odd)
     match value:
+        case UndoneWithWarnings():
+            return IsUndone(_evidence(value.evidence), value.attributes)
         case Undone(evidence=evidence) | AlreadyUndone(evidence=evidence) | NothingToUndo(evidence=evidence):
             return IsUndone(_evidence(evidence))
         case StillThere(evidence=evidence):

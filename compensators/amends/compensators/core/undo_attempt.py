@@ -31,6 +31,7 @@ the read and the handler is overwritten, unless the handler's own request is con
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from msgspec import Struct
@@ -66,6 +67,7 @@ from amends.compensators.core.ownership import CLOSING
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import CHANGED_SINCE, COVERED_BY, Failure, UndoEvent, UndoStatus
+from amends.schemas.later_updates import LATER_UPDATE, RECOUNT
 from amends.schemas.rules.late_requests import PROVISIONAL, REPORTED_DONE
 from amends.schemas.rules.retries import NO_EFFECT, delay_attributes
 
@@ -100,12 +102,15 @@ class ClaimedAttempt(Struct, frozen=True):
         retryable: bool = True,
         key_refused: bool = False,
         retry_after_ms: int = 0,
+        warnings: Mapping[str, str] | None = None,
     ) -> UndoEvent:
         """Build a ledger event for this attempt."""
         covered_by = self.entry.covered_by if status is UndoStatus.STARTED else ()
         attributes = {COVERED_BY: " ".join(covered_by)} if covered_by else delay_attributes(retry_after_ms)
         if PROVISIONAL in self.command.attributes and status in CLOSING:
             attributes = {**attributes, PROVISIONAL: "true"}
+        if warnings:
+            attributes = {**attributes, **warnings}
         return UndoEvent(
             workflow_id=self.command.workflow_id,
             step_id=self.entry.step_id,
@@ -240,7 +245,9 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
     match result:
         case Succeeded():
             status = UndoStatus.NOTHING_TO_UNDO if result.nothing else UndoStatus.UNDONE
-            return member.event(status, evidence=result.evidence, output_payload=result.output_payload)
+            return member.event(
+                status, evidence=result.evidence, output_payload=result.output_payload, warnings=result.attributes
+            )
         case Refused():
             failed = member.event(
                 UndoStatus.FAILED,
@@ -248,6 +255,7 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
                 retryable=result.retryable,
                 key_refused=result.key_refused,
                 retry_after_ms=result.retry_after_ms,
+                warnings=result.attributes,
             )
             return replace(failed, current_digest=result.check)
         case NotDeployed():  # nothing ran; retry, because a deployment in progress may add the handler
@@ -305,8 +313,11 @@ def _verified(claimed: UndoEvent, answer: VerifyAnswer) -> UndoEvent:
 
     "Still there" gives UNKNOWN and never FAILED, because a retry with the same key would just report success again.
     """
-    if isinstance(answer, IsUndone):
-        return replace(claimed, verified=True, evidence=answer.evidence or claimed.evidence)
+    if isinstance(answer, IsUndone) and answer.evidence in ("", claimed.evidence):
+        return replace(claimed, verified=True)
+    if isinstance(answer, IsUndone):  # warnings refer to the evidence, so they are replaced with it
+        kept = {name: text for name, text in claimed.attributes.items() if name not in (LATER_UPDATE, RECOUNT)}
+        return replace(claimed, verified=True, evidence=answer.evidence, attributes={**kept, **answer.attributes})
     finding = "still there" if isinstance(answer, IsStillThere) else "unknown"
     error = None if isinstance(answer, IsStillThere) else answer.error
     evidence = f"verify says {finding}" + (f": {answer.evidence}" if answer.evidence else "")

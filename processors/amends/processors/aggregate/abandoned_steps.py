@@ -32,7 +32,7 @@ from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, ids_in
 from amends.schemas.rules.late_requests import PROMPT_MS
 
-_NO_EFFECT = "it did not happen"
+_NO_EFFECT = "it did not happen"  # releases up to 0.5.0 read this text during an upgrade
 _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 
 
@@ -90,18 +90,20 @@ def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
 
 def without_report(step: Step, at_ms: int) -> Step:
     """Close the incident of a step that proved to have had no effect."""
-    return without_incident(step, ABANDONED_CALL, at_ms, _NO_EFFECT)
+    closed = without_incident(step, ABANDONED_CALL, at_ms, _NO_EFFECT)
+    return step if closed is step else replace(closed, is_report_withdrawn=True)
 
 
 def reported(step: Step, offset: int, at_ms: int) -> Step:
     """Return a step that is left in place with its incident, unless an operator has already acknowledged that."""
-    if any(each.kind == ABANDONED_CALL and each.closed_by != _NO_EFFECT for each in step.incidents):
+    if not step.is_report_withdrawn and any(each.kind == ABANDONED_CALL for each in step.incidents):
         return step
     is_certain = call_status(step) is PRESENT and step.origin is not Origin.UNCLEAR
     effect = "took effect" if is_certain else "may have taken effect"
     reason = f"the agent got no result from {step.tool_name} and went on without it, but the call {effect}"
     why = step.notes.left_in_place or "the program caught its error and may rely on it"
     reason += f". It was not undone, because {why}"
+    step = replace(step, is_report_withdrawn=False)
     return with_incident(step, ABANDONED_CALL, truncate_text(reason), offset, at_ms)
 
 

@@ -30,6 +30,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
+from amends.schemas.later_updates import NO_WARNINGS
 from amends.schemas.rules.data_flow import UndoTargetIds, id_digest
 
 
@@ -170,6 +171,7 @@ def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int, by: ClosedBy 
         over_offset=span.until,
         by_agent_at_ms=span.by_agent_at_ms,
         evidence=evidence,
+        warnings=NO_WARNINGS,
         closed_by=None if span.state is UndoState.LOSS else by,
         version=undo.version + 1,
     )

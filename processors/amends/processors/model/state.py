@@ -19,6 +19,7 @@ from amends.schemas._record import replace as replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
+from amends.schemas.later_updates import NO_WARNINGS, UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval
 from amends.schemas.rules.lookups import Skips
@@ -166,6 +167,8 @@ class Undo(Record, array_like=True, gc=False):
     recheck_at_ms: int = 0  # when to look for a request that has landed after it closed; 0: never (`undo_rechecks`)
     closed_by: ClosedBy | None = None  # what has last closed it in place of an attempt
     is_held_back: bool = False  # the processor opened its last `undo_failed` for its own reason, not after an attempt
+    warnings: UndoWarnings = NO_WARNINGS  # those in `evidence`, with which they are replaced
+    partial_warnings: UndoWarnings = NO_WARNINGS  # those in `partial`
 
 
 class StoredIncident(Record, array_like=True, gc=False):
@@ -178,6 +181,14 @@ class StoredIncident(Record, array_like=True, gc=False):
     opened_at_ms: int
     closed_at_ms: int | None = None
     closed_by: str = ""  # while it is open, the operator who acknowledged its page
+
+
+class EditRejection(NamedTuple):
+    """Where the rejection of an `edit_args` decision starts in the reason of an incident."""
+
+    kind: str
+    opened_offset: int  # tells the incident from a later one of its kind
+    position: int
 
 
 class Notes(NamedTuple):
@@ -258,6 +269,9 @@ class Step(Record, array_like=True, gc=False):
     loss_accepted_by: str = ""  # an operator who accepted, before its rollback, that this irreversible call remains
     recheck_at_ms: int = 0  # when to probe again although no effect was found; 0: never (`late_findings`)
     reply_at_ms: int = 0  # what a probe finds after this may be the next try of the agent's caller; 0: no reply yet
+    # These two describe incidents, but older releases cannot read a `StoredIncident` with more fields.
+    is_report_withdrawn: bool = False  # its `abandoned_call` incident closed because the call had no effect
+    edit_rejections: tuple[EditRejection, ...] = ()  # for the incidents that were open at the last rejected edit
 
     @property
     def awaits_review(self) -> bool:

@@ -31,7 +31,6 @@ from amends.processors.model.state import (
 )
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
-from amends.schemas.later_updates import WARNING_START, find_later_update, find_recount
 
 _EXISTED = Origin.EXISTED
 
@@ -301,11 +300,11 @@ def find_undo_warnings(step: Step) -> tuple[str, str]:
     its error, before an operator decided on the rest.
     """
     undo = step.undo or BLANK_UNDO
-    error = undo.partial or undo.last_error  # the older layout has no `partial`
-    if undo.state not in CLOSED_UNDO or WARNING_START not in undo.evidence + error:
+    if undo.state not in CLOSED_UNDO:
         return "", ""
-    update = find_later_update(undo.evidence) or find_later_update(error)
-    return update, find_recount(undo.evidence) or find_recount(error)
+    later_update = undo.warnings.later_update or undo.partial_warnings.later_update
+    recount = undo.warnings.recount or undo.partial_warnings.recount
+    return later_update, recount
 
 
 def has_undo_warnings(steps: Iterable[Step]) -> tuple[bool, bool]:

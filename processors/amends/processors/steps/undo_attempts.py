@@ -78,7 +78,7 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
 )
-from amends.schemas.later_updates import find_later_update, find_recount
+from amends.schemas.later_updates import NO_WARNINGS, read_warnings
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 from amends.schemas.rules.late_requests import LANDS_WITHIN_MS, REPORTED_DONE, UNDO_MAY_LAND_LATE
 from amends.schemas.rules.retries import NO_EFFECT, doubled_ms, requested_delay_ms
@@ -291,13 +291,15 @@ def _apply_closing_outcome(
     may_answer_earlier_attempt = undo.doubt and not event.verified
     if may_answer_earlier_attempt and _replays_stored_response(contract):
         since = first_attempt_offset(undo, since)
+    evidence = truncate_text(event.evidence)
     closed = replace(
         undo,
         state=UNDONE if undone else UNDO_NOTHING,
         done_from_attempt=_done_from(undo, event.attempt) if event.generation == undo.generation else NOWHERE,
         covered_before=since,
         over_offset=offset,
-        evidence=truncate_text(event.evidence),
+        evidence=evidence,
+        warnings=read_warnings(evidence, event.attributes) if evidence else NO_WARNINGS,
         closed_by=None,
         pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
@@ -341,8 +343,9 @@ def _apply_failure(
 ) -> Step:
     undo = _count_attempt(replace(undo, last_error=_error_text(event)), contract, at_ms)
     # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
-    if find_later_update(undo.last_error) or find_recount(undo.last_error):
-        undo = replace(undo, partial=undo.last_error)
+    warnings = read_warnings(_stored_message(event), event.attributes)
+    if warnings != NO_WARNINGS:
+        undo = replace(undo, partial=undo.last_error, partial_warnings=warnings)
     if not event.retryable:
         changed = event.error is not None and event.error.type == CHANGED_SINCE
         undo = replace(undo, current_digest=truncate_text(event.current_digest))
@@ -544,6 +547,7 @@ def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
         over_offset=offset,
         version=undo.version + 1,
         evidence=f"decided by {by}",
+        warnings=NO_WARNINGS,
         closed_by=ClosedBy.OPERATOR,
         pending="",
     )
@@ -574,6 +578,12 @@ def retry_backoff_ms(contract: Contract | None, spent: int) -> int:
     if contract is None or contract.undo is None:
         return 0
     return doubled_ms(contract.undo.backoff_ms, spent - 1, contract.undo.backoff_cap_ms)
+
+
+def _stored_message(event: UndoEvent) -> str:
+    """Return as much of a failure's message as `last_error` holds."""
+    text = _error_text(event)
+    return text if event.error is None else text.removeprefix(f"{event.error.type}: ")
 
 
 def _error_text(event: UndoEvent) -> str:

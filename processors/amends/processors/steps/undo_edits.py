@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.model.state import UNDO_DEAD, Step, Undo, replace, truncate_text
+from amends.processors.model.state import UNDO_DEAD, EditRejection, Step, StoredIncident, Undo, replace, truncate_text
 from amends.processors.model.undo_window import CLOSED
 from amends.processors.steps.operator_decisions import matches_version, regrant_undo
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.schemas.rules.incident_decisions import decisions_for, why_invalid_arguments
 
-# Do not reword: `_refused` searches stored incident reasons for this text.
+# Releases up to 0.5.0 search incident reasons for this text during an upgrade.
 _REFUSED: Final = "; the other arguments that "
 
 
@@ -60,10 +60,15 @@ def _began_too_late(undo: Undo, open_kinds: set[str]) -> bool:
 def _refused(step: Step, event: Resolution, why: str) -> Step:
     """Append the rejection to the undo's open incidents, replacing any earlier one, and raise their versions."""
     message = f"{_REFUSED}{truncate_text(event.by)} gave are refused: {why}"
-    incidents = tuple(
-        incident
-        if incident.closed_at_ms is not None or incident.kind == "contradiction"
-        else replace(incident, version=incident.version + 1, reason=incident.reason.partition(_REFUSED)[0] + message)
-        for incident in step.incidents
-    )
-    return replace(step, incidents=incidents)
+    earlier = {(each.kind, each.opened_offset): each.position for each in step.edit_rejections}
+    incidents: list[StoredIncident] = []
+    rejections: list[EditRejection] = []
+    for incident in step.incidents:
+        if incident.closed_at_ms is not None or incident.kind == "contradiction":
+            incidents.append(incident)
+            continue
+        position = earlier.get((incident.kind, incident.opened_offset), len(incident.reason))
+        reason = incident.reason[:position]
+        incidents.append(replace(incident, version=incident.version + 1, reason=reason + message))
+        rejections.append(EditRejection(incident.kind, incident.opened_offset, len(reason)))
+    return replace(step, incidents=tuple(incidents), edit_rejections=tuple(rejections))

@@ -36,6 +36,7 @@ from amends.processors.model.state import (
     Child,
     ClosedBy,
     DataFlow,
+    EditRejection,
     Header,
     HeardCall,
     Notes,
@@ -57,6 +58,7 @@ from amends.processors.store.pending_replay import PendingReplay
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
+from amends.schemas.later_updates import UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
@@ -70,7 +72,8 @@ LAYOUT_OF_0_5 = 4
 """The layout number that is written while `RECORDS_OF` names 0.5.0.
 
 An older release drops the fields of layout 5 that are set meanwhile. Dead letters then lack `Header.tenant`, and
-`Header.pause_kind`, `Undo.closed_by` and `Undo.is_held_back` are read from the texts that go with them.
+`Header.pause_kind`, `Undo.closed_by` and `Undo.is_held_back` are read from the texts that go with them. So are an
+undo's warnings, `Step.is_report_withdrawn` and `Step.edit_rejections`.
 """
 
 LAYOUT_OF_0_4 = 3
@@ -203,6 +206,8 @@ def encode_step(step: Step, layout: int = LAYOUT) -> bytes:
 
 def decode_step(data: bytes) -> Step:
     step = older_layouts.upgrade_step(_read_step(_decode(data)[1:]))
+    if step.incidents:
+        step = older_layouts.upgrade_incidents(step)
     return older_layouts.upgrade_undo(step)
 
 
@@ -324,7 +329,15 @@ _read_step = _row_reader(
     origin=Origin,
     attempts=_rows(lambda name, state, *rest: Attempt(name, AttemptState(state), *rest)),
     undo_arguments=str.encode,
-    undo=_row_reader(Undo, state=UndoState, started=_pairs, overruled=tuple, closed_by=ClosedBy),
+    undo=_row_reader(
+        Undo,
+        state=UndoState,
+        started=_pairs,
+        overruled=tuple,
+        closed_by=ClosedBy,
+        warnings=UndoWarnings._make,
+        partial_warnings=UndoWarnings._make,
+    ),
     incidents=_rows(StoredIncident),
     flow=_flow,
     output_ids=_pairs,
@@ -332,4 +345,5 @@ _read_step = _row_reader(
     child=lambda row: Child(*row),
     amount=lambda row: Money(Decimal(row[0]), row[1]),
     notes=lambda row: Notes(*row),
+    edit_rejections=_rows(EditRejection),
 )

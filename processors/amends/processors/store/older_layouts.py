@@ -20,14 +20,18 @@ from amends.processors.model.state import (
     RUNNING,
     AgentStop,
     ClosedBy,
+    EditRejection,
     Header,
     Step,
     StopKind,
     StoredIncident,
+    Undo,
     replace,
     truncate_text,
 )
 from amends.processors.model.step_queries import find_open_incident
+from amends.schemas.later_updates import NO_WARNINGS, WARNING_START, read_warnings_of_0_5
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.amounts import AMOUNT, CURRENCY, money_attributes, money_of
 
 _DRAFT = 0
@@ -44,6 +48,8 @@ _NOTE_KINDS = {
 }
 """The incident kind for each field of `Notes`. An older release keeps the kinds that it does not know."""
 _NOTE_PREFIXES = {"resend_refusal": ". The re-send was refused: "}
+_NO_EFFECT = "it did not happen"
+_EDIT_REJECTED = "; the other arguments that "
 _SHARD_AGENT = "(status shard)"
 _STOP_PREFIXES = {StopKind.PAUSE: "paused: ", StopKind.INTERRUPTION: "the agent was interrupted by "}
 
@@ -67,13 +73,31 @@ def upgrade_step(step: Step) -> Step:
     )
 
 
-def upgrade_undo(step: Step) -> Step:
-    """Return a stored step with `closed_by` and `is_held_back`, which layouts up to 4 hold only in their texts.
+def upgrade_incidents(step: Step) -> Step:
+    """Return a stored step with `is_report_withdrawn` and `edit_rejections`, which layouts up to 4 hold as text."""
+    rejections: list[EditRejection] = []
+    for incident in step.incidents:
+        is_open = incident.closed_at_ms is None
+        if is_open and _EDIT_REJECTED in incident.reason:
+            position = incident.reason.index(_EDIT_REJECTED)
+            rejections.append(EditRejection(incident.kind, incident.opened_offset, position))
+        if incident.kind == ABANDONED_CALL and incident.closed_by == _NO_EFFECT:
+            step = replace(step, is_report_withdrawn=True)
+    return replace(step, edit_rejections=step.edit_rejections or tuple(rejections))
 
-    A row does not name its layout, so this applies to every undo without `closed_by`.
+
+def upgrade_undo(step: Step) -> Step:
+    """Return a stored step with its undo's warnings, `closed_by` and `is_held_back`.
+
+    Layouts up to 4 hold them only as text. A row does not name its layout, so this applies to any undo that lacks them.
     """
     undo = step.undo
-    if undo is None or undo.closed_by is not None:
+    if undo is None:
+        return step
+    if WARNING_START in undo.evidence + undo.partial + undo.last_error:
+        undo = _upgrade_warnings(undo)
+        step = replace(step, undo=undo)
+    if undo.closed_by is not None:
         return step
     if undo.evidence == f"decided by {undo.pending_by}":
         undo = replace(undo, closed_by=ClosedBy.OPERATOR)
@@ -86,12 +110,19 @@ def upgrade_undo(step: Step) -> Step:
     return step if undo is step.undo else replace(step, undo=undo)
 
 
+def _upgrade_warnings(undo: Undo) -> Undo:
+    if undo.warnings != NO_WARNINGS or undo.partial_warnings != NO_WARNINGS:
+        return undo
+    error = undo.partial or undo.last_error  # layout 2 has no `partial`
+    return replace(undo, warnings=read_warnings_of_0_5(undo.evidence), partial_warnings=read_warnings_of_0_5(error))
+
+
 def downgrade_step(step: Step) -> Step:
     """Return a step with its amount and notes stored as draft incidents, and without what only reports show."""
     if step.undo is not None:
-        step = replace(
-            step, undo=replace(step.undo, partial="", residue="", recheck_at_ms=0, closed_by=None, is_held_back=False)
-        )
+        undo = replace(step.undo, partial="", residue="", recheck_at_ms=0, closed_by=None, is_held_back=False)
+        step = replace(step, undo=replace(undo, warnings=NO_WARNINGS, partial_warnings=NO_WARNINGS))
+    step = replace(step, is_report_withdrawn=False, edit_rejections=())
     # An incident opens instead of the accepted loss. Only a process without `RECORDS_OF` can have set these times.
     step = replace(step, loss_accepted_by="", recheck_at_ms=0, reply_at_ms=0)
     if step.amount is None and step.notes == NO_NOTES:

@@ -47,6 +47,7 @@ from amends.processors.transitions import parent_side
 from amends.schemas.contract import COMPARE, DECLARED, Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Failure
 from amends.schemas.inputs.durations import spell_duration
+from amends.schemas.later_updates import NO_WARNINGS
 
 REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"})
 """Incident kinds that a later event can resolve, by supplying the outcome, the output or the contract."""
@@ -290,11 +291,10 @@ def _is_given_up_unseen(step: Step) -> bool:
 
 def _proven_absent(undo: Undo) -> Undo:
     """Close an undo whose effect proved absent. An earlier effect that was accepted as a loss remains one."""
+    undo = replace(undo, warnings=NO_WARNINGS, closed_by=None, owner="")
     if undo.was_lost:
-        return replace(
-            undo, state=UndoState.LOSS, evidence="what was sent since is proven absent", closed_by=None, owner=""
-        )
-    return replace(undo, state=UndoState.NOTHING, evidence="proven absent", closed_by=None, owner="")
+        return replace(undo, state=UndoState.LOSS, evidence="what was sent since is proven absent")
+    return replace(undo, state=UndoState.NOTHING, evidence="proven absent")
 
 
 def _cancel_due_undo(step: Step) -> Step:

@@ -49,7 +49,7 @@ from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.later_updates import describe_later_update, describe_recount
+from amends.schemas.later_updates import NO_WARNINGS, describe_later_update, describe_recount
 from amends.schemas.rules.lookups import CHILD_SKIPS
 from amends.schemas.rules.parent_child import (
     AS_OF,
@@ -181,7 +181,13 @@ def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms
     if step.child is not None and step.child.closed_as == Phase.SUCCEEDED.value:
         text = "kept for its other callers"
     closed = replace(
-        undo, state=end, covered_before=offset + 1, version=undo.version + 1, evidence=f"it was {text}", closed_by=None
+        undo,
+        state=end,
+        covered_before=offset + 1,
+        version=undo.version + 1,
+        evidence=f"it was {text}",
+        warnings=NO_WARNINGS,
+        closed_by=None,
     )
     return without_incident(replace(step, undo=closed), CHILD_WAITS, at_ms, f"it was {text}")
 
@@ -189,10 +195,16 @@ def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms
 def _with_warnings(step: Step, answer: WorkflowEvent) -> Step:
     """Add to a child's step what its answer says of residues and later writes, unless it is there already."""
     assert step.undo is not None
-    said = ((RECOUNTED, describe_recount("its rows")), (NEEDS_CHECK, describe_later_update("its rows")))
-    new = [text for name, text in said if name in answer.attributes and text not in step.undo.evidence]
+    evidence = step.undo.evidence
+    warnings = step.undo.warnings
+    if RECOUNTED in answer.attributes and not warnings.recount:
+        warnings = warnings._replace(recount=describe_recount("its rows"))
+        evidence += f". {warnings.recount}"
+    if NEEDS_CHECK in answer.attributes and not warnings.later_update:
+        warnings = warnings._replace(later_update=describe_later_update("its rows"))
+        evidence += f". {warnings.later_update}"
     residue = truncate_text(answer.attributes.get(RESIDUE, step.undo.residue))
-    return replace(step, undo=replace(step.undo, evidence=". ".join([step.undo.evidence, *new]), residue=residue))
+    return replace(step, undo=replace(step.undo, evidence=evidence, warnings=warnings, residue=residue))
 
 
 def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
@@ -204,6 +216,7 @@ def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
         version=undo.version + 1,
         last_error=reason,
         evidence="",
+        warnings=NO_WARNINGS,
         closed_by=None,
     )
     return with_incident(replace(step, undo=dead), CHILD_WAITS, reason, offset, at_ms)

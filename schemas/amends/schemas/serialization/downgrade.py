@@ -80,6 +80,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
 )
 from amends.schemas.keys import SALT_SUFFIX
+from amends.schemas.later_updates import LATER_UPDATE, RECOUNT
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.placeholders import Reference
@@ -151,7 +152,7 @@ NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WIND
 NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, REQUESTS}), "0.2.0": frozenset({LANE})}
 """For each release, the contract attributes that were added after it and that it must not ignore."""
 
-_ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {PAUSE_KIND, UNDONE_STEPS}
+_ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {LATER_UPDATE, RECOUNT, PAUSE_KIND, UNDONE_STEPS}
 _KEY_REFUSED = "key_refused_when"
 _NEW_IN_PROBES = frozenset({"written", "unclear_when"})
 _TOO_LARGE = "the arguments are too large for the release in AMENDS_KAFKA__RECORDS_OF"

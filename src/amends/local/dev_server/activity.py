@@ -9,7 +9,7 @@ from amends.console.views.read_model import LatestByKey
 from amends.kafka.records import Record
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import UndoEvent, UndoStatus
-from amends.schemas.later_updates import find_later_update, find_recount
+from amends.schemas.later_updates import read_warnings
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.text import escape_line, format_count, shell_command
 from amends.schemas.topics import Topics
@@ -76,8 +76,7 @@ def _describe_undo(event: UndoEvent) -> str:
         return ""
     line = f"undo      {event.workflow_id}: {event.tool_name or event.step_id} {_OUTCOMES[event.status]}"
     result = event.evidence if event.error is None else event.error.message
-    update = find_later_update(result)
-    recount = find_recount(result)
+    update, recount = read_warnings(result, event.attributes)
     if event.error is not None:
         line += f" ({event.error.type})"
     if update:

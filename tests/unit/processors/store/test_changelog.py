@@ -19,6 +19,7 @@ from amends.processors.service.run import state_machine_factory
 from amends.processors.settings import ProcessorSettings
 from amends.processors.store import changelog as records
 from amends.schemas.keys import digest
+from amends.schemas.later_updates import UndoWarnings
 from amends.schemas.rules import approvals
 from amends.schemas.rules.amounts import Money
 from amends.schemas.serialization.released_schemas import released_versions
@@ -41,6 +42,8 @@ STORED = {
     "DataFlow": state.DataFlow,
     "Unconfirmed": state.UnconfirmedDecision,
     "Approval": approvals.Approval,
+    "EditRejection": state.EditRejection,
+    "UndoWarnings": UndoWarnings,
 }
 """The rows of the changelog, which are stored by position. The labels only feed the digest below."""
 
@@ -54,7 +57,7 @@ RELEASED_NAMES = {
 }
 """The names that renamed fields had in layout 2. Renaming a field does not change the stored rows."""
 
-LAYOUTS = {2: "00df6b51720db515", 3: "8c0866e6d556b0e1", 4: "a9a5f72c905efa2e", 5: "e7e55abe221b1a88"}
+LAYOUTS = {2: "00df6b51720db515", 3: "8c0866e6d556b0e1", 4: "a9a5f72c905efa2e", 5: "346379662b2b17b2"}
 """A digest of the names of all fields, for each layout. Never change 2 (0.2.0), 3 (0.4.0) or 4 (0.5.0)."""
 
 RELEASED_STATE = [

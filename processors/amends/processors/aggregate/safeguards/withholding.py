@@ -25,6 +25,7 @@ from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.undo_attempts import close_undo_incidents, with_undo_dead
 from amends.schemas.contract import Contract, find_reads
 from amends.schemas.facts import Origin
+from amends.schemas.later_updates import NO_WARNINGS
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 
 
@@ -38,7 +39,13 @@ def guard_undo(workflow: WorkflowView, step: Step, contract: Contract | None, of
     if shared is not None and shared[0] is Sharing.NOTHING_TO_UNDO:
         evidence = f"it returned the same id as step {shared[1].step_id}"
         closed = replace(
-            undo, state=UNDO_NOTHING, evidence=evidence, closed_by=None, over_offset=offset, version=undo.version + 1
+            undo,
+            state=UNDO_NOTHING,
+            evidence=evidence,
+            warnings=NO_WARNINGS,
+            closed_by=None,
+            over_offset=offset,
+            version=undo.version + 1,
         )
         return close_undo_incidents(replace(step, origin=Origin.EXISTED, undo=closed), at_ms, evidence)
     danger, reason = _find_danger(workflow, step, contract, undo, None if shared is None else shared[1])

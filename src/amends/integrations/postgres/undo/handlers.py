@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
 from amends.tools import Step, current_step
+from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
     Absent,
     AlreadyUndone,
@@ -53,6 +54,8 @@ class _Log(NamedTuple):
     remainder: str | None
     evidence: str
     may_be_pruned: bool
+    warnings: dict[str, str] | None  # the attributes that go with `remainder`, or else with `evidence`
+    can_store_warnings: bool  # an installation from a release up to 0.5.0 lacks the column
 
 
 def probe(step: Step) -> ProbeAnswer:
@@ -99,7 +102,7 @@ def undo(
     try:
         with _closed(step) as (database, log):
             if log.is_undone:
-                return InUse(log.remainder) if log.remainder else AlreadyUndone(log.evidence)
+                return _answer(AlreadyUndone(log.evidence), log.remainder, log.warnings)
             if _is_lost(step, log):
                 return NotUndone(f"{_PRUNED}, or has lost it in a failover", retryable=False)
             if not log.rows:
@@ -111,12 +114,13 @@ def undo(
             restored = restore(database, _tag_of(step), Decisions(overruled, skip_conflicts is True, texts))
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}", *restored.example.checks)
-            evidence = describe_result(restored)
-            remainder = describe_remainder(restored)
-            database.execute(
-                f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
-                f"evidence = {literal(evidence)} where tag = '{_tag_of(step)}'"
-            )
+            evidence, warnings = describe_result(restored)
+            if restored.skipped:
+                remainder, warnings = describe_remainder(restored)
+            result = f"is_undone = true, remainder = {literal(remainder)}, evidence = {literal(evidence)}"
+            if warnings and log.can_store_warnings:
+                result += f", warnings = {literal(json.dumps(warnings))}"
+            database.execute(f"update amends.closed set {result} where tag = '{_tag_of(step)}'")
             is_committing = True
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
@@ -132,7 +136,16 @@ def undo(
         logger.warning(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
-    return InUse(remainder) if remainder else Undone(evidence)
+    return _answer(Undone(evidence), remainder, warnings)
+
+
+def _answer(
+    success: Undone | AlreadyUndone, remainder: str | None, warnings: dict[str, str] | None
+) -> Undone | AlreadyUndone | InUse:
+    """Return the answer of an undo that has committed, which is a success only if it has left no rows."""
+    if remainder:
+        return InUseWithWarnings(remainder, attributes=warnings) if warnings else InUse(remainder)
+    return UndoneWithWarnings(success.evidence, attributes=warnings) if warnings else success
 
 
 def _note_conflict(step: Step, conflict: Exception) -> None:
@@ -153,7 +166,9 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
     try:
         with _closed(step) as (_, log):
             remains = bool(log.remainder) if log.is_undone else log.rows or _is_lost(step, log)
-            return StillThere() if remains else Undone(log.evidence)
+            if remains:
+                return StillThere()
+            return UndoneWithWarnings(log.evidence, attributes=log.warnings) if log.warnings else Undone(log.evidence)
     except DatabaseError as error:
         return Unknown(str(error))
 
@@ -182,7 +197,8 @@ def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
         rows = f"select count(*) from amends.changes where tag = '{tag}'"
         fields = f"({rows}), is_undone, remainder, coalesce(evidence, ''), tag < amends.oldest_tag()"
-        query = f"select {fields} from amends.closed where tag = '{tag}'"
+        warnings = "to_jsonb(u) -> 'warnings'"  # SQL's null only if the column is missing
+        query = f"select {fields}, {warnings}, {warnings} is not null from amends.closed u where tag = '{tag}'"
         yield database, _Log(*fetch_one(database, query))
 
 

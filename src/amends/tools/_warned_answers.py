@@ -1,0 +1,25 @@
+"""The answers with which amends' own undos report the warnings of `schemas.later_updates`. They are not public.
+
+The compensator adds `attributes` to the outcome's event. They refer to positions in `evidence`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from amends.tools.answers import InUse, Undone
+
+
+@dataclass(frozen=True, slots=True)
+class UndoneWithWarnings(Undone):
+    """An answer that all rows were restored, although others have written some of them."""
+
+    attributes: Mapping[str, str] = field(kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class InUseWithWarnings(InUse):
+    """An answer that only some rows were restored, and that others have written some of those."""
+
+    attributes: Mapping[str, str] = field(kw_only=True)
