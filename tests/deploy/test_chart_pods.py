@@ -2,6 +2,7 @@
 
 import pytest
 from tests.deploy.rendered import environment
+from tests.deploy.values import merged
 
 SCHEDULING = {"nodeSelector": {"pool": "a"}, "tolerations": [{"operator": "Exists"}], "priorityClassName": "high"}
 BASE = {"kafka": {"bootstrapServers": "kafka:9092", "otherLanes": ["pay"]}}
@@ -59,3 +60,14 @@ def test_the_console_gets_the_grace_period_of_the_processors_once(helm, extra):
     (console,) = (each for _, each in helm.template(values).containers() if each["name"] == "console")
     assert environment(console)["AMENDS_PROCESSOR__GRACE_MS"] == "7200000"
     assert len(environment(console)) == len(console["env"])
+
+
+def test_a_variable_that_overrides_one_of_the_charts_is_listed_once(helm):
+    override = [{"name": "AMENDS_KAFKA__BOOTSTRAP_SERVERS", "value": "other:9092"}]
+    values = {name: {"extraEnv": override} for name in ("topics", "processors", "console", "notifier", "gateway")}
+    values["compensators"] = {"pay": {"env": override, "settings": {"redis_check": "trust"}}}
+    containers = [each for _, each in helm.template(merged(CUSTOMIZED, values)).containers()]
+    assert len(containers) == 6
+    for container in containers:
+        assert environment(container)["AMENDS_KAFKA__BOOTSTRAP_SERVERS"] == "other:9092"
+        assert len(environment(container)) == len(container["env"])

@@ -239,6 +239,19 @@ AMENDS_KAFKA__{{ . | replace "." "_" | upper }}
 {{- end }}
 {{- end }}
 
+{{- define "amends.uniqueEnv" -}}
+{{- /* Takes a YAML list of variables, and keeps the last one of each name. Server-side apply rejects duplicates. */ -}}
+{{- $seen := dict }}
+{{- $unique := list }}
+{{- range fromYamlArray . | reverse }}
+{{- if not (hasKey $seen .name) }}
+{{- $_ := set $seen .name true }}
+{{- $unique = prepend $unique . }}
+{{- end }}
+{{- end }}
+{{- toYaml $unique }}
+{{- end }}
+
 {{- define "amends.probes" -}}
 {{/* Takes (dict "startupSeconds" …), and optionally the "readiness" path. /healthz checks progress and returns 503 until
 work has started. /livez is the same, except that it returns 200 when a restart would not help. */}}

@@ -47,24 +47,7 @@ spec:
             - --lane
             - {{ $lane | quote }}
           env:
-            {{- include "amends.env" (dict "root" $root "kafka" $own.kafka) | nindent 12 }}
-            {{- include "amends.registryEnv" $root | nindent 12 }}
-            {{- include "amends.signingEnv" $root | nindent 12 }}
-            {{- include "amends.redisEnv" $root | nindent 12 }}
-            - name: AMENDS_COMPENSATOR__PROCESSES
-              value: {{ $own.processes | int64 | quote }}
-            - name: AMENDS_COMPENSATOR__DRAIN_MS
-              value: {{ $own.drainMs | int64 | quote }}
-            - name: AMENDS_COMPENSATOR__STALL_MS
-              value: {{ $own.stallMs | int64 | quote }}
-            - name: AMENDS_COMPENSATOR__HEALTH_HOST
-              value: {{ include "amends.healthHost" $ | quote }}
-            - name: AMENDS_COMPENSATOR__HEALTH_PORT
-              value: {{ $root.Values.health.port | quote }}
-            {{- include "amends.settings" (dict "section" "COMPENSATOR" "settings" $own.settings) | nindent 12 }}
-            {{- with $own.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.compensatorEnv" (dict "root" $ "own" $own) | include "amends.uniqueEnv" | nindent 12 }}
           {{- with $own.envFrom }}
           envFrom:
             {{- toYaml . | nindent 12 }}
@@ -92,4 +75,28 @@ spec:
   selector:
     matchLabels:
       {{- $selector | nindent 6 }}
+{{- end }}
+
+{{- define "amends.compensatorEnv" -}}
+{{- $own := .own }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- include "amends.registryEnv" . | nindent 0 }}
+{{- include "amends.signingEnv" . | nindent 0 }}
+{{- include "amends.redisEnv" . | nindent 0 }}
+- name: AMENDS_COMPENSATOR__PROCESSES
+  value: {{ $own.processes | int64 | quote }}
+- name: AMENDS_COMPENSATOR__DRAIN_MS
+  value: {{ $own.drainMs | int64 | quote }}
+- name: AMENDS_COMPENSATOR__STALL_MS
+  value: {{ $own.stallMs | int64 | quote }}
+- name: AMENDS_COMPENSATOR__HEALTH_HOST
+  value: {{ include "amends.healthHost" . | quote }}
+- name: AMENDS_COMPENSATOR__HEALTH_PORT
+  value: {{ .Values.health.port | quote }}
+{{- include "amends.settings" (dict "section" "COMPENSATOR" "settings" $own.settings) | nindent 0 }}
+{{- with $own.env }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -19,13 +19,8 @@
 {{- with $own.settings.allowed_hosts }}
 {{- $hosts = append $hosts . }}
 {{- end }}
-{{- /* The console needs the processors' grace period. An installation may already pass it in extraEnv. */}}
+{{- /* The console needs the processors' grace period. */}}
 {{- $grace := pick (.Values.processors.settings | default dict) "grace_ms" }}
-{{- range $own.extraEnv }}
-{{- if eq .name "AMENDS_PROCESSOR__GRACE_MS" }}
-{{- $grace = dict }}
-{{- end }}
-{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -65,46 +60,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [console]
           env:
-            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
-            {{- include "amends.registryEnv" . | nindent 12 }}
-            {{- include "amends.signingEnv" . | nindent 12 }}
-            {{- if .Values.signing.keySecret.name }}
-            - name: AMENDS_SIGNING__KEY_FILE
-              value: /etc/amends/signing-key/{{ .Values.signing.keySecret.key }}
-            {{- end }}
-            - name: AMENDS_PROCESSOR__APPLICATION_ID
-              value: {{ .Values.processors.applicationId | quote }}
-            {{- include "amends.settings" (dict "section" "PROCESSOR" "settings" $grace) | nindent 12 }}
-            - name: AMENDS_CONSOLE__HOST
-              value: {{ include "amends.healthHost" $ | quote }}
-            - name: AMENDS_CONSOLE__PORT
-              value: {{ .Values.health.port | quote }}
-            - name: AMENDS_CONSOLE__DATABASE
-              {{- if $shared }}
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $own.databaseSecret.name }}
-                  key: {{ $own.databaseSecret.key | default "url" }}
-              {{- else }}
-              value: /var/lib/amends/console.db
-              {{- end }}
-            - name: AMENDS_CONSOLE__ALLOWED_HOSTS
-              value: {{ join "," $hosts | quote }}
-            {{- if $own.tokensSecret.name }}
-            - name: AMENDS_CONSOLE__TOKENS_FILE
-              value: /etc/amends/console-tokens/{{ $own.tokensSecret.key }}
-            {{- end }}
-            {{- range $setting, $secret := $own.secrets }}
-            - name: AMENDS_CONSOLE__{{ $setting | upper }}
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $secret.name }}
-                  key: {{ $secret.key }}
-            {{- end }}
-            {{- include "amends.settings" (dict "section" "CONSOLE" "settings" (omit $own.settings "allowed_hosts")) | nindent 12 }}
-            {{- with $own.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.consoleEnv" (dict "root" $ "grace" $grace "hosts" $hosts "own" $own "shared" $shared) | include "amends.uniqueEnv" | nindent 12 }}
           ports:
             - name: health
               containerPort: {{ .Values.health.port }}
@@ -158,4 +114,53 @@ spec:
     - name: http
       port: 80
       targetPort: health
+{{- end }}
+
+{{- define "amends.consoleEnv" -}}
+{{- $grace := .grace }}
+{{- $hosts := .hosts }}
+{{- $own := .own }}
+{{- $shared := .shared }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- include "amends.registryEnv" . | nindent 0 }}
+{{- include "amends.signingEnv" . | nindent 0 }}
+{{- if .Values.signing.keySecret.name }}
+- name: AMENDS_SIGNING__KEY_FILE
+  value: /etc/amends/signing-key/{{ .Values.signing.keySecret.key }}
+{{- end }}
+- name: AMENDS_PROCESSOR__APPLICATION_ID
+  value: {{ .Values.processors.applicationId | quote }}
+{{- include "amends.settings" (dict "section" "PROCESSOR" "settings" $grace) | nindent 0 }}
+- name: AMENDS_CONSOLE__HOST
+  value: {{ include "amends.healthHost" . | quote }}
+- name: AMENDS_CONSOLE__PORT
+  value: {{ .Values.health.port | quote }}
+- name: AMENDS_CONSOLE__DATABASE
+  {{- if $shared }}
+  valueFrom:
+    secretKeyRef:
+      name: {{ $own.databaseSecret.name }}
+      key: {{ $own.databaseSecret.key | default "url" }}
+  {{- else }}
+  value: /var/lib/amends/console.db
+  {{- end }}
+- name: AMENDS_CONSOLE__ALLOWED_HOSTS
+  value: {{ join "," $hosts | quote }}
+{{- if $own.tokensSecret.name }}
+- name: AMENDS_CONSOLE__TOKENS_FILE
+  value: /etc/amends/console-tokens/{{ $own.tokensSecret.key }}
+{{- end }}
+{{- range $setting, $secret := $own.secrets }}
+- name: AMENDS_CONSOLE__{{ $setting | upper }}
+  valueFrom:
+    secretKeyRef:
+      name: {{ $secret.name }}
+      key: {{ $secret.key }}
+{{- end }}
+{{- include "amends.settings" (dict "section" "CONSOLE" "settings" (omit $own.settings "allowed_hosts")) | nindent 0 }}
+{{- with $own.extraEnv }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -37,23 +37,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [gateway]
           env:
-            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
-            {{- include "amends.registryEnv" . | nindent 12 }}
-            {{- include "amends.signingEnv" . | nindent 12 }}
-            - name: AMENDS_GATEWAY__HOST
-              value: {{ include "amends.healthHost" . | quote }}
-            - name: AMENDS_GATEWAY__PORT
-              value: {{ .Values.health.port | quote }}
-            - name: AMENDS_GATEWAY__TOKEN
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $own.tokenSecret.name }}
-                  key: {{ $own.tokenSecret.key | default "token" }}
-            {{- include "amends.settings" (dict "section" "GATEWAY" "settings" $own.settings) | nindent 12 }}
-            {{- include "amends.settings" (dict "section" "PRODUCER" "settings" $own.producerSettings) | nindent 12 }}
-            {{- with $own.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.gatewayEnv" (dict "root" $ "own" $own) | include "amends.uniqueEnv" | nindent 12 }}
           ports:
             - name: health
               containerPort: {{ .Values.health.port }}
@@ -95,4 +79,27 @@ spec:
     - name: http
       port: 80
       targetPort: health
+{{- end }}
+
+{{- define "amends.gatewayEnv" -}}
+{{- $own := .own }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- include "amends.registryEnv" . | nindent 0 }}
+{{- include "amends.signingEnv" . | nindent 0 }}
+- name: AMENDS_GATEWAY__HOST
+  value: {{ include "amends.healthHost" . | quote }}
+- name: AMENDS_GATEWAY__PORT
+  value: {{ .Values.health.port | quote }}
+- name: AMENDS_GATEWAY__TOKEN
+  valueFrom:
+    secretKeyRef:
+      name: {{ $own.tokenSecret.name }}
+      key: {{ $own.tokenSecret.key | default "token" }}
+{{- include "amends.settings" (dict "section" "GATEWAY" "settings" $own.settings) | nindent 0 }}
+{{- include "amends.settings" (dict "section" "PRODUCER" "settings" $own.producerSettings) | nindent 0 }}
+{{- with $own.extraEnv }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}

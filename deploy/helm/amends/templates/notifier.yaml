@@ -32,28 +32,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [notifier]
           env:
-            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
-            {{- include "amends.registryEnv" . | nindent 12 }}
-            {{- include "amends.signingEnv" . | nindent 12 }}
-            - name: AMENDS_NOTIFIER__HEALTH_HOST
-              value: {{ include "amends.healthHost" $ | quote }}
-            - name: AMENDS_NOTIFIER__HEALTH_PORT
-              value: {{ .Values.health.port | quote }}
-            {{- range $name, $secret := $own.secrets }}
-            - name: AMENDS_NOTIFIER__{{ $name | upper }}
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $secret.name }}
-                  key: {{ $secret.key }}
-            {{- end }}
-            {{- $links := dict }}
-            {{- with .Values.console.settings.public_url }}
-            {{- $links = dict "console_url" . }}
-            {{- end }}
-            {{- include "amends.settings" (dict "section" "NOTIFIER" "settings" (mergeOverwrite $links $own.settings)) | nindent 12 }}
-            {{- with $own.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.notifierEnv" (dict "root" $ "own" $own) | include "amends.uniqueEnv" | nindent 12 }}
           ports:
             - name: health
               containerPort: {{ .Values.health.port }}
@@ -63,4 +42,32 @@ spec:
             {{- toYaml $own.resources | nindent 12 }}
           {{- include "amends.mounts" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 10 }}
       {{- include "amends.volumes" (dict "root" . "own" $own "kafka" $own.kafka "stores" (list "registry" "signing")) | nindent 6 }}
+{{- end }}
+
+{{- define "amends.notifierEnv" -}}
+{{- $own := .own }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- include "amends.registryEnv" . | nindent 0 }}
+{{- include "amends.signingEnv" . | nindent 0 }}
+- name: AMENDS_NOTIFIER__HEALTH_HOST
+  value: {{ include "amends.healthHost" . | quote }}
+- name: AMENDS_NOTIFIER__HEALTH_PORT
+  value: {{ .Values.health.port | quote }}
+{{- range $name, $secret := $own.secrets }}
+- name: AMENDS_NOTIFIER__{{ $name | upper }}
+  valueFrom:
+    secretKeyRef:
+      name: {{ $secret.name }}
+      key: {{ $secret.key }}
+{{- end }}
+{{- $links := dict }}
+{{- with .Values.console.settings.public_url }}
+{{- $links = dict "console_url" . }}
+{{- end }}
+{{- include "amends.settings" (dict "section" "NOTIFIER" "settings" (mergeOverwrite $links $own.settings)) | nindent 0 }}
+{{- with $own.extraEnv }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -38,25 +38,7 @@ spec:
             - --refold
             {{- end }}
           env:
-            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
-            {{- include "amends.registryEnv" . | nindent 12 }}
-            {{- include "amends.signingEnv" . | nindent 12 }}
-            - name: AMENDS_PROCESSOR__APPLICATION_ID
-              value: {{ $own.applicationId | quote }}
-            - name: AMENDS_PROCESSOR__INSTANCE_ID
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: AMENDS_PROCESSOR__SESSION_TIMEOUT_MS
-              value: {{ $own.sessionTimeoutMs | int64 | quote }}
-            - name: AMENDS_PROCESSOR__HEALTH_HOST
-              value: {{ include "amends.healthHost" $ | quote }}
-            - name: AMENDS_PROCESSOR__HEALTH_PORT
-              value: {{ .Values.health.port | quote }}
-            {{- include "amends.settings" (dict "section" "PROCESSOR" "settings" $own.settings) | nindent 12 }}
-            {{- with $own.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.processorEnv" (dict "root" $ "own" $own) | include "amends.uniqueEnv" | nindent 12 }}
           ports:
             - name: health
               containerPort: {{ .Values.health.port }}
@@ -97,4 +79,29 @@ spec:
   selector:
     matchLabels:
       {{- $selector | nindent 6 }}
+{{- end }}
+
+{{- define "amends.processorEnv" -}}
+{{- $own := .own }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- include "amends.registryEnv" . | nindent 0 }}
+{{- include "amends.signingEnv" . | nindent 0 }}
+- name: AMENDS_PROCESSOR__APPLICATION_ID
+  value: {{ $own.applicationId | quote }}
+- name: AMENDS_PROCESSOR__INSTANCE_ID
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.name
+- name: AMENDS_PROCESSOR__SESSION_TIMEOUT_MS
+  value: {{ $own.sessionTimeoutMs | int64 | quote }}
+- name: AMENDS_PROCESSOR__HEALTH_HOST
+  value: {{ include "amends.healthHost" . | quote }}
+- name: AMENDS_PROCESSOR__HEALTH_PORT
+  value: {{ .Values.health.port | quote }}
+{{- include "amends.settings" (dict "section" "PROCESSOR" "settings" $own.settings) | nindent 0 }}
+{{- with $own.extraEnv }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}

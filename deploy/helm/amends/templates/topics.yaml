@@ -52,13 +52,20 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [topics, create]
           env:
-            {{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 12 }}
-            {{- with $own.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "amends.topicsEnv" (dict "root" $ "own" $own) | include "amends.uniqueEnv" | nindent 12 }}
           {{- include "amends.containerSecurity" . | nindent 10 }}
           resources:
             {{- toYaml .Values.topics.resources | nindent 12 }}
           {{- include "amends.mounts" (dict "root" . "own" $own "kafka" $own.kafka) | nindent 10 }}
       {{- include "amends.volumes" (dict "root" . "own" $own "kafka" $own.kafka) | nindent 6 }}
+{{- end }}
+
+{{- define "amends.topicsEnv" -}}
+{{- $own := .own }}
+{{- with .root }}
+{{- include "amends.env" (dict "root" . "kafka" $own.kafka) | nindent 0 }}
+{{- with $own.extraEnv }}
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- end }}
 {{- end }}
