@@ -2,7 +2,7 @@
 
 import pytest
 
-from amends.processors.aggregate import abandoned_steps
+from amends.processors.aggregate import abandoned_steps, repeated_calls
 from amends.processors.model.state import BLANK_STEP, UNDO_DEAD, UNDONE, Undo, replace
 from amends.processors.model.step_queries import find_undo_warnings
 from amends.processors.steps import undo_edits
@@ -88,3 +88,11 @@ def test_a_rejected_edit_replaces_the_earlier_rejection(monkeypatch, text, layou
         monkeypatch.setattr(undo_edits, "_REFUSED", wording)
         step = stored(undo_edits.apply_edit(step, edit, None, 2, 2), layout)
         assert step.incidents[0].reason.startswith(f"why{wording}ann")
+
+
+@pytest.mark.parametrize(
+    ("text", "layout"), [("reworded", LAYOUT), (repeated_calls._reason(BLANK_STEP), UPGRADE_LAYOUT)]
+)
+def test_stored_state_knows_that_an_undo_waits_because_of_a_later_call(text, layout):
+    step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, last_error=text, made_again_by=1, yields_to_repeat=True))
+    assert stored(step, layout) == step

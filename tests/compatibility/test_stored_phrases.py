@@ -1,4 +1,4 @@
-"""Phrases in which released formats hold a fact that has no field. Rewording one would misread stored data."""
+"""Phrases in which released formats hold a fact. Older releases read them, and this one reads them in old data."""
 
 import pytest
 

@@ -255,8 +255,8 @@ def test_a_reworded_warning_reaches_the_ledger(shop, sandbox, monkeypatch, is_an
     assert read_last_warnings(sandbox).later_update.startswith("Check the row (id = ")
 
 
-def test_an_installation_of_0_5_keeps_a_warning_whose_answer_is_lost(shop, sandbox):
-    shop.run("alter table amends.closed drop warnings")
+def test_a_result_that_0_5_has_stored_keeps_its_warning(shop, sandbox, monkeypatch):
+    monkeypatch.setattr("amends.integrations.postgres.undo.handlers.pack_evidence", lambda evidence, _: evidence)
     sandbox.lose_undo_answer("postgres.transaction")
     fail_before(sandbox, shop, CANCEL, "update orders set note = 'n' where id = 1")
     assert "updated the row (id = 1) of orders" in read_last_warnings(sandbox).later_update

@@ -20,6 +20,7 @@ RECOUNT = "recount"
 
 UNNAMED_ROWS = "restored rows"
 _POSITION = re.compile(r"(\d{1,9}):(\d{1,9})")
+_PACKED = re.compile(rf" \[({LATER_UPDATE}|{RECOUNT})=(\d+:\d+)\]")
 
 
 class UndoWarnings(NamedTuple):
@@ -52,6 +53,19 @@ def append_warnings(text: str, warnings: UndoWarnings) -> tuple[str, dict[str, s
             text = f"{text}. {sentence}"
             attributes[name] = f"{len(text) - len(sentence)}:{len(text)}"
     return text, attributes
+
+
+def pack_evidence(evidence: str, attributes: Mapping[str, str]) -> str:
+    """Return an undo's evidence and attributes as one text, which its database keeps in case the answer is lost.
+
+    The attributes have no column there, because adding one would lock a table that the application's writes use.
+    """
+    return evidence + "".join(f" [{name}={position}]" for name, position in attributes.items())
+
+
+def unpack_evidence(packed: str) -> tuple[str, dict[str, str]]:
+    """Return the arguments of `pack_evidence`."""
+    return _PACKED.sub("", packed), dict(_PACKED.findall(packed))
 
 
 def read_warnings(text: str, attributes: Mapping[str, str]) -> UndoWarnings:

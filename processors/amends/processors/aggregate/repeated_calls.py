@@ -14,7 +14,7 @@ the undo becomes due again. An attempt that has already started is not cancelled
 from __future__ import annotations
 
 from amends.processors.aggregate.view import UndoTargetKey, WorkflowView
-from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, Undo, replace
+from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, replace
 from amends.processors.model.step_queries import call_status, generated_target, undo_arguments_for
 from amends.processors.steps import call_attempts, undo_attempts
 from amends.schemas.contract import COMPARE, HAS_SECRETS, NO_RESEND, Contract, Idempotency
@@ -57,11 +57,12 @@ def guard_repeated_call(workflow: WorkflowView, step: Step, offset: int, at_ms: 
         return step
     last = _last_call_with_same_target(workflow, step)
     if undo.state is UNDO_DUE and last > undo.made_again_by:
-        noted = replace(step, undo=replace(undo, made_again_by=last))
-        return undo_attempts.with_undo_dead(
-            noted, undo_attempts.UNDO_FAILED, _reason(workflow.steps[last]), offset, at_ms
-        )
-    if last == NOWHERE and _is_blocked_by_later_call(workflow, undo):
+        reason = _reason(workflow.steps[last])
+        dead = undo_attempts.with_undo_dead(step, undo_attempts.UNDO_FAILED, reason, offset, at_ms)
+        assert dead.undo is not None
+        return replace(dead, undo=replace(dead.undo, made_again_by=last, yields_to_repeat=True))
+    is_blocked = undo.state is UNDO_DEAD and undo.made_again_by != NOWHERE and undo.yields_to_repeat
+    if last == NOWHERE and is_blocked:
         due = replace(undo, state=UNDO_DUE, attempt=undo.attempt + 1, version=undo.version + 1, made_again_by=NOWHERE)
         return call_attempts.without_incident(
             replace(step, undo=due), undo_attempts.UNDO_FAILED, at_ms, "no later call is affected any more"
@@ -82,16 +83,8 @@ def _last_call_with_same_target(workflow: WorkflowView, step: Step) -> int:
 
 
 def _reason(later: Step) -> str:
-    # Do not change this sentence, not even by one byte. It is stored in `Undo.last_error`, and
-    # `_is_blocked_by_later_call` compares the stored text with it. After a rewording, undos that an earlier version
-    # stored would stay blocked.
+    # Releases up to 0.5.0 compare `Undo.last_error` with this sentence during an upgrade.
     return f"{later.tool_name} was made again since (step {later.step_id}), and this undo would take that back, too"
-
-
-def _is_blocked_by_later_call(workflow: WorkflowView, undo: Undo) -> bool:
-    if undo.state is not UNDO_DEAD or undo.made_again_by == NOWHERE:
-        return False
-    return undo.last_error == _reason(workflow.steps[undo.made_again_by])
 
 
 def _has_target(workflow: WorkflowView, step: Step, target: UndoTargetKey) -> bool:

@@ -169,6 +169,7 @@ class Undo(Record, array_like=True, gc=False):
     is_held_back: bool = False  # the processor opened its last `undo_failed` for its own reason, not after an attempt
     warnings: UndoWarnings = NO_WARNINGS  # those in `evidence`, with which they are replaced
     partial_warnings: UndoWarnings = NO_WARNINGS  # those in `partial`
+    yields_to_repeat: bool = False  # `last_error` is the report about `made_again_by`
 
 
 class StoredIncident(Record, array_like=True, gc=False):

@@ -186,7 +186,9 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     undo = step.undo or Undo()
     # An `unknown` incident that is already open keeps its version, so that a decision in flight stays valid.
     is_news = kind != "unknown" or find_open_incident(step.incidents, kind) is None
-    dead = replace(undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason)
+    dead = replace(
+        undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason, yields_to_repeat=False
+    )
     if kind == UNDO_FAILED:
         dead = replace(dead, is_held_back=True)
     # The incident keeps the version that operators see, because the undo may be dropped. See `_first_undo`.
@@ -341,7 +343,7 @@ def first_attempt_offset(undo: Undo, at_latest: int) -> int:
 def _apply_failure(
     step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int
 ) -> Step:
-    undo = _count_attempt(replace(undo, last_error=_error_text(event)), contract, at_ms)
+    undo = _count_attempt(replace(undo, last_error=_error_text(event), yields_to_repeat=False), contract, at_ms)
     # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
     warnings = read_warnings(_stored_message(event), event.attributes)
     if warnings != NO_WARNINGS:
@@ -385,7 +387,14 @@ def _apply_unknown_outcome(
     terms = contract.undo if contract is not None else None
     settled_ms = at_ms + (0 if terms is None else terms.settle_ms)  # also set if abandoned: an operator may retry
     done_from = _done_from(undo, undo.attempt)
-    undo = replace(undo, doubt=True, last_error=message, not_before_ms=settled_ms, done_from_attempt=done_from)
+    undo = replace(
+        undo,
+        doubt=True,
+        last_error=message,
+        yields_to_repeat=False,
+        not_before_ms=settled_ms,
+        done_from_attempt=done_from,
+    )
     if not awaited:
         undo = _count_attempt(undo, contract, at_ms)
     if not awaited and _may_land_late(contract, event):

@@ -73,7 +73,7 @@ LAYOUT_OF_0_5 = 4
 
 An older release drops the fields of layout 5 that are set meanwhile. Dead letters then lack `Header.tenant`, and
 `Header.pause_kind`, `Undo.closed_by` and `Undo.is_held_back` are read from the texts that go with them. So are an
-undo's warnings, `Step.is_report_withdrawn` and `Step.edit_rejections`.
+undo's warnings, `Undo.yields_to_repeat`, `Step.is_report_withdrawn` and `Step.edit_rejections`.
 """
 
 LAYOUT_OF_0_4 = 3

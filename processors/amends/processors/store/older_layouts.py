@@ -50,6 +50,7 @@ _NOTE_KINDS = {
 _NOTE_PREFIXES = {"resend_refusal": ". The re-send was refused: "}
 _NO_EFFECT = "it did not happen"
 _EDIT_REJECTED = "; the other arguments that "
+_REPEATED = "), and this undo would take that back, too"
 _SHARD_AGENT = "(status shard)"
 _STOP_PREFIXES = {StopKind.PAUSE: "paused: ", StopKind.INTERRUPTION: "the agent was interrupted by "}
 
@@ -87,7 +88,7 @@ def upgrade_incidents(step: Step) -> Step:
 
 
 def upgrade_undo(step: Step) -> Step:
-    """Return a stored step with its undo's warnings, `closed_by` and `is_held_back`.
+    """Return a stored step with its undo's warnings, `closed_by`, `is_held_back` and `yields_to_repeat`.
 
     Layouts up to 4 hold them only as text. A row does not name its layout, so this applies to any undo that lacks them.
     """
@@ -96,6 +97,9 @@ def upgrade_undo(step: Step) -> Step:
         return step
     if WARNING_START in undo.evidence + undo.partial + undo.last_error:
         undo = _upgrade_warnings(undo)
+        step = replace(step, undo=undo)
+    if undo.last_error and undo.last_error.endswith(_REPEATED):
+        undo = replace(undo, yields_to_repeat=True)
         step = replace(step, undo=undo)
     if undo.closed_by is not None:
         return step
@@ -121,7 +125,8 @@ def downgrade_step(step: Step) -> Step:
     """Return a step with its amount and notes stored as draft incidents, and without what only reports show."""
     if step.undo is not None:
         undo = replace(step.undo, partial="", residue="", recheck_at_ms=0, closed_by=None, is_held_back=False)
-        step = replace(step, undo=replace(undo, warnings=NO_WARNINGS, partial_warnings=NO_WARNINGS))
+        undo = replace(undo, warnings=NO_WARNINGS, partial_warnings=NO_WARNINGS, yields_to_repeat=False)
+        step = replace(step, undo=undo)
     step = replace(step, is_report_withdrawn=False, edit_rejections=())
     # An incident opens instead of the accepted loss. Only a process without `RECORDS_OF` can have set these times.
     step = replace(step, loss_accepted_by="", recheck_at_ms=0, reply_at_ms=0)

@@ -118,13 +118,6 @@ create table if not exists amends.closed (
     remainder text, -- what an undo that skipped conflicts has left
     evidence text -- the undo's first conflict, and then its result, in case that answer is lost
 );
-do $$
-begin
-    -- ADD IF NOT EXISTS would lock the table even if there is nothing to do.
-    if not exists (select from pg_attribute where attrelid = 'amends.closed'::regclass and attname = 'warnings') then
-        alter table amends.closed add warnings jsonb; -- the event attributes that go with the undo's result
-    end if;
-end $$;
 
 -- An undo adds nothing to the log. These are the ids with which undos have written rows.
 create table if not exists amends.undo_writers (

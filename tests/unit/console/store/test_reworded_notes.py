@@ -12,7 +12,7 @@ from tests.compatibility.golden_records import GOLDEN
 from tests.support.console_pages import read_page
 from tests.support.reports import decide, synchronize
 from tests.support.signing import Keys
-from tests.unit.console.store.test_signature_verdicts import ignoring, outcomes, request
+from tests.support.verdicts import ignoring, outcomes, request
 
 from amends.console.cli.output import as_json
 from amends.console.store import AuditQuery, Store, WorkflowQuery, decision_writer

@@ -4,15 +4,11 @@ from dataclasses import replace
 
 import pytest
 from tests.support.signing import Keys
+from tests.support.verdicts import ignoring, outcomes, request
 
-from amends.console.store import AuditQuery
-from amends.console.store.audit.trail import Trail
-from amends.console.store.audit.verdicts import correct_verdicts, list_refused_keys
+from amends.console.store.audit.verdicts import list_refused_keys
 from amends.kafka.records import Record
 from amends.processors.runtime.screened_partition import UPDATE_MS, ScreenedPartition
-from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
-from amends.schemas.rules.incident_decisions import UNVERIFIED_DECISION
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import DAY_MS
 
@@ -24,22 +20,6 @@ def keys(tmp_path):
 
 def verify_with(ledger, keys):
     ledger.partition = ScreenedPartition(0, ledger.terms, keys.keyring.screen, lambda *_: None)
-
-
-def request(ledger, name):
-    """Finish a workflow, and return an operator's request to roll it back."""
-    started = len(ledger.entries)
-    ledger.order(name, end="SUCCEEDED")
-    return WorkflowEvent(
-        name, 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", workflow_offset=started
-    )
-
-
-def outcomes(store, records, now_ms):
-    store.ingest(records)
-    store.write_note("as_of_ms", str(now_ms + 10_000))
-    assert correct_verdicts(store, Trail(store), now_ms, 30 * DAY_MS)
-    return {row.workflow_id: row.outcome for row in store.audit(AuditQuery()).rows}
 
 
 def test_an_unsigned_decision_is_shown_as_applied_once_a_processor_has_applied_it(ledger, keys, open_store):
@@ -85,23 +65,6 @@ def test_the_console_cannot_tell_once_the_incident_may_have_expired(ledger, keys
     store = open_store(keyring=keys.keyring)
     assert outcomes(store, ledger.records(), ledger.now_ms + 16 * DAY_MS) == {"w": "unverified"}
     assert "cannot tell" in store.audit().rows[0].note
-
-
-def ignoring(ledger, offset):
-    """Return the open incident of a processor that has ignored the decision at an offset."""
-    incident = Incident(
-        incident_id="ignored",
-        kind=UNVERIFIED_DECISION,
-        state=IncidentState.OPEN,
-        version=1,
-        summary="",
-        detail="",
-        partition=0,
-        folded_to=offset,
-        opened_at_ms=ledger.now_ms,
-        attributes={"offset": str(offset)},
-    )
-    return Record(ledger.terms.topics.incidents, 0, 10_000, ledger.now_ms, b"ignored", encode(incident))
 
 
 def test_the_console_cannot_tell_while_an_open_incident_may_yet_list_the_decision(ledger, keys, open_store):

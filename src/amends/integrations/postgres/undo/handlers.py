@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
+from amends.schemas.later_updates import pack_evidence, unpack_evidence
 from amends.tools import Step, current_step
 from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
@@ -54,8 +55,7 @@ class _Log(NamedTuple):
     remainder: str | None
     evidence: str
     may_be_pruned: bool
-    warnings: dict[str, str] | None  # the attributes that go with `remainder`, or else with `evidence`
-    can_store_warnings: bool  # an installation from a release up to 0.5.0 lacks the column
+    warnings: dict[str, str]  # the attributes that go with `remainder`, or else with `evidence`
 
 
 def probe(step: Step) -> ProbeAnswer:
@@ -117,10 +117,10 @@ def undo(
             evidence, warnings = describe_result(restored)
             if restored.skipped:
                 remainder, warnings = describe_remainder(restored)
-            result = f"is_undone = true, remainder = {literal(remainder)}, evidence = {literal(evidence)}"
-            if warnings and log.can_store_warnings:
-                result += f", warnings = {literal(json.dumps(warnings))}"
-            database.execute(f"update amends.closed set {result} where tag = '{_tag_of(step)}'")
+            database.execute(
+                f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
+                f"evidence = {literal(pack_evidence(evidence, warnings))} where tag = '{_tag_of(step)}'"
+            )
             is_committing = True
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
@@ -140,7 +140,7 @@ def undo(
 
 
 def _answer(
-    success: Undone | AlreadyUndone, remainder: str | None, warnings: dict[str, str] | None
+    success: Undone | AlreadyUndone, remainder: str | None, warnings: dict[str, str]
 ) -> Undone | AlreadyUndone | InUse:
     """Return the answer of an undo that has committed, which is a success only if it has left no rows."""
     if remainder:
@@ -197,9 +197,10 @@ def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
         rows = f"select count(*) from amends.changes where tag = '{tag}'"
         fields = f"({rows}), is_undone, remainder, coalesce(evidence, ''), tag < amends.oldest_tag()"
-        warnings = "to_jsonb(u) -> 'warnings'"  # SQL's null only if the column is missing
-        query = f"select {fields}, {warnings}, {warnings} is not null from amends.closed u where tag = '{tag}'"
-        yield database, _Log(*fetch_one(database, query))
+        query = f"select {fields} from amends.closed where tag = '{tag}'"
+        count, is_undone, remainder, stored, may_be_pruned = fetch_one(database, query)
+        evidence, warnings = unpack_evidence(stored)
+        yield database, _Log(count, is_undone, remainder, evidence, may_be_pruned, warnings)
 
 
 @contextmanager
