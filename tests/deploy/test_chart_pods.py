@@ -71,3 +71,10 @@ def test_a_variable_that_overrides_one_of_the_charts_is_listed_once(helm):
     for container in containers:
         assert environment(container)["AMENDS_KAFKA__BOOTSTRAP_SERVERS"] == "other:9092"
         assert len(environment(container)) == len(container["env"])
+
+
+def test_a_variable_can_build_on_the_charts_value(helm):
+    override = {"name": "AMENDS_PROCESSOR__INSTANCE_ID", "value": "eu-$(AMENDS_PROCESSOR__INSTANCE_ID)\n"}
+    made = helm.template({**BASE, "processors": {"extraEnv": [override]}})
+    first, last = (each for _, own in made.containers() for each in own["env"] if each["name"] == override["name"])
+    assert ("valueFrom" in first, last) == (True, override)

@@ -155,8 +155,6 @@ UNDONE_STEPS = "undone_steps"
 
 ALREADY_RESTORED = "already_restored"
 """Key in the output of a declared resource's undo: the call's fields that had their earlier values again."""
-RESTORED_FIELDS = "restored_fields"
-"""Key in the same output, and in that of a ready-made edit's undo: the list of the fields that it has written."""
 
 COVERED_BY = "covered_by"
 """Attribute of an undo's STARTED: the space-separated ids of the steps whose undo may cover it."""

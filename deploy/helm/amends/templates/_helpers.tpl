@@ -240,12 +240,15 @@ AMENDS_KAFKA__{{ . | replace "." "_" | upper }}
 {{- end }}
 
 {{- define "amends.uniqueEnv" -}}
-{{- /* Takes a YAML list of variables, and keeps the last one of each name. Server-side apply rejects duplicates. */ -}}
+{{- /* Takes a YAML list of variables, and keeps the last one of each name. Server-side apply rejects duplicates.
+An earlier one stays if the later one builds on it with $(NAME). */ -}}
 {{- $seen := dict }}
 {{- $unique := list }}
-{{- range fromYamlArray . | reverse }}
+{{- range fromYamlArray (print . "\n") | reverse }}
 {{- if not (hasKey $seen .name) }}
+{{- if not (contains (printf "$(%s)" .name) (toString .value)) }}
 {{- $_ := set $seen .name true }}
+{{- end }}
 {{- $unique = prepend $unique . }}
 {{- end }}
 {{- end }}

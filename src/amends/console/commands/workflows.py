@@ -303,7 +303,7 @@ def _ask_console(kafka: str | None, workflow: Workflow) -> dict[str, str]:
         why = "only a console can tell. Set AMENDS_CONSOLE__URL, and leave out --kafka"
     except Stop as stop:
         why = stop.message
-    show_note(f"amends did not check whether this rollback restored another failed workflow's value: {why}")
+    show_note(f"amends did not check whether this rollback conflicts with another workflow's write: {why}")
     return {}
 
 

@@ -9,8 +9,7 @@ The console needs a contract that recognises the existing effect, with `replay_h
 must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
 `AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
 
-`lost_values` adds rows for calls that set a value, which need no such contract. `stale_restores` finds another kind of
-lost effect, and its newest 100 are listed too.
+`lost_values` and `stale_restores` find two more kinds, which need no such contract. The newest 100 of each are listed.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -21,7 +20,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from amends.console.store import stale_restores
+from amends.console.store import lost_values, stale_restores
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
 from amends.processors.aggregate.workflow import Workflow
@@ -30,7 +29,7 @@ from amends.processors.model.step_queries import call_status
 from amends.schemas.facts import Origin
 from amends.schemas.keys import digest
 
-EFFECT_TABLES = ("effects", "value_writes", "lost_effects", "restores", "stale_restores")
+EFFECT_TABLES = ("effects", "lost_effects", "kept_writes", "undone_values", "restores", "stale_restores")
 SHOWN_FOR_MS = 7 * 86_400_000
 SHOWN_MAX = 100
 _OWN = Origin.OWN
@@ -111,6 +110,7 @@ def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
     sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
     since_ms = now_ms - SHOWN_FOR_MS
     found = [LostEffect(*row) for row in db.each(sql, since_ms, SHOWN_MAX)]
+    found += lost_values.list_recent(db, since_ms, SHOWN_MAX)
     found += stale_restores.list_recent(db, since_ms, SHOWN_MAX)
     return tuple(sorted(found, key=lambda each: -each.at_ms))
 
@@ -119,4 +119,5 @@ def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[Lo
     """Return the effects that a run received and has lost, however long ago."""
     sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
     found = [LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX)]
+    found += lost_values.list_lost_by(db, (workflow_id, run), SHOWN_MAX)
     return (*found, *stale_restores.list_written_by(db, (workflow_id, run), SHOWN_MAX))

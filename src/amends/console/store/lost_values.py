@@ -1,11 +1,13 @@
-"""Finds the undos that have set back a field which another, successful workflow has also set.
+"""Finds the undos that take back a value which another, successful workflow has also set.
 
-A job sets a plan to pro and fails. Its retry sets pro again, and perhaps other fields. The first undo then finds the
-value that it expects, and takes back the work of both. No processor sees both workflows, so the console stores both
-sides in `value_writes`, and adds a row to `lost_effects` when the second side arrives, whichever that is.
+A job sets a plan to pro and fails. Its retry sets pro again, perhaps with other fields or another tool. The first undo
+then finds the value that it expects, and takes back the work of both. No processor sees both workflows, so the console
+stores both sides. `kept_writes` has a row for each call that stays in effect. `undone_values` has one for each value
+that an undo has taken back, or would if an operator ran it. That row names the last kept call which set the same value
+meanwhile, and is updated whenever either side changes.
 
-A call that ran at the same time as the undo, or as the undone call, is reported too, because the ledger does not show
-which write came last.
+A call that ran at the same time as the undo, or as the undone call, counts too, because the ledger does not show which
+write came last.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -14,118 +16,113 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
-from amends.console.store.database import SHARED_ROWS, Transaction
-from amends.console.views.effects.written_values import WrittenValues
+from amends.console.store.database import SHARED_ROWS, Reader, Transaction
+from amends.console.store.rows import LostEffect
+from amends.console.views.effects.footprint import RunId
+from amends.console.views.effects.written_values import WrittenValues, list_values, name_record
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, ClosedBy, Step
+from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDO_DEAD, UNDONE, ClosedBy, Step
 from amends.processors.model.step_queries import call_status
-from amends.schemas.contract import is_restorable
+from amends.schemas.contract import PLAIN, is_restorable
+from amends.schemas.facts import Origin
+from amends.schemas.rules.late_requests import LANDS_WITHIN_MS
 
-_OF_STEP = "WHERE workflow_id = ? AND run = ? AND step_id = ?"
-_OVERLAPPING = """
-    SELECT * FROM value_writes WHERE record = ? AND is_undone = ? AND until_ms >= ? AND from_ms <= ?
-    AND (workflow_id != ? OR run != ?) ORDER BY until_ms DESC LIMIT 100"""
+_NOT_YET = 2**60  # the `until_ms` of an undo that waits for an operator
+_NO_MATCH = (None,) * 5
+_OF_STEP = "workflow_id = ? AND run = ? AND step_id = ?"
+_SAME_VALUE = """
+    FROM kept_writes k WHERE k.record = u.record AND replace(k.names, u.name, '') != k.names
+    AND (k.collection = u.collection OR '' IN (k.collection, u.collection))"""
+# The upper limit on the end of the kept call only shortens the search on a busy record.
+_MATCH = f"""
+    UPDATE undone_values AS u SET (kept_id, kept_run, kept_step_id, kept_tool, kept_image) = (
+        SELECT k.workflow_id, k.run, k.step_id, k.tool, k.image {_SAME_VALUE}
+        AND k.from_ms <= u.until_ms AND k.until_ms BETWEEN u.from_ms AND u.until_ms + {LANDS_WITHIN_MS}
+        AND (k.workflow_id, k.run) != (u.workflow_id, u.run) ORDER BY k.until_ms DESC LIMIT 1
+    ) WHERE """
+# An undo that does not compare is harmless if it restores what the kept call found. Only its row has an `image`.
+_IS_RELIED_ON = "kept_id IS NOT NULL AND image != kept_image"
+_IS_SET_AGAIN = f"EXISTS (SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms)"
+_LOST = f"FROM undone_values u WHERE {_IS_RELIED_ON} AND until_ms < {_NOT_YET} AND NOT {_IS_SET_AGAIN}"
 
-
-class _Write(NamedTuple):
-    """A row of `value_writes`: a call that is kept, or one that was undone."""
-
-    workflow_id: str
-    run: int
-    step_id: str
-    tool: str
-    record: str
-    is_undone: bool
-    from_ms: int  # when the call began
-    until_ms: int  # when it ended, or its undo did
-    image: str  # the digest of the value that it left, or its undo did
-    fields: str  # separated by spaces
+_Rows = list[tuple[object, ...]]
 
 
 @dataclass(slots=True)
 class ValueChanges:
     """The values that runs have set, set back, or stopped relying on in one transaction."""
 
-    _writes: list[_Write] = field(default_factory=list)
-    _released: list[tuple[str, int, str]] = field(default_factory=list)
+    _kept: _Rows = field(default_factory=list)
+    _kept_periods: _Rows = field(default_factory=list)
+    _rolled_back: _Rows = field(default_factory=list)
+    _undone: _Rows = field(default_factory=list)
 
     def add(
         self, workflow: Workflow, step: Step, values: WrittenValues, find_time: Callable[[int | None], int]
     ) -> None:
         """Take a step that has a before-image. `find_time` returns the append time of one of its run's records."""
         contract = workflow.contract_of(step)
-        if contract is None or not is_restorable(contract):
+        # `lost_effects` reports a call whose contract has recognised its effect as existing.
+        if contract is None or not is_restorable(contract) or step.origin is Origin.EXISTED:
             return
         header = workflow.header
-        name = header.workflow_id, header.started_offset, step.step_id
+        call = header.workflow_id, header.started_offset, step.step_id
+        record, collection = name_record(step, contract, values)
+        relied_on, taken_back = list_values(step, contract, values)
+        common = *call, record, collection, step.first_at_ms
+
         undo = step.undo
         is_undone = undo is not None and undo.state is UNDONE
-        is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
-        if not is_kept:
-            self._released.append(name)
+        if is_undone or step.number in workflow.marked or header.phase in TURNED_PHASES:
+            self._rolled_back.append(call)
+        elif relied_on and call_status(step) is PRESENT:
+            ended_ms = find_time(max((each.ended_offset for each in step.attempts), default=None))
+            self._kept.append((*common, ended_ms, values.before, " ".join(sorted(relied_on)), step.tool_name))
+            self._kept_periods.append((record, step.first_at_ms, ended_ms))
 
-        if is_kept and call_status(step) is PRESENT:
-            fields = values.list_set(step, contract)
-            image = values.after
-            until = max((each.ended_offset for each in step.attempts), default=None)
-        elif undo is not None and is_undone and undo.closed_by is not ClosedBy.OPERATOR:
-            fields = values.list_taken_back(step, contract)
-            image = values.before
-            until = undo.over_offset
-        else:
-            return
-        record = values.name_record(step, contract)
-        if fields and record:
-            text = " ".join(sorted(fields))
-            times = step.first_at_ms, find_time(until)
-            self._writes.append(_Write(*name, step.tool_name, record, is_undone, *times, image, text))
+        if undo is not None and undo.state in (UNDONE, UNDO_DEAD) and undo.closed_by is not ClosedBy.OPERATOR:
+            until_ms = find_time(undo.over_offset) if is_undone else _NOT_YET
+            image = values.before if contract.restores == PLAIN else ""
+            self._undone += [(*common, until_ms, image, name, *_NO_MATCH) for name in sorted(taken_back)]
 
     def write(self, db: Transaction) -> None:
-        """Store the writes and match them with those of other runs."""
-        if not self._writes and not self._released:
+        """Store the changes, and update the matches that they can affect."""
+        if not self._kept and not self._rolled_back:
             return
         db.lock(SHARED_ROWS)  # otherwise two consoles that each store one side at the same time would both miss it
-        withdrawn = self._release(db)
-        db.insert("value_writes", self._writes, "ON CONFLICT DO NOTHING")
-        undos = {each for each in self._writes if each.is_undone}
-        calls = [each for each in (*self._writes, *withdrawn) if not each.is_undone]
-        for call in _with_other_side(db, calls):
-            undos.update(_list_overlapping(db, call))
-        for undo in _with_other_side(db, sorted(undos)):
-            _report(db, undo)
-
-    def _release(self, db: Transaction) -> list[_Write]:
-        """Forget the calls that are rolled back. Return the reported ones, in whose place another may be reported."""
-        released = set(self._released)
-        sql = "SELECT w.* FROM lost_effects JOIN value_writes w USING (workflow_id, run, step_id) WHERE workflow_id IN"
-        reported = [_Write(*row) for row in db.among(sql, list({name[0] for name in released}))]
-        withdrawn = [each for each in reported if each[:3] in released]
-        db.many(f"DELETE FROM lost_effects {_OF_STEP}", [each[:3] for each in withdrawn])
-        db.many(f"DELETE FROM value_writes {_OF_STEP} AND NOT is_undone", self._released)
-        return withdrawn
+        db.insert("kept_writes", self._kept, "ON CONFLICT DO NOTHING")
+        for table in ("kept_writes", "undone_values"):
+            db.many(f"DELETE FROM {table} WHERE {_OF_STEP}", self._rolled_back)
+        db.insert("undone_values", self._undone, "ON CONFLICT DO NOTHING")
+        db.many(_MATCH + _OF_STEP, self._rolled_back)
+        db.many(_MATCH + "kept_id = ? AND kept_run = ? AND kept_step_id = ?", self._rolled_back)
+        db.many(_MATCH + "record = ? AND until_ms >= ? AND from_ms <= ?", self._kept_periods)
 
 
-def _with_other_side(db: Transaction, writes: list[_Write]) -> list[_Write]:
-    """Of some calls or some undos, return those that can have a match. This spares most of them their own query."""
-    if not writes:
-        return []
-    sql = f"SELECT DISTINCT record FROM value_writes WHERE is_undone = {not writes[0].is_undone} AND record IN"
-    records = {record for (record,) in db.among(sql, list({each.record for each in writes}))}
-    return [each for each in writes if each.record in records]
+def list_recent(db: Reader, since_ms: int, limit: int) -> list[LostEffect]:
+    """Return the calls that have lost a value since a time, newest first."""
+    return _select(db, "until_ms >= ?", since_ms, limit)
 
 
-def _list_overlapping(db: Transaction, write: _Write) -> list[_Write]:
-    """Return the other side's writes of one of the same fields in the same period, newest first."""
-    rows = db.all(_OVERLAPPING, write.record, not write.is_undone, write.from_ms, write.until_ms, *write[:2])
-    fields = set(write.fields.split())
-    return [other for other in map(_Write._make, rows) if fields.intersection(other.fields.split())]
+def list_lost_by(db: Reader, run: RunId, limit: int) -> list[LostEffect]:
+    return _select(db, "kept_id = ? AND kept_run = ?", *run, limit)
 
 
-def _report(db: Transaction, undo: _Write) -> None:
-    """Report the last call whose value an undo has taken back. A periodic job thus raises one alert."""
-    calls = _list_overlapping(db, undo)
-    if calls and calls[0].image != undo.image:
-        lost = *calls[0][:4], undo.workflow_id, undo.run, undo.until_ms
-        db.insert("lost_effects", [lost], "ON CONFLICT DO NOTHING")
+def warn_of_undos(db: Reader, run: RunId) -> dict[str, str]:
+    """Return a sentence for each step of a run whose undo has taken back another workflow's value, by step id."""
+    rows = db.all(f"SELECT step_id, kept_id {_LOST} AND workflow_id = ? AND run = ?", *run)
+    return {step_id: f"The undo may have taken back a value that {other} has also set" for step_id, other in rows}
+
+
+def list_relying_runs(db: Reader, run: RunId, step_id: str) -> list[RunId]:
+    """Return the runs that would lose a value if an operator let a step's undo run."""
+    sql = f"SELECT DISTINCT kept_id, kept_run FROM undone_values WHERE {_OF_STEP} AND {_IS_RELIED_ON} ORDER BY 1, 2"
+    return list(db.all(sql, *run, step_id))
+
+
+def _select(db: Reader, condition: str, *parameters: object) -> list[LostEffect]:
+    pair = "kept_id, kept_run, kept_step_id, kept_tool, workflow_id, run"
+    order = "ORDER BY at_ms DESC, kept_id LIMIT ?"
+    sql = f"SELECT {pair}, max(until_ms) AS at_ms {_LOST} AND {condition} GROUP BY {pair} {order}"
+    return [LostEffect(*row) for row in db.each(sql, *parameters)]

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
-from amends.console.views.effects.claims import ROW, list_restored_names, name_exact_record, sets_value
+from amends.console.views.effects.claims import ROW, list_restored_names, name_exact_record
 from amends.console.views.effects.footprint import RunId
 from amends.processors.model.state import PRESENT, UNDO_NOTHING, UNDONE, ClosedBy, Step, UndoState
 from amends.processors.model.step_queries import call_status
@@ -54,6 +54,7 @@ class StepFacts(NamedTuple):
 
     rows: Sequence[str] | None  # a transaction's claims
     image: str | None  # the digest of its before-image
+    record: str  # a name for its ids that a tool and a request share, or ""
     was_already_restored: bool  # in some of its fields, when its undo came
     closed_ms: int
 
@@ -102,6 +103,8 @@ def _list_sides(
     undo = step.undo
     assert undo is not None
     needed = {name: 1 if name.startswith(ROW) else len(names) for name in names}  # one row of a transaction is enough
+    if facts.record:
+        needed[facts.record] = 1
     side = _Side(
         is_earlier=True,
         called_ms=step.first_at_ms,
@@ -118,8 +121,7 @@ def _list_sides(
     if undo.state is UNDO_NOTHING and call_status(step) is not PRESENT:
         return
     # A mass failure closes many undos without an operator. Matching those loosely would raise false alerts.
-    exact_name = name_exact_record(step, contract)
-    if exact_name and sets_value(step, contract):
+    if exact_name := name_exact_record(step, contract):
         needed[exact_name] = 1
         yield side._replace(has_compared=side.has_compared and not facts.was_already_restored), {exact_name: 1}
     # An undo that is repeated after it took effect can mistake another undo's value for its call's.

@@ -49,6 +49,7 @@ from amends.console.store.database import (
 from amends.console.store.events import Visitor, list_misplaced, read_records
 from amends.console.store.filters import AuditQuery, DeadLetterQuery, WorkflowQuery
 from amends.console.store.lost_effects import list_lost_effects
+from amends.console.store.lost_values import list_relying_runs
 from amends.console.store.overview_queries import ClusterView
 from amends.console.store.paging import Where
 from amends.console.store.progress import Progress
@@ -355,6 +356,11 @@ class Store:
         """Return the effects that a rollback has recently undone although another workflow relies on them."""
         with self.database.reading() as db:
             return list_lost_effects(db, now_ms)
+
+    def relying_runs(self, workflow_id: str, run: int, step_id: str) -> list[tuple[str, int]]:
+        """Return the runs that have also set a value which a step's abandoned undo would take back."""
+        with self.database.reading() as db:
+            return list_relying_runs(db, (workflow_id, run), step_id)
 
     def rates(self, now_ms: int, span_ms: int = 3_600_000, points: int = 60) -> tuple[RatePoint, ...]:
         with self.database.reading() as db:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from amends.console.store import lost_values, stale_restores
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.database.schema import IS_PAUSED
 from amends.console.store.filters import WorkflowQuery
@@ -31,7 +32,6 @@ from amends.console.store.runs.history import list_offsets, replay_run
 from amends.console.store.runs.parent_links import select_steps_at_risk
 from amends.console.store.runs.summaries import parse_calls
 from amends.console.store.runs.tracker import RunTracker
-from amends.console.store.stale_restores import warn_of_undos
 from amends.console.views.event_text import classify_event, describe_ledger_event
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order
 from amends.console.views.lists.shares import Stake
@@ -315,7 +315,8 @@ def find_workflow(
         for step in sorted(by_importance[:STEPS_MAX], key=lambda step: step.first_offset)
     )
     if workflow.marked:
-        warnings = warn_of_undos(db, (workflow_id, row.workflow_offset), STEPS_MAX)
+        run_id = workflow_id, row.workflow_offset
+        warnings = lost_values.warn_of_undos(db, run_id) | stale_restores.warn_of_undos(db, run_id, STEPS_MAX)
         steps = tuple(replace(step, later_update=warnings.get(step.step_id, step.later_update)) for step in steps)
     waits = [describe_workflow_wait(workflow), *(f"{s.tool}: {s.waits_for}" for s in steps if s.waits_for)]
     deadlines = [step.window_closes_at_ms for step in steps if step.outstanding]

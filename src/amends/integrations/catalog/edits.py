@@ -30,7 +30,6 @@ from amends.integrations.catalog.service import (
     recorded_output,
     without_secrets,
 )
-from amends.schemas.facts import RESTORED_FIELDS
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.answers import Absent, Present, StillThere, Undone, Unknown
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
@@ -84,8 +83,8 @@ class Edit(ABC):
         """Return the object as the call left it."""
         return recorded_output(step)
 
-    def undo(self, step: Step) -> Json:
-        """Restore the fields that the call changed, and name them for the console."""
+    def undo(self, step: Step) -> None:
+        """Restore the fields that the call changed."""
         previous, current, changed_since = self._compare(step)
         if current_step().follows_own_write and (reverted := self._find_reverted(step, current)):
             if not previous:
@@ -106,7 +105,6 @@ class Edit(ABC):
             self.write(step, previous, current)
         if lasting:
             raise NeedsOperatorError(f"amends cannot restore {', '.join(lasting)}; any other fields were restored")
-        return {RESTORED_FIELDS: list(previous)}
 
     def verify(self, step: Step) -> Undone | StillThere:
         """Check whether each field that the call changed has its previous value."""

@@ -239,7 +239,7 @@ def test_an_undo_between_another_calls_read_and_write_alerts_when_that_call_is_u
     bench.run("a", (bench.set, "ada", 1))
     bench.before_next_write.append(lambda: Context().run(undo, bench, "a"))
     bench.run("b", (bench.set, "ada", value))
-    assert list_lost(bench) == [("b", "a")]  # the ledger does not show which of the two wrote last
+    assert list_lost(bench) == ([("b", "a")] if value == 1 else [])  # the ledger does not show which wrote last
     undo(bench, "b")
     settle(bench)
     assert (bench.records, list_lost(bench)) == ({"ada": 1}, [("a", "b")])
@@ -448,3 +448,78 @@ def test_the_page_lists_missing_arguments_and_gives_its_advice_once(bench):
     text = text_of(bench, bench.fail("order", book))
     assert '"booking" (from output.id)' in text
     assert text.count("Press Edit arguments and retry and supply") == 1
+
+
+@pytest.fixture(params=["tool tool", "rest rest", "tool rest", "rest tool"])
+def routes(request, bench, crm, client):  # noqa: F811 - fixtures
+    """Two functions that set some fields of one contact."""
+
+    @reversible("shop.edit", idempotency="natural", resources=["input.key"])
+    def edit(key: str, fields: dict) -> None:
+        crm.contacts[key].update(fields)
+
+    @edit.capture
+    def read(key: str, fields: dict) -> dict:
+        return {name: crm.contacts[key][name] for name in fields}
+
+    @edit.restore(arguments={"key": "input.key", "fields": "captured"}, refused_by=(ConnectionError,), **UNDO)
+    def put_back(key: str, fields: dict) -> None:
+        if bench.bank.mode != "up":
+            raise ConnectionError("429")
+        crm.contacts[key].update(fields)
+
+    contracts = resource("shop.contact", referenced_by=[], collection=f"{crm.url}/contacts")
+    bench.pipeline.tools.add(edit, *(each.tool for each in contracts))
+    bench.pipeline.connections["shop"] = Connection(url=crm.url, token=TOKEN)
+    writes = {"tool": lambda fields: edit("ada", fields), "rest": lambda body: client.patch("/contacts/ada", json=body)}
+    with intercept(contracts=[contracts]):
+        yield [writes[name] for name in request.param.split()]
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_each_lost_field_is_reported_until_it_is_set_again(bench, routes, crm):  # noqa: F811 - fixture
+    first, second = routes
+    bench.run("a", (first, {"plan": "pro", "city": "Oslo", "address": ADA["address"]}))
+    bench.run("b", (second, {"plan": "pro"}))
+    bench.run("c", (second, {"city": "Oslo"}))
+    bench.run("unharmed", (second, {"address": ADA["address"]}))
+    undo(bench, "a")
+    assert (crm.contacts["ada"], list_lost(bench)) == (ADA, [("b", "a"), ("c", "a")])
+    assert label_undo(bench.store.workflow("a").steps[0])[0] == "Undone, needs a check"
+    bench.run("repair", (first, {"plan": "pro"}))
+    assert list_lost(bench) == [("c", "a")]
+    undo(bench, "repair")
+    assert list_lost(bench) == [("b", "a"), ("c", "a")]
+
+
+def test_the_page_does_not_advise_setting_back_a_field_that_the_retry_has_set(bench, routes):
+    bench.run("a", (routes[0], {"plan": "pro", "city": "Oslo"}))
+    bench.run("b", (routes[1], {"plan": "pro", "city": "Bonn"}))
+    undo(bench, "a")
+    text = text_of(bench, bench.open_incidents()[0])
+    assert "would also take back what b has set" in text
+    assert "Give the call's fields their earlier values" not in text
+    assert list_lost(bench) == []
+
+
+@pytest.mark.parametrize("routes", ["tool tool", "tool rest"], indirect=True)
+def test_a_retry_of_the_undo_is_not_recommended_once_the_job_has_succeeded(bench, routes):
+    bench.run("a", (routes[0], {"plan": "pro"}))
+    bench.bank.mode = "down"
+    undo(bench, "a")
+    [incident] = bench.open_incidents()
+    assert recommended(bench, incident) is Action.RETRY
+    bench.run("b", (routes[1], {"plan": "pro"}))
+    assert recommended(bench, incident) is None
+
+
+def test_a_later_writer_is_found_by_any_route(bench, routes):
+    bench.run("a", (routes[0], {"plan": "pro"}))
+    bench.run("b", (routes[1], {"plan": "gold"}))
+    undo(bench, "a")
+    undo(bench, "b")
+    [incident] = bench.open_incidents()
+    assert recommended(bench, incident) is None
+    assert "The rollback of b also concerns this record" in text_of(bench, incident)
+    press(bench, incident, Action.ACCEPT_LOSS)
+    assert list_lost(bench) == [("a", "b")]

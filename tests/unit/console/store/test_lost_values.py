@@ -54,6 +54,8 @@ def find_lost(sandbox, first, retry):
         (CLOSE, ("POST", "/contacts/ada/close", {"note": "done"}), True),
         (CLOSE, ("PATCH", "/contacts/ada", {"state": "closed"}), True),
         (PRO, OSLO, False),
+        (PRO, ("PATCH", "/contacts/ada", {"tags": ["plan", "pro"]}), False),
+        (OSLO, ("PATCH", "/contacts/ada", {"billing": {"city": "Bonn"}}), False),
         (WHOLE, OSLO, False),
         (PRO, CLOSE, False),
         (CLOSE, PRO, False),

@@ -26,11 +26,19 @@ CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 
 # `lost_values.py` and `stale_restores.py` describe these tables.
 _RESTORES = """
-CREATE TABLE value_writes (
-    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, record TEXT, is_undone BOOL, from_ms INT, until_ms INT,
-    image TEXT, fields TEXT, PRIMARY KEY (workflow_id, run, step_id)
+CREATE TABLE kept_writes (
+    workflow_id TEXT, run INT, step_id TEXT, record TEXT, collection TEXT, from_ms INT, until_ms INT, image TEXT,
+    names TEXT, tool TEXT, PRIMARY KEY (workflow_id, run, step_id)
 );
-CREATE INDEX value_writes_by_record ON value_writes (record, is_undone, until_ms);
+CREATE INDEX kept_writes_by_record ON kept_writes (record, until_ms);
+CREATE TABLE undone_values (
+    workflow_id TEXT, run INT, step_id TEXT, record TEXT, collection TEXT, from_ms INT, until_ms INT, image TEXT,
+    name TEXT, kept_id TEXT, kept_run INT, kept_step_id TEXT, kept_tool TEXT, kept_image TEXT,
+    PRIMARY KEY (workflow_id, run, step_id, name)
+);
+CREATE INDEX undone_values_by_record ON undone_values (record, until_ms);
+CREATE INDEX undone_values_by_kept ON undone_values (kept_id, kept_run) WHERE kept_id IS NOT NULL;
+CREATE INDEX undone_values_by_time ON undone_values (until_ms) WHERE kept_id IS NOT NULL;
 CREATE TABLE restores (
     workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, name TEXT, names_needed INT, is_earlier BOOL,
     called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from msgspec import json
@@ -17,7 +18,7 @@ from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
 from amends.console.store.stale_restores import StepFacts
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
-from amends.console.views.effects.written_values import WrittenValues
+from amends.console.views.effects.written_values import WrittenValues, name_record, read_written_values
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
 from amends.console.views.run_detail import RESOURCES_MAX
@@ -25,7 +26,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, StopKind, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, UndoEvent
+from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, StepStatus, UndoEvent
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
@@ -47,9 +48,9 @@ class RunTracker:
     """
 
     __slots__ = (
-        "_changed", "_contexts", "_is_exceptional", "_offsets", "_resources", "_results", "_row_claims", "_state",
-        "_steps_basis", "_tables", "_terms", "_times", "_tools", "_values", "_waiting", "_with_rows", "is_stored",
-        "partition", "run",
+        "_already_restored", "_changed", "_contexts", "_is_exceptional", "_offsets", "_resources", "_results",
+        "_row_claims", "_started", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_values",
+        "_waiting", "_with_rows", "is_stored", "partition", "run",
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
@@ -63,6 +64,8 @@ class RunTracker:
         self._tables: dict[str, tuple[RowCounts, ...]] = {}
         self._row_claims: dict[str, tuple[str, ...]] = {}
         self._values: dict[str, WrittenValues] = {}
+        self._started: dict[str, StepEvent] = {}  # of the calls with a before-image that have not succeeded yet
+        self._already_restored: dict[str, None] = {}  # the steps whose undo's output has `ALREADY_RESTORED`
         self._is_exceptional = False
         self._terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
@@ -93,8 +96,9 @@ class RunTracker:
                 self._tables[event.step_id] = tables[:TABLES_MAX]
                 self._row_claims[event.step_id] = read_row_claims(event)
         elif type(event) is UndoEvent:
-            if event.output_payload and event.step_id in self._values:
-                self._values[event.step_id].note_undo(event.output_payload)
+            # A search is cheaper than decoding every undo's output.
+            if event.output_payload and f'"{ALREADY_RESTORED}":'.encode() in event.output_payload:
+                self._already_restored[event.step_id] = None
         elif type(event) is Resolution:
             self._note_resources(event)
         elif event is None or type(event) is Carry:
@@ -114,9 +118,14 @@ class RunTracker:
 
     def _note_values(self, event: StepEvent) -> None:
         if event.captured is not None and event.step_id not in self._values:
-            self._values[event.step_id] = WrittenValues.of_call(event)
-        if event.written is not None and event.step_id in self._values:
-            self._values[event.step_id].note_after_image(event.written)
+            self._started[event.step_id] = event
+        started = self._started.get(event.step_id)
+        has_succeeded = event.status is StepStatus.SUCCEEDED
+        if started is not None and (started is event or has_succeeded or event.written):
+            with suppress(RecursionError):  # a value that is nested too deeply is not compared
+                self._values[event.step_id] = read_written_values(started, event)
+        if has_succeeded:
+            self._started.pop(event.step_id, None)
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
@@ -215,7 +224,8 @@ class RunTracker:
                 facts = StepFacts(
                     rows=self._row_claims.get(step.step_id),
                     image=None if values is None else values.before,
-                    was_already_restored=values is not None and values.was_already_restored,
+                    record="" if values is None else name_record(step, contract, values)[0],
+                    was_already_restored=step.step_id in self._already_restored,
                     closed_ms=self._find_time(step.undo.over_offset),
                 )
                 batch.restores.add((workflow.header.workflow_id, self.run), step, contract, facts)
@@ -246,7 +256,9 @@ class RunTracker:
 
     def build_footprint(self, replay: WorkflowReplay, workflow: Workflow) -> Footprint:
         find_amount = partial(replay.amount, workflow)
-        return build_footprint(workflow, find_amount, self._resources, self._tables, self._row_claims, self._find_time)
+        paths = {step_id: values.path for step_id, values in self._values.items() if values.path}
+        by_step = self._resources, self._tables, self._row_claims
+        return build_footprint(workflow, find_amount, *by_step, self._find_time, paths)
 
     def build_summary(self, replay: WorkflowReplay, workflow: Workflow) -> Row:
         offsets = pack_offsets(self._offsets, self._contexts)

@@ -5,7 +5,7 @@ by a name. The name is a table, a row, or the digest of a value as in `schemas.r
 delays or skips a rollback, while a missed one can restore a wrong value, so a value counts as written unless the
 contract shows that it is only read:
 
-- A call writes its declared resources and its external resource ids.
+- A call writes its declared resources and its external resource ids, and a REST update the ids in its URL.
 - A transaction writes its rows and the unique keys that it takes or frees. It reads the keys that its rows refer to,
   and a row in which it changes only counters. It writes a whole table if that has no primary key, an exclusion
   constraint, or a unique index that is partial or on an expression. With more than 50 rows, it writes its tables and
@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.safeguards.records import named_records, record_address
@@ -56,14 +56,20 @@ def list_claims(
     resources: Iterable[str],
     tables: Sequence[RowCounts],
     rows: Sequence[str] = (),
+    path: Collection[str] = (),
 ) -> list[str]:
-    """Return the claims of a call. `resources` are its external resource ids, and `rows` its database's claims."""
+    """Return the claims of a call.
+
+    `resources` are its external resource ids, `rows` its database's claims, and `path` the ids in its request's URL.
+    """
     flow = step.flow or _NO_FLOW
     address = record_address(step, contract)
     inputs = {name for name in flow.uses if name[:1] != VALUE}
     values = {id_digest(value) for value in address}
     # A transaction declares its whole database, and its tables are more exact.
     written = {TABLE + each.table for each in tables} or {*flow.touches, *map(id_digest, resources)}
+    if named_records(step):  # a tool that writes the same object knows it only by its id
+        written |= _as_resources(path) | set(map(id_digest, path))
     if rows:
         written = {claim[1:] for claim in rows if claim[0] == WRITES}
     read = (
@@ -141,11 +147,11 @@ def sets_value(step: Step, contract: Contract | None) -> bool:
 
 
 def name_exact_record(step: Step, contract: Contract) -> str:
-    """Return one name for the record that a call has written, or "" if that is not known."""
+    """Return one name for the record whose value a call has set, or "" if that is not known."""
     declared = set((step.flow or _NO_FLOW).touches)
     address = _as_resources(record_address(step, contract))
     names = named_records(step) or (declared | address)
-    if not names or UNKNOWN_ID in names:
+    if not sets_value(step, contract) or not names or UNKNOWN_ID in names:
         return ""
     scope = "" if declared else step.tool_name  # another tool's id 42 may be another kind of record
     return id_digest(" ".join([scope, *sorted(names)]))

@@ -114,6 +114,7 @@ def build_footprint(
     tables: Mapping[str, Sequence[RowCounts]],
     row_claims: Mapping[str, Sequence[str]],
     find_time: Callable[[int], int | None] = lambda offset: None,
+    paths: Mapping[str, Mapping[str, str]] | None = None,
 ) -> Footprint:
     """Return a run's footprint. The mappings are by step id, and `find_time` takes a ledger offset."""
     header = workflow.header
@@ -139,7 +140,8 @@ def build_footprint(
         )
         fate = _find_fate(step, contract, is_settled=is_settled)
         ids = resources.get(step.step_id, {}).values()
-        claims = tuple(list_claims(step, contract, ids, rows, row_claims.get(step.step_id, ())))
+        path = (paths or {}).get(step.step_id, {}).values()
+        claims = tuple(list_claims(step, contract, ids, rows, row_claims.get(step.step_id, ()), path))
         if step.number in workflow.outstanding and not header.observe:
             reversals.append(Reversal(step.first_at_ms, None, claims))
         elif fate is Fate.UNDONE and step.undo is not None:

@@ -1,116 +1,147 @@
-"""Names the fields that a call has set and that its undo has set back, so that two workflows can be compared. No I/O.
+"""Names the values that a call relies on and those that its undo takes back, so that workflows can be compared. No I/O.
 
-Only digests are kept. A nested field is named by the last word of its path, because a request and a read may wrap it
-differently.
+A value is usually an assignment in the call's input, such as plan = pro. A call relies on all of its assignments, and
+its undo takes back those that changed the record. A field is known by its own name alone, because a tool, a request and
+a read may each wrap it differently. Where the input does not show the change, as for POST /close, the tool names it.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
-from amends.console.views.effects.claims import name_exact_record, sets_value
-from amends.processors.aggregate.safeguards.records import named_records
+from amends.console.views.effects.claims import sets_value
+from amends.processors.aggregate.safeguards.records import named_records, record_address
 from amends.processors.model.state import Step
-from amends.schemas.contract import COMPARE, HANDLER, Contract
-from amends.schemas.facts import ALREADY_RESTORED, RESTORED_FIELDS, StepEvent
+from amends.schemas.contract import COMPARE, PLAIN, Contract
+from amends.schemas.facts import StepEvent
 from amends.schemas.keys import digest
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.data_flow import id_digest
 
+_ASSIGNMENTS_MAX = 200
 _WORD = re.compile(r"\w+")
-_FIELDS_MAX = 200
+
+Assignment = tuple[str, str]
+"""A field's name, and its value as text."""
 
 
-@dataclass(slots=True)
-class WrittenValues:
-    """What the events of a call with a before-image show, and the processor's state does not keep."""
+class WrittenValues(NamedTuple):
+    """What the events of a call with a before-image show, and the processor's state does not keep.
+
+    All texts except `path` are digests.
+    """
 
     before: str
-    path: str  # the parameters in a request's path, or ""
-    fields: str  # those that a request has sent, or that a tool's capture has read, separated by spaces
-    after: str = ""
-    restored: str | None = None  # like `fields`, if the undo has said what it wrote
-    was_already_restored: bool = False  # in some of its fields, when its undo came
-
-    @classmethod
-    def of_call(cls, started: StepEvent) -> WrittenValues:
-        before = _shorten(started.captured or b"")
-        if not started.is_request:
-            return cls(before, "", _name_fields(_decode(started.captured)))
-        request = _decode(started.input_payload)
-        sent = _list_sent([request.get("body"), request.get("query")])
-        path = _shorten(repr(request["path"]).encode()) if request.get("path") else ""
-        return cls(before, path, _name_fields(sent))
-
-    def note_after_image(self, written: bytes) -> None:
-        self.after = _shorten(written)
-
-    def note_undo(self, output: bytes) -> None:
-        reported = _decode(output)
-        self.was_already_restored = ALREADY_RESTORED in reported
-        if isinstance(names := reported.get(RESTORED_FIELDS), list):
-            self.restored = _name_fields(names)
-
-    def name_record(self, step: Step, contract: Contract) -> str:
-        """Return one name for the call's record. If nothing identifies that, only an identical call has this name."""
-        declared = step.flow.touches if step.flow else ()
-        if self.path and declared and not named_records(step):  # a vendor's resource can be a whole repository
-            return _shorten(" ".join([self.path, *sorted(declared)]).encode())
-        if sets_value(step, contract) or contract.restores == COMPARE:
-            return name_exact_record(step, contract) or step.call_digest
-        return step.call_digest
-
-    def list_set(self, step: Step, contract: Contract) -> set[str]:
-        """Return the names of what a successful call relies on."""
-        if self._replaces_values(step, contract) or contract.restores == HANDLER:
-            return {*self.fields.split(), _shorten(step.tool_name.encode()), self.after} - {""}
-        # Any other call may only have moved a counter. It has not if it found the value that it wrote.
-        return {self.after} if self.before == self.after else set()
-
-    def list_taken_back(self, step: Step, contract: Contract) -> set[str]:
-        """Return the names of what the call's undo has changed."""
-        fields = set(self.fields.split())
-        tool = {_shorten(step.tool_name.encode())}  # stands for the fields of an action, such as POST /close
-        if self.restored is not None:
-            restored = set(self.restored.split())
-            return restored | tool if restored and restored.isdisjoint(fields) else restored
-        if self._replaces_values(step, contract):
-            return {*(fields or tool), self.after}
-        return {self.after} if contract.restores == COMPARE else set()
-
-    def _replaces_values(self, step: Step, contract: Contract) -> bool:
-        """Return whether the call is known to replace a value, or its undo compares named fields."""
-        return sets_value(step, contract) or (contract.restores == COMPARE and bool(self.fields))
+    after: str  # or "" if it is not known
+    path: dict[str, str] | None  # the parameters in the path of an HTTP request
+    shape: str  # the tool, and the keys of its before-image
+    sent: frozenset[str]  # the assignments in its input
+    changed: frozenset[str]  # the assignments that have changed the record
+    is_explicit: bool  # whether its input names a field of the record
 
 
-def _list_sent(parts: list[Any]) -> Iterator[str]:
-    """Yield the keys in a request. In an array, texts count too, because a JSON Patch names its fields that way."""
-    waiting = [(part, False) for part in parts]
-    for value, is_in_array in waiting:  # the list grows, so the outer keys come first
-        if isinstance(value, dict):
-            yield from value
-            waiting += [(each, is_in_array) for each in value.values()]
-        elif isinstance(value, list):
-            waiting += [(each, True) for each in value]
-        elif is_in_array and isinstance(value, str):
-            yield value
+def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues:
+    """Read a call's values. `outcome` is its latest event, which can also be `started`."""
+    given = _decode(started.input_payload)
+    captured = _decode(started.captured)
+    written = outcome.written or started.written
+    before = Counter(_list_assignments(captured))
+    after = Counter(_list_assignments(_decode(written)))
+    path = None
+    if started.is_request and isinstance(given, dict) and isinstance(given.get("path"), dict):
+        path = {name: str(value) for name, value in given["path"].items()}
+        given = given.get("body") or given.get("query") or {}
+        after |= Counter(_list_assignments(_decode(outcome.output_payload)))
+    sent = list(dict.fromkeys(_list_assignments(given)))[:_ASSIGNMENTS_MAX]
+
+    # The input may have more than the record's fields, such as a reason. A bare array has the name "".
+    fields = {"", *(name for name, _ in before + after)}
+    explicit = [each for each in sent if each[0] in fields]
+    if explicit:
+        changed = [each for each in explicit if each not in before or after[each] > before[each]]
+    elif isinstance(captured, dict):
+        old_fields = {name for name, _ in before}
+        changed = [each for each in after - before if each[0] in old_fields]
+    else:  # The image is one value, so its argument names it. Unrelated flags would often look alike.
+        new_values = {value for _, value in after - before} - {"true", "false", "none"}
+        changed = [each for each in sent if each[1] in new_values]
+    return WrittenValues(
+        before=digest(started.captured or b"")[:16],
+        after=digest(written)[:16] if written else "",
+        path=path,
+        shape=_name(started.tool_name, sorted(map(str, captured)) if isinstance(captured, dict) else ()),
+        sent=_name_each(sent),
+        changed=_name_each(changed[:_ASSIGNMENTS_MAX]),
+        is_explicit=bool(explicit),
+    )
 
 
-def _name_fields(paths: Iterable[object]) -> str:
-    words = dict.fromkeys(word for path in paths for word in _WORD.findall(str(path).casefold())[-1:])
-    return " ".join(digest(word.encode())[:6] for word in list(words)[:_FIELDS_MAX])
+def name_record(step: Step, contract: Contract, values: WrittenValues) -> tuple[str, str]:
+    """Return a name for the ids of the call's record, and one for its collection, which only a request shows.
+
+    If nothing identifies the record, only an identical call has the same name.
+    """
+    declared = sorted(step.flow.touches) if step.flow else []
+    if values.path is None:
+        return _name(sorted(record_address(step, contract)) or declared or step.call_digest), ""
+    ids = sorted(set(values.path.values())) or sorted(named_records(step))
+    return _name(ids or step.call_digest), _name(declared, sorted(values.path))
 
 
-def _shorten(data: bytes) -> str:
-    return digest(data)[:16]
+def list_values(step: Step, contract: Contract, values: WrittenValues) -> tuple[set[str], set[str]]:
+    """Return the names of the values that a call relies on, and of those that its undo takes back."""
+    relied_on = set(values.sent)
+    taken_back = set(values.changed)
+    if contract.restores == PLAIN and sets_value(step, contract):  # the undo overwrites whatever a later call has set
+        return relied_on | {values.shape}, taken_back | {values.shape}
+
+    if contract.restores == COMPARE:
+        result = _name(step.tool_name, values.after)
+        has_changed = values.before != values.after
+        if sets_value(step, contract) or not has_changed:  # any other call may only have moved a counter
+            relied_on.add(result)
+    elif values.path is not None and contract.restores != PLAIN:
+        result = _name(step.tool_name)
+        has_changed = bool(values.changed)
+        relied_on.add(result)
+    else:
+        return set(), set()
+    if has_changed and not values.is_explicit:
+        taken_back.add(result)
+    return relied_on, taken_back
 
 
-def _decode(payload: bytes | None) -> dict[str, Any]:
-    with suppress(UnreadablePayload):
-        value = decode_payload(payload or b"null")
-        if isinstance(value, dict):
-            return value
-    return {}
+def _list_assignments(value: object, name: str = "") -> Iterator[Assignment]:
+    """Yield the leaves of a value. An array counts as a whole, and so does each of its items."""
+    if isinstance(value, dict):
+        for key, part in value.items():
+            yield from _list_assignments(part, _last_word(key))
+        return
+    yield name, str(value).casefold()  # a form sends numbers and flags as text
+    for item in value if isinstance(value, list) else ():
+        if isinstance(item, dict) and "op" in item:  # an operation of JSON Patch or SCIM
+            yield from _list_assignments(item.get("value"), _last_word(item.get("path")))
+        else:
+            yield name, str(item).casefold()
+
+
+def _last_word(path: object) -> str:
+    return "".join(_WORD.findall(str(path))[-1:])
+
+
+def _name(*parts: object) -> str:
+    return id_digest(repr(parts))
+
+
+def _name_each(assignments: Iterable[Assignment]) -> frozenset[str]:
+    return frozenset(map(_name, assignments))
+
+
+def _decode(payload: bytes | None) -> Any:
+    try:
+        return decode_payload(payload or b"{}")
+    except UnreadablePayload:
+        return {}

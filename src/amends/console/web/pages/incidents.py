@@ -101,7 +101,8 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
             ends = tuple(runs.ledger_ends().values())
     subject = incident.workflow_id, incident.workflow_offset, incident.step_id, incident.version, ends
     record, writers = _read_record(store, *subject) if detail.step else ("", None)
-    is_supported = is_open(incident) and _supports_usual_action(store, detail, writers)
+    relying = store.relying_runs(incident.workflow_id, incident.workflow_offset, incident.step_id or "")
+    is_supported = is_open(incident) and not relying and _supports_usual_action(store, detail, writers)
     leading, is_recommended = choose_leading(incident, options, is_supported=is_supported)
     return render_page(
         request,
@@ -110,6 +111,7 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
         is_recommended=is_recommended,
         record=record,
         writers=writers,
+        relying=relying,
         detail=detail,
         approval=approval,
         requested=_find_requested_arguments(request, approval) if approval else None,

@@ -86,10 +86,10 @@ class StripeEdit(Edit):
         """Return how others have used the call's values in a way that the object's fields do not show, or None."""
         return None
 
-    def undo(self, step: Step) -> Json:
+    def undo(self, step: Step) -> None:
         if not current_step().forced and (use := self.find_lasting_use(step)):
             raise ChangedSince(f"{use}. Nothing was restored")
-        return super().undo(step)
+        super().undo(step)
 
     def probe(self, step: Step) -> Present | Absent | Unknown:
         """Check the object's fields, and ask the events which request has changed them."""
@@ -147,10 +147,10 @@ class CustomerEdit(StripeEdit):
             return None
         return f"{id_of(newest.get('invoice')) or newest['id']} has used up the balance that the call set"
 
-    def undo(self, step: Step) -> Json:
+    def undo(self, step: Step) -> None:
         if current_step().forced and "balance" in self.changed_by_call(step):
             self._take_back_balance(step)
-        return super().undo(step)
+        super().undo(step)
 
     def write(self, step: Step, previous: Json, current: Json) -> None:
         if "balance" in previous and self._transactions(step):  # an emulator has none
