@@ -43,7 +43,10 @@ _MATCH = f"""
     ) WHERE """
 # An undo that does not compare is harmless if it restores what the kept call found. Only its row has an `image`.
 _IS_RELIED_ON = "kept_id IS NOT NULL AND image != kept_image"
-_IS_SET_AGAIN = f"EXISTS (SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms)"
+# A third tool's id may belong to another kind of record. That is enough to raise an alert, but not to end one.
+_IS_SET_AGAIN = f"""EXISTS (
+    SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms AND k.tool IN (u.tool, u.kept_tool)
+)"""
 _LOST = f"FROM undone_values u WHERE {_IS_RELIED_ON} AND until_ms < {_NOT_YET} AND NOT {_IS_SET_AGAIN}"
 
 _Rows = list[tuple[object, ...]]
@@ -54,7 +57,7 @@ class ValueChanges:
     """The values that runs have set, set back, or stopped relying on in one transaction."""
 
     _kept: _Rows = field(default_factory=list)
-    _kept_periods: _Rows = field(default_factory=list)
+    _kept_filters: _Rows = field(default_factory=list)
     _rolled_back: _Rows = field(default_factory=list)
     _undone: _Rows = field(default_factory=list)
 
@@ -78,13 +81,16 @@ class ValueChanges:
             self._rolled_back.append(call)
         elif relied_on and call_status(step) is PRESENT:
             ended_ms = find_time(max((each.ended_offset for each in step.attempts), default=None))
-            self._kept.append((*common, ended_ms, values.before, " ".join(sorted(relied_on)), step.tool_name))
-            self._kept_periods.append((record, step.first_at_ms, ended_ms))
+            names = " ".join(sorted(relied_on))
+            self._kept.append((*common, ended_ms, values.before, names, step.tool_name))
+            self._kept_filters.append((record, step.first_at_ms, ended_ms, names, names))
 
         if undo is not None and undo.state in (UNDONE, UNDO_DEAD) and undo.closed_by is not ClosedBy.OPERATOR:
             until_ms = find_time(undo.over_offset) if is_undone else _NOT_YET
             image = values.before if contract.restores == PLAIN else ""
-            self._undone += [(*common, until_ms, image, name, *_NO_MATCH) for name in sorted(taken_back)]
+            self._undone += [
+                (*common, until_ms, image, name, step.tool_name, *_NO_MATCH) for name in sorted(taken_back)
+            ]
 
     def write(self, db: Transaction) -> None:
         """Store the changes, and update the matches that they can affect."""
@@ -97,7 +103,8 @@ class ValueChanges:
         db.insert("undone_values", self._undone, "ON CONFLICT DO NOTHING")
         db.many(_MATCH + _OF_STEP, self._rolled_back)
         db.many(_MATCH + "kept_id = ? AND kept_run = ? AND kept_step_id = ?", self._rolled_back)
-        db.many(_MATCH + "record = ? AND until_ms >= ? AND from_ms <= ?", self._kept_periods)
+        has_kept_value = "record = ? AND until_ms >= ? AND from_ms <= ? AND replace(?, name, '') != ?"
+        db.many(_MATCH + has_kept_value, self._kept_filters)
 
 
 def list_recent(db: Reader, since_ms: int, limit: int) -> list[LostEffect]:

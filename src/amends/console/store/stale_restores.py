@@ -37,6 +37,7 @@ _MATCH = """
     FROM restores {new} CROSS JOIN restores {other}
     WHERE {new}.workflow_id = ? AND {new}.run = ? AND {new}.step_id = ?
     AND a.is_earlier = TRUE AND b.is_earlier = FALSE AND a.name = b.name
+    AND (a.collection = b.collection OR '' IN (a.collection, b.collection))
     AND (a.workflow_id, a.run) != (b.workflow_id, b.run)
     AND a.called_ms <= b.called_ms AND a.closed_ms BETWEEN b.called_ms AND b.closed_ms AND a.opened_ms < b.closed_ms
     AND (a.image = b.image) IS NOT TRUE
@@ -55,6 +56,7 @@ class StepFacts(NamedTuple):
     rows: Sequence[str] | None  # a transaction's claims
     image: str | None  # the digest of its before-image
     record: str  # a name for its ids that a tool and a request share, or ""
+    collection: str  # a name for the collection of a request's record, or ""
     was_already_restored: bool  # in some of its fields, when its undo came
     closed_ms: int
 
@@ -82,7 +84,8 @@ class RestoreChanges:
         if names := list_restored_names(step, contract, facts.rows):
             for side, needed in _list_sides(step, contract, names, facts):
                 self._rows += [
-                    (*run, step.step_id, step.tool_name, facts.image, *name, *side) for name in needed.items()
+                    (*run, step.step_id, step.tool_name, facts.image, facts.collection, *name, *side)
+                    for name in needed.items()
                 ]
 
     def write(self, db: Transaction) -> None:

@@ -523,3 +523,28 @@ def test_a_later_writer_is_found_by_any_route(bench, routes):
     assert "The rollback of b also concerns this record" in text_of(bench, incident)
     press(bench, incident, Action.ACCEPT_LOSS)
     assert list_lost(bench) == [("a", "b")]
+
+
+def test_a_newer_value_is_recommended_if_it_has_replaced_the_retrys_too(bench):
+    for name in "ab":
+        bench.run(name, (bench.set, "ada", "pro"))
+    bench.records["ada"] = "gold"
+    undo(bench, "a")
+    assert recommended(bench, bench.open_incidents()[0]) is Action.ACCEPT_LOSS
+
+
+@pytest.mark.parametrize(("old", "new"), [({"key": "ada", "x": 1}, {"key": "ada"}), ({"name": "ada"}, {"name": "Ada"})])
+def test_a_retry_is_reported_if_it_only_removes_a_field_or_changes_its_case(bench, old, new):
+    bench.records["ada"] = old
+    for name in "ab":
+        bench.run(name, (bench.set, "ada", new))
+    undo(bench, "a")
+    assert (bench.records["ada"], list_lost(bench)) == (old, [("b", "a")])
+
+
+def test_the_same_id_in_another_store_does_not_end_an_alert(bench, routes):
+    for name, write in zip("ab", routes, strict=True):
+        bench.run(name, (write, {"plan": "pro"}))
+    undo(bench, "a")
+    bench.run("elsewhere", (bench.set, "ada", {"plan": "pro"}))
+    assert list_lost(bench) == [("b", "a")]

@@ -33,15 +33,15 @@ CREATE TABLE kept_writes (
 CREATE INDEX kept_writes_by_record ON kept_writes (record, until_ms);
 CREATE TABLE undone_values (
     workflow_id TEXT, run INT, step_id TEXT, record TEXT, collection TEXT, from_ms INT, until_ms INT, image TEXT,
-    name TEXT, kept_id TEXT, kept_run INT, kept_step_id TEXT, kept_tool TEXT, kept_image TEXT,
+    name TEXT, tool TEXT, kept_id TEXT, kept_run INT, kept_step_id TEXT, kept_tool TEXT, kept_image TEXT,
     PRIMARY KEY (workflow_id, run, step_id, name)
 );
 CREATE INDEX undone_values_by_record ON undone_values (record, until_ms);
 CREATE INDEX undone_values_by_kept ON undone_values (kept_id, kept_run) WHERE kept_id IS NOT NULL;
 CREATE INDEX undone_values_by_time ON undone_values (until_ms) WHERE kept_id IS NOT NULL;
 CREATE TABLE restores (
-    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, name TEXT, names_needed INT, is_earlier BOOL,
-    called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, image TEXT, collection TEXT, name TEXT, names_needed INT,
+    is_earlier BOOL, called_ms INT, ended_ms INT, opened_ms INT, closed_ms INT, has_compared BOOL, has_written BOOL,
     PRIMARY KEY (workflow_id, run, step_id, is_earlier, name, closed_ms)
 );
 CREATE INDEX restores_by_name ON restores (name, is_earlier, closed_ms, called_ms);

@@ -221,10 +221,12 @@ class RunTracker:
                 continue
             if (contract := workflow.contract_of(step)) is not None:
                 values = self._values.get(step.step_id)
+                record, collection = ("", "") if values is None else name_record(step, contract, values)
                 facts = StepFacts(
                     rows=self._row_claims.get(step.step_id),
                     image=None if values is None else values.before,
-                    record="" if values is None else name_record(step, contract, values)[0],
+                    record=record,
+                    collection=collection,
                     was_already_restored=step.step_id in self._already_restored,
                     closed_ms=self._find_time(step.undo.over_offset),
                 )

@@ -40,7 +40,7 @@ class WrittenValues(NamedTuple):
     shape: str  # the tool, and the keys of its before-image
     sent: frozenset[str]  # the assignments in its input
     changed: frozenset[str]  # the assignments that have changed the record
-    is_explicit: bool  # whether its input names a field of the record
+    is_explicit: bool  # whether its input names a field that has changed
 
 
 def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues:
@@ -66,7 +66,7 @@ def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues
         old_fields = {name for name, _ in before}
         changed = [each for each in after - before if each[0] in old_fields]
     else:  # The image is one value, so its argument names it. Unrelated flags would often look alike.
-        new_values = {value for _, value in after - before} - {"true", "false", "none"}
+        new_values = {value for _, value in after - before} - {"true", "false", "None"}
         changed = [each for each in sent if each[1] in new_values]
     return WrittenValues(
         before=digest(started.captured or b"")[:16],
@@ -75,7 +75,7 @@ def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues
         shape=_name(started.tool_name, sorted(map(str, captured)) if isinstance(captured, dict) else ()),
         sent=_name_each(sent),
         changed=_name_each(changed[:_ASSIGNMENTS_MAX]),
-        is_explicit=bool(explicit),
+        is_explicit=bool(explicit and changed),
     )
 
 
@@ -120,12 +120,12 @@ def _list_assignments(value: object, name: str = "") -> Iterator[Assignment]:
         for key, part in value.items():
             yield from _list_assignments(part, _last_word(key))
         return
-    yield name, str(value).casefold()  # a form sends numbers and flags as text
+    yield name, str(value).lower() if isinstance(value, bool) else str(value)  # as a form would send it
     for item in value if isinstance(value, list) else ():
         if isinstance(item, dict) and "op" in item:  # an operation of JSON Patch or SCIM
             yield from _list_assignments(item.get("value"), _last_word(item.get("path")))
         else:
-            yield name, str(item).casefold()
+            yield name, str(item)
 
 
 def _last_word(path: object) -> str:

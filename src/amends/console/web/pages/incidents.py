@@ -101,9 +101,11 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
             ends = tuple(runs.ledger_ends().values())
     subject = incident.workflow_id, incident.workflow_offset, incident.step_id, incident.version, ends
     record, writers = _read_record(store, *subject) if detail.step else ("", None)
+    is_supported = is_open(incident) and _supports_usual_action(store, detail, writers)
     relying = store.relying_runs(incident.workflow_id, incident.workflow_offset, incident.step_id or "")
-    is_supported = is_open(incident) and not relying and _supports_usual_action(store, detail, writers)
-    leading, is_recommended = choose_leading(incident, options, is_supported=is_supported)
+    if is_supported and incident.kind == "changed_since":  # none of the call's values is left to rely on
+        relying = []
+    leading, is_recommended = choose_leading(incident, options, is_supported=is_supported and not relying)
     return render_page(
         request,
         "incident.html",
