@@ -11,7 +11,7 @@ import pytest
 from tests.support.console_pages import read_page
 from tests.support.empty_stores import DATABASES
 from tests.support.rewind_bench import UNDO
-from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm  # noqa: F401 - fixtures
+from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm, habit  # noqa: F401 - fixtures
 
 from amends.compensators.declarative.connections import Connection
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
@@ -548,3 +548,23 @@ def test_the_same_id_in_another_store_does_not_end_an_alert(bench, routes):
     undo(bench, "a")
     bench.run("elsewhere", (bench.set, "ada", {"plan": "pro"}))
     assert list_lost(bench) == [("b", "a")]
+
+
+def test_two_collections_with_one_id_do_not_alert(bench, crm, client):  # noqa: F811 - fixtures
+    @habit(crm)
+    def serve_leads(usual, method, target, _body):
+        return usual(method, target.replace("/leads/", "/contacts/lead-"))
+
+    crm.contacts["lead-ada"] = ADA | {"plan": "trial"}
+    both = [resource(f"shop.{name}", referenced_by=[], collection=f"{crm.url}/{name}s") for name in ("contact", "lead")]
+    bench.pipeline.tools.add(*(each.tool for contracts in both for each in contracts))
+    bench.pipeline.connections["shop"] = Connection(url=crm.url, token=TOKEN)
+    with intercept(contracts=both):
+        bench.run("a", (lambda: client.patch("/contacts/ada", json={"plan": "pro"}),))
+        bench.run("b", (lambda: client.patch("/leads/ada", json={"plan": "pro"}),))
+        crm.contacts["ada"]["plan"] = "gold"
+        undo(bench, "a")
+        assert "relies on" not in text_of(bench, bench.open_incidents()[0])
+        press(bench, bench.open_incidents()[0], Action.ACCEPT_LOSS)
+        undo(bench, "b")
+    assert (crm.contacts["lead-ada"]["plan"], list_lost(bench)) == ("trial", [])
