@@ -59,11 +59,12 @@ def deployment_env(model, tmp_path_factory):
 def page(deployment):
     if not (chromium := shutil.which("chromium")):
         pytest.skip("chromium is not on the PATH")
-    flags = [*FLAGS, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
+    # The provider's page links a stylesheet on a CDN. Blocking that with `page.route` would intercept every redirect.
+    only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
+    flags = [*FLAGS, "--no-proxy-server", only_loopback]
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
         page = browser.new_page(base_url=deployment.url)
         page.set_default_timeout(25_000)
-        page.route("https://**", lambda route: route.abort())  # the provider's page links a stylesheet on a CDN
         yield page
 
 
