@@ -28,6 +28,9 @@ AUTH_ERRORS = frozenset({
 })  # fmt: skip
 """Error codes that mean that a reachable broker rejects the client or denies it an operation."""
 
+# librdkafka uses `_AUTHENTICATION` even if the connection broke before it sent any credentials. Only its text differs.
+_HANDSHAKE_INTERRUPTED = "mechanism handshake failed: Local: Broker transport failure"
+
 
 class AuthFailureTracker:
     """The most recent authentication or authorization failure. Thread-safe. `now_s` is a monotonic clock."""
@@ -40,7 +43,7 @@ class AuthFailureTracker:
 
     def observe(self, error: KafkaError) -> None:
         """Record a client error if its code is in `AUTH_ERRORS`, and log at most one per `LOG_INTERVAL_S`."""
-        if error.code() not in AUTH_ERRORS:
+        if error.code() not in AUTH_ERRORS or _HANDSHAKE_INTERRUPTED in error.str():
             return
         now_s = self._now_s()
         with self._lock:

@@ -61,3 +61,12 @@ def test_a_processor_with_an_auth_failure_is_unhealthy_even_without_lag() -> Non
     auth_failure_tracker.observe(REFUSED)
     assert not health().healthy
     assert "Invalid username or password" in health().reason
+
+
+def test_a_connection_that_breaks_during_the_handshake_is_not_a_rejection():
+    tracker = AuthFailureTracker()
+    failed = "SASL SCRAM-SHA-256 mechanism handshake failed"
+    tracker.observe(KafkaError(KafkaError._AUTHENTICATION, f"{failed}: Local: Broker transport failure"))
+    assert tracker.message() == ""
+    tracker.observe(KafkaError(KafkaError._AUTHENTICATION, f"{failed}: Broker: Unsupported SASL mechanism"))
+    assert "Unsupported SASL mechanism" in tracker.message()
