@@ -59,17 +59,21 @@ def test_a_live_update_keeps_focus_text_scroll_and_open_details(deployment, visi
     page.locator("#report summary").click()
     page.locator("#search").fill("typed earlier")
     fill_in(page, "accept-loss", reason="half a sent")
-    count, scrolled = page.locator("nav a[href='/incidents'] .count"), page.evaluate("scrollY")
+    reason = page.locator("[data-action=accept-loss] [name=reason]")
+    place_in_window = reason.bounding_box()
+    assert page.evaluate("scrollY") > 0
+    count = page.locator("nav a[href='/incidents'] .count")
     before = count.text_content()
 
     deployment.stuck_refunds(1)
     expect(count).not_to_have_text(before)
+    # `scrollY` may change: when the incident's age wraps to a second line, the browser scrolls to keep the field still.
+    assert reason.bounding_box() == pytest.approx(place_in_window, abs=1)
     page.keyboard.type("ence")
-    expect(page.locator("[data-action=accept-loss] [name=reason]")).to_have_value("half a sentence")
+    expect(reason).to_have_value("half a sentence")
     expect(page.locator("#search")).to_have_value("typed earlier")
     expect(page.locator("#report")).to_have_attribute("open", "")
     expect(page.locator(".outdated:visible")).to_have_count(0)
-    assert page.evaluate("scrollY") == scrolled > 0
 
 
 def test_an_incident_is_found_and_retried_with_the_keyboard_alone(deployment, visit):
