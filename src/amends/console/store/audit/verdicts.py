@@ -80,8 +80,8 @@ def _find_ignored(db: Reader, incidents: Sequence[Incident]) -> list[Correction]
 
 def _judge_ignored(entry: DecisionEntry) -> tuple[str, str]:
     """Return the new outcome and note of a decision that a processor has reported as ignored."""
-    was_accepted = entry.outcome == APPLIED and entry.version > SETTLED
-    if was_accepted:
+    was_corrected = entry.version > SETTLED
+    if was_corrected and entry.outcome == APPLIED:
         return UNVERIFIED, CONTRADICTED_NOTE
     if entry.outcome == UNVERIFIED:
         return REJECTED, entry.lasting_note

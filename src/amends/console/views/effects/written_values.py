@@ -31,7 +31,9 @@ Assignment = tuple[str, str]
 class WrittenValues(NamedTuple):
     """What the events of a call with a before-image show, and the processor's state does not keep.
 
-    All texts except `path` are digests.
+    All texts except `path` are digests. Suppose that `update(id=7, plan="pro", seats=5)` finds the record
+    {"plan": "free", "seats": 5}. Then `sent` has all three assignments, and `changed` has only plan = pro. Its `shape`
+    stands for "update, with plan and seats", and so matches each call of that tool which saves the same two fields.
     """
 
     before: str
