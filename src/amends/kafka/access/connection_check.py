@@ -28,7 +28,7 @@ from confluent_kafka.admin._metadata import TopicMetadata
 
 from amends.common.config.secret_files import is_secret
 from amends.kafka.access.listener_probe import ListenerReport, probe_listener, probe_token_endpoint
-from amends.kafka.client.auth_failures import AUTH_ERRORS
+from amends.kafka.client.auth_failures import is_rejection
 from amends.kafka.client.fork_safety import AdminClient
 from amends.kafka.client.green_threads import cooperative
 from amends.kafka.client.options import TOKEN_ENDPOINT, common_options, logger
@@ -87,7 +87,7 @@ class _LastAuthError:
     message = ""
 
     def observe(self, error: KafkaError) -> None:
-        if error.code() in AUTH_ERRORS:
+        if is_rejection(error):
             self.message = error.str()
 
 

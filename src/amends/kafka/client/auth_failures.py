@@ -28,8 +28,14 @@ AUTH_ERRORS = frozenset({
 })  # fmt: skip
 """Error codes that mean that a reachable broker rejects the client or denies it an operation."""
 
-# librdkafka uses `_AUTHENTICATION` even if the connection broke before it sent any credentials. Only its text differs.
 _HANDSHAKE_INTERRUPTED = "mechanism handshake failed: Local: Broker transport failure"
+
+
+def is_rejection(error: KafkaError) -> bool:
+    """Return whether a client error means that a broker has rejected the client or denied it an operation."""
+    # librdkafka reports `_AUTHENTICATION` even if the connection broke before any credentials were sent, as when the
+    # broker restarts. Only the error's text differs.
+    return error.code() in AUTH_ERRORS and _HANDSHAKE_INTERRUPTED not in error.str()
 
 
 class AuthFailureTracker:
@@ -42,8 +48,8 @@ class AuthFailureTracker:
         self._failed_at_s = self._logged_at_s = float("-inf")
 
     def observe(self, error: KafkaError) -> None:
-        """Record a client error if its code is in `AUTH_ERRORS`, and log at most one per `LOG_INTERVAL_S`."""
-        if error.code() not in AUTH_ERRORS or _HANDSHAKE_INTERRUPTED in error.str():
+        """Record a client error if it is a rejection, and log at most one per `LOG_INTERVAL_S`."""
+        if not is_rejection(error):
             return
         now_s = self._now_s()
         with self._lock:

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException, Message
 
-from amends.kafka.client.auth_failures import AUTH_ERRORS, auth_failure_tracker
+from amends.kafka.client.auth_failures import AUTH_ERRORS, auth_failure_tracker, is_rejection
 from amends.kafka.client.connection_watch import ConnectionWatch
 from amends.kafka.client.fork_safety import Producer
 from amends.kafka.client.green_threads import cooperative
@@ -358,7 +358,7 @@ class ProducerClient:
     def _error(self, error: KafkaError) -> None:
         auth_failure_tracker.observe(error)
         self.interruptions += self._has_result.is_set()
-        if error.code() in AUTH_ERRORS:
+        if is_rejection(error):
             self._auth_error = error.str()
         if error.fatal():
             self.broken = True
