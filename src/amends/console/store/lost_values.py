@@ -43,7 +43,7 @@ _MATCH = f"""
     ) WHERE """
 # An undo that does not compare is harmless if it restores what the kept call found. Only its row has an `image`.
 _IS_RELIED_ON = "kept_id IS NOT NULL AND image != kept_image"
-# A third tool's id may belong to another kind of record. That is enough to raise an alert, but not to end one.
+# Only the two original tools can end an alert, because another tool's id 42 may belong to a different record.
 _IS_SET_AGAIN = f"""EXISTS (
     SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms AND k.tool IN (u.tool, u.kept_tool)
 )"""

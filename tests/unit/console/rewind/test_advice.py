@@ -456,7 +456,7 @@ def routes(request, bench, crm, client):  # noqa: F811 - fixtures
 
     @reversible("shop.edit", idempotency="natural", resources=["input.key"])
     def edit(key: str, fields: dict) -> None:
-        crm.contacts[key].update(fields)
+        crm.contacts[key].update(lower_plan(fields))
 
     @edit.capture
     def read(key: str, fields: dict) -> dict:
@@ -568,3 +568,22 @@ def test_two_collections_with_one_id_do_not_alert(bench, crm, client):  # noqa: 
         press(bench, bench.open_incidents()[0], Action.ACCEPT_LOSS)
         undo(bench, "b")
     assert (crm.contacts["lead-ada"]["plan"], list_lost(bench)) == ("trial", [])
+
+
+def lower_plan(fields):
+    """Return the fields as a service stores them that keeps plans in lower case."""
+    return {name: value.lower() if name == "plan" else value for name, value in fields.items()}
+
+
+@pytest.mark.parametrize(("old", "retried", "lost"), [("free", "pro", [("b", "a")]), ("pro", "PRO", [])])
+def test_values_are_compared_as_the_service_has_stored_them(bench, routes, crm, old, retried, lost):  # noqa: F811 - fixture
+    @habit(crm)
+    def normalise(usual, method, _target, body):
+        return usual(body=lower_plan(body)) if method == "PATCH" else usual()
+
+    crm.contacts["ada"]["plan"] = old
+    bench.run("a", (routes[0], {"plan": "PRO", "city": "Oslo"}))
+    bench.run("b", (routes[1], {"plan": retried}))
+    assert crm.contacts["ada"]["plan"] == "pro"
+    undo(bench, "a")
+    assert (crm.contacts["ada"], list_lost(bench)) == (dict(ADA, plan=old), lost)

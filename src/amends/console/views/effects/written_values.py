@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from amends.console.views.effects.claims import sets_value
@@ -33,7 +33,7 @@ class WrittenValues(NamedTuple):
 
     All texts except `path` are digests. Suppose that `update(id=7, plan="pro", seats=5)` finds the record
     {"plan": "free", "seats": 5}. Then `sent` has all three assignments, and `changed` has only plan = pro. Its `shape`
-    stands for "update, with plan and seats", and so matches each call of that tool which saves the same two fields.
+    stands for "update, with plan and seats". An undo that does not compare overwrites every later call of that shape.
     """
 
     before: str
@@ -57,7 +57,8 @@ def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues
         path = {name: str(value) for name, value in given["path"].items()}
         given = given.get("body") or given.get("query") or {}
         after |= Counter(_list_assignments(_decode(outcome.output_payload)))
-    sent = list(dict.fromkeys(_list_assignments(given)))[:_ASSIGNMENTS_MAX]
+    requested = list(dict.fromkeys(_list_assignments(given)))[:_ASSIGNMENTS_MAX]
+    sent = _spell_as_stored(requested, after)
 
     # The input may have more than the record's fields, such as a reason. A bare array has the name "".
     fields = {"", *(name for name, _ in before + after)}
@@ -122,12 +123,23 @@ def _list_assignments(value: object, name: str = "") -> Iterator[Assignment]:
         for key, part in value.items():
             yield from _list_assignments(part, _last_word(key))
         return
-    yield name, str(value).lower() if isinstance(value, bool) else str(value)  # as a form would send it
+    yield name, str(value).lower() if isinstance(value, bool) else str(value)  # a form sends flags and numbers as text
     for item in value if isinstance(value, list) else ():
         if isinstance(item, dict) and "op" in item:  # an operation of JSON Patch or SCIM
             yield from _list_assignments(item.get("value"), _last_word(item.get("path")))
         else:
             yield name, str(item)
+
+
+def _spell_as_stored(requested: Iterable[Assignment], stored: Collection[Assignment]) -> list[Assignment]:
+    """Give each assignment the case in which the record holds it, since a service may store "USD" as "usd"."""
+    spellings = {_fold_case(each): each for each in stored}
+    return [each if each in stored else spellings.get(_fold_case(each), each) for each in requested]
+
+
+def _fold_case(assignment: Assignment) -> Assignment:
+    name, value = assignment
+    return name, value.casefold()
 
 
 def _last_word(path: object) -> str:
