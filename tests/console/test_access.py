@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import sync_playwright
 from tests.console import shop as tools
 from tests.console.browser.chromium import FLAGS
+from tests.console.browser.user import DEADLINE_MS
 from tests.console.deployment import DEADLINE_S
 from tests.support.kafka_helpers import eventually
 from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provider
@@ -64,7 +65,7 @@ def page(deployment):
     flags = [*FLAGS, "--no-proxy-server", only_loopback]
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
         page = browser.new_page(base_url=deployment.url)
-        page.set_default_timeout(25_000)
+        page.set_default_timeout(DEADLINE_MS)
         yield page
 
 
