@@ -9,7 +9,7 @@ STAMP  := $(VENV)/.installed
 # Without cached bytecode, each of the many processes that the demo and the tests start would compile amends again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-engine test-slow test-frameworks lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript dist docs up clean install
+.PHONY: demo test test-engine test-slow test-frameworks agent-framework-suites durable-engine-suites lock-frameworks test-all coverage test-docker check bench simulate differential killing chaos proof upgrades three-services chat-service typescript dist docs up clean install
 
 demo: $(PRODUCT)
 ifneq ($(findstring trip,$(ARGS)),)
@@ -42,10 +42,14 @@ ENGINES := temporal restate dbos
 NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
 # The engines' tests mostly wait for leases and timers, so all three run at once, each with its own servers.
 ENGINES_AT_ONCE := $(if $(filter 0,$(AT_ONCE)),1,3)
-test-frameworks: $(STAMP)
+test-frameworks: agent-framework-suites durable-engine-suites
+
+agent-framework-suites: $(STAMP)
 ifneq ($(NAMED_FRAMEWORKS)$(if $(NAMED_ENGINES),,all),)
 	$(BIN)/python -m tests.frameworks.environments $(filter-out $(ENGINES),$(ARGS)) $(if $(filter --,$(ARGS)),,--) -m "$(MARKS)"
 endif
+
+durable-engine-suites: $(STAMP)
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
 	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
