@@ -271,7 +271,8 @@ class CompensatorProcess(Process):
             pipeline.schedule.log("service", f"undo of {tool.name} {arguments} by {owner}: {reply.value}")
             if reply is ServiceReply.REFUSED:
                 kept = tool.kind.keeps_refusals
-                return Refused(Failure("Declined", "no"), retryable=pipeline.rng.random() < 0.8, key_refused=kept)
+                is_transient = mix.demands_progress or pipeline.rng.random() < 0.8
+                return Refused(Failure("Declined", "no"), retryable=is_transient, key_refused=kept)
             return Succeeded(nothing=reply is ServiceReply.NOTHING)
 
         late_sender = owner if tool.kind.undo_lands_late else ""
@@ -377,6 +378,7 @@ class CompensatorProcess(Process):
     def _probe(self, command: ProbeCommand) -> ProbeAnswer:
         pipeline = self.pipeline
         if pipeline.happens(pipeline.mix.query_fails):
+            pipeline.world.failed_probes[command.step_id] += 1
             return ProbeAnswer(Decision.UNKNOWN, error=RESET)
         if not self._holds(command.started_offset):
             return ProbeAnswer(Decision.UNKNOWN, error=GONE)

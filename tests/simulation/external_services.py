@@ -107,6 +107,9 @@ KINDS: tuple[Kind, ...] = (
 )
 """The basic services. A call or undo takes a key, is naturally idempotent, can only be queried, or is none of these."""
 
+COMPLETE_KINDS = tuple(kind for kind in KINDS if kind.probe and (kind.undo is not NEITHER or kind.verify))
+"""The basic services at which amends can find out every unknown outcome, of a call and of its undo."""
+
 SPECIAL_KINDS: tuple[Kind, ...] = (
     Kind(NATURAL, NATURAL, from_input=True, compares=True),
     Kind(NATURAL, NATURAL, from_input=True, compares=True, probe=True, lags=True),
@@ -323,6 +326,7 @@ class World:
         self.pending: Counter[str] = Counter()  # call key -> accepted requests that are still pending
         self.undoing: dict[int, list[str]] = defaultdict(list)  # effect -> owners of its pending undos
         self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
+        self.failed_probes: Counter[str] = Counter()  # by step
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment

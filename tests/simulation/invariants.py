@@ -1,4 +1,4 @@
-"""The invariant checker. It reads only the external services and the ledger, and reports violated guarantees."""
+"""The invariant checker. It compares the external services with a replay of the ledger, and reports violations."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ from amends.tools.errors import WorkflowTurned
 
 JITTER_MS = 20
 STATE_MACHINE_RAISED = 0
+NO_PROGRESS = -2
 
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A violated guarantee. `STATE_MACHINE_RAISED` means that the state machine raised, whatever else was violated."""
+    """A violated guarantee, or `NO_PROGRESS`. `STATE_MACHINE_RAISED` is reported whatever else was violated."""
 
     guarantee: int
     message: str
 
     def __str__(self) -> str:
-        return f"guarantee {self.guarantee}: {self.message}"
+        subject = "progress" if self.guarantee == NO_PROGRESS else f"guarantee {self.guarantee}"
+        return f"{subject}: {self.message}"
 
 
 def check_guarantees(

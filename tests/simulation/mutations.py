@@ -14,10 +14,11 @@ from amends.compensators.core import reconciliation as ladder
 from amends.compensators.core.ownership import Lost, Owned, Released
 from amends.processors.aggregate import abandoned_steps, agent_undo, dependency_graph, late_findings, undo_rechecks
 from amends.processors.aggregate.dependency_graph import Claim, ClaimRole, DependencyGraph
+from amends.processors.aggregate.safeguards import withholding
 from amends.processors.engines.in_memory.engine import MemoryBroker
 from amends.processors.model import policy
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import NOWHERE, AttemptState, UndoState
+from amends.processors.model.state import NOWHERE, AttemptState, Danger, UndoState
 from amends.processors.output import summaries
 from amends.processors.planning import batches, compensation_plan
 from amends.processors.state_machine import routing
@@ -550,3 +551,14 @@ def a_stale_command_is_obeyed(patch: pytest.MonkeyPatch) -> None:
         return real(replace(command, as_of=1 << 60), *rest)
 
     patch.setattr(execute_command, "check_undo_ownership", mutated)
+
+
+# --- progress ---------------------------------------------------------------------------------------------------------
+
+
+def every_undo_is_withheld(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(withholding, "_find_danger", lambda *given: (Danger.NOT_OURS, "it might do harm"))
+
+
+def unanswered_undos_are_never_retried(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(undo_attempts, "can_be_tried_again", lambda *given: False)

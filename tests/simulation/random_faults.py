@@ -83,6 +83,7 @@ class FaultMix:
     storage_full: float | None = None  # a write of closed runs is refused; None: they stay decoded in memory
     lands_late: float = 0.0  # an unanswered request lands long after its `settle_ms`; 0: the ledger is that of 0.5.0
     pays_again: float = 0.0  # the user repeats an unanswered call after the agent has replied
+    demands_progress: bool = False  # no refusal is permanent, and the run must end without an operator
 
     @property
     def may_reuse_ids(self) -> bool:

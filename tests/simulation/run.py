@@ -33,6 +33,7 @@ from tests.simulation.pauses import PausingOperator, check_pauses
 from tests.simulation.pipeline import GROUP, LAG_MAX_MS, LANDS_MAX_MS, Pipeline
 from tests.simulation.policies import check_policies
 from tests.simulation.processors import SESSION_MS, ProcessorProcess
+from tests.simulation.progress import check_progress
 from tests.simulation.random_faults import FastRandom, FaultMix, FaultsAt, RandomFaults
 from tests.simulation.schedule import Process, Schedule
 from tests.simulation.scripts import (
@@ -45,6 +46,7 @@ from tests.simulation.scripts import (
     with_agent_undos,
     with_approvals,
     with_children,
+    with_complete_contracts,
     with_covering,
     with_deferred_work,
     with_detached_workflows,
@@ -107,7 +109,7 @@ LAYERS |= {"deferred work": 0.2, "approvals": 0.15, "plans": 0.2, "detached": 0.
 LAYERS |= {"rebuilds": 0.1, "editing": 0.1, "retention": 0.1, "read failures": 0.1}
 LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadlines": 0.1, "covered dependencies": 0.7}
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
-LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2}
+LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -119,12 +121,15 @@ SINCE |= dict.fromkeys(("covered dependencies", "slow lanes"), 100_000_000)
 SINCE |= dict.fromkeys(("child reports", "hidden pending undos"), 100_700_000)
 SINCE |= {"abandoning": 200_000_000, "pausing": 300_000_000}
 SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
-SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000}
+SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 1_100_000_000}
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
 """
 ALL_LAYERS_FROM = max(SINCE.values())
+BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
+BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards"}
+"""The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
 
@@ -139,6 +144,8 @@ def draw_scenario(
         on_top = Random(f"{seed} layers")
         may = [] if family else [layer for layer in LAYERS if seed >= SINCE.get(layer, 0)]
         layers = frozenset(layer for layer in may if on_top.random() < LAYERS[layer])
+    if "progress" in layers:
+        layers &= {"progress", *BESIDE_PROGRESS}
     family = family or chosen
     mix = FAMILIES[family](rng, keeps_a1=keeps_a1)
     if not keeps_a1:
@@ -230,6 +237,11 @@ def draw_scenario(
         mix.pays_again = overdue.choice((0.3, 0.9))
         mix.call_uncertain = max(mix.call_uncertain, 0.3)
         mix.undo_uncertain = max(mix.undo_uncertain, overdue.choice((0.0, 0.3)))
+    if "progress" in layers:
+        complete = Random(f"{seed} progress")
+        scripts = [with_complete_contracts(script, complete) for script in scripts]
+        mix.demands_progress = True
+        mix.operator_acts = 0.0
     if "limits" in layers:
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:
@@ -613,6 +625,8 @@ class Run:
                 violations.extend(check_replay_after_expiry(case, start, pipeline.terms, partition_knowledge))
         if mix.status_shards:
             violations.extend(check_status_shards(pipeline))
+        if mix.demands_progress and mix.keeps_a1:
+            violations.extend(check_progress(pipeline, cases))
         if not rest:
             violations.append(Violation(6, "the system is still busy long after the last fault"))
         return RunResult(violations, self.timeline, self.schedule.events, getattr(self.scenario.faults, "counts", {}))

@@ -9,6 +9,7 @@ from random import Random
 
 from tests.simulation.external_services import (
     APPROVAL_KINDS,
+    COMPLETE_KINDS,
     DEFERRED_KINDS,
     KINDS,
     NEITHER,
@@ -288,6 +289,14 @@ def _with_slow_service(tool: Tool, rng: Random) -> Tool:
             settle_ms=rng.choice((SETTLE_MS, SETTLE_MS, 20_000)),  # a reply does not wait for the long one
         )
     return Tool(tool.name.removeprefix(f"{kind.lane}."), kind, tool.account, tool.extras)
+
+
+def with_complete_contracts(script: Script, rng: Random) -> Script:
+    """Use only services that can answer every question that amends may have."""
+    kinds = [kind for kind in COMPLETE_KINDS if not (script.plans and kind.from_input)]  # see `with_plans`
+    tools = tuple(Tool(tool.name, rng.choice(kinds), tool.account) for tool in script.tools)
+    children = tuple(replace(child, script=with_complete_contracts(child.script, rng)) for child in script.children)
+    return replace(script, tools=tools, children=children)
 
 
 def all_scripts(scripts: Iterable[Script]) -> list[Script]:

@@ -33,7 +33,7 @@ from dataclasses import dataclass
 import pytest
 from tests.simulation import mutations as m
 from tests.simulation.external_services import World
-from tests.simulation.invariants import STATE_MACHINE_RAISED
+from tests.simulation.invariants import NO_PROGRESS, STATE_MACHINE_RAISED
 from tests.simulation.run import play
 from tests.simulation.shrink import shrunk
 from tests.support.partition_ledger import Ledger
@@ -82,6 +82,7 @@ COVERED = ("covering", "covered dependencies")
 AGENT_UNDOS = ("agent undos",)
 ABANDONING = ("abandoning",)
 LATE_REQUESTS = ("late requests",)
+PROGRESS = ("progress",)
 
 MUTATIONS = (
     Mutation(m.no_ownership_check, 2, "compensators", 0),
@@ -149,6 +150,8 @@ MUTATIONS = (
     Mutation(m.replies_are_not_noted, 4, "mixed", 108, LATE_REQUESTS),
     Mutation(m.verify_is_believed_at_once, 2, "compensators", 91, LATE_REQUESTS),
     Mutation(m.successes_wait_for_abandoned_calls, 6, "mixed", 2, LATE_REQUESTS + ABANDONING),
+    Mutation(m.every_undo_is_withheld, NO_PROGRESS, "compensators", 0, PROGRESS),
+    Mutation(m.unanswered_undos_are_never_retried, NO_PROGRESS, "compensators", 0, PROGRESS),
 )
 
 
