@@ -26,6 +26,7 @@ RELEASES = {
     "0.3.0": "012686e966edb5c03728a54939828a389ab6171b",
     "0.4.0": "a384e6560f641814538da3978ac4041b07cd48cb",
     "0.5.0": "d93330966e96e45f095736bf3839c2646e83ba62",
+    "0.6.0": "f17e0e4e7dac08f422e667cf0f7d36ce6f4f227d",
 }
 """The commit of each release. A tag such as `v0.1.0` takes precedence."""
 

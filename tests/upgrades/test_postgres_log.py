@@ -32,7 +32,7 @@ TRANSACTIONS = [
 ]
 
 
-@pytest.fixture(scope="module", params=["0.4.0", "0.5.0"])
+@pytest.fixture(scope="module", params=["0.4.0", "0.5.0", "0.6.0"])
 def checkout(request, tmp_path_factory):
     return release(request.param, tmp_path_factory.mktemp("releases"))
 

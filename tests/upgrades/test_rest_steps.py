@@ -1,4 +1,4 @@
-"""Calls on a declared resource that the real code of release 0.5.0 recorded can still be undone."""
+"""Calls on a declared resource that the real code of a release recorded can still be undone."""
 
 import pytest
 from tests.support.rest_service import TOKEN, Crm
@@ -13,9 +13,9 @@ REQUESTS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def turn(tmp_path_factory):
-    with turns_of(release("0.5.0", tmp_path_factory.mktemp("releases"))) as turn:
+@pytest.fixture(scope="module", params=["0.5.0", "0.6.0"])
+def turn(request, tmp_path_factory):
+    with turns_of(release(request.param, tmp_path_factory.mktemp("releases"))) as turn:
         yield turn
 
 
