@@ -8,6 +8,7 @@ python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--warm 60] [--json
 python -m bench compression [--rounds 5]: what zstd saves and costs on realistic results (`bench/compression/`)
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
+python -m bench fleet [--jobs 2500] [--outage 2m|1h]: the same day with and without amends (`bench/fleet/`)
 python -m bench gateway [--rounds 5]: the CPU of a call through the gateway, as ratios to Python (`bench/gateway/`)
 python -m bench outage [--workflows 100000]: killed agents, and a processor killed in their rollback (`bench/outage/`)
 python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios to other engines (`bench/peers/`)
@@ -41,6 +42,7 @@ from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover
 from bench.compression import command as compression
 from bench.environment import ENGINE
+from bench.fleet import command as fleet
 from bench.gateway import command as gateway
 from bench.loads import Agent
 from bench.outage import command as outage
@@ -56,6 +58,7 @@ COMMANDS = {
     "compression": compression.main,
     "console": console.main,
     "drain": drain.main,
+    "fleet": fleet.main,
     "gateway": gateway.main,
     "outage": outage.main,
     "peers": peers.main,

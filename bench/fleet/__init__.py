@@ -1,0 +1,1 @@
+"""The same day of jobs with and without amends. `command` describes the method."""

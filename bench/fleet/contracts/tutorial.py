@@ -1,0 +1,39 @@
+"""What the tutorial teaches: an effect class and an undo, around unchanged tools."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from amends.tools import compensable, irreversible
+from bench.fleet import application
+from bench.fleet.application import BOOKINGS, CHARGES, send
+from bench.fleet.scenario import Action
+
+
+@compensable("pay.charge")
+def charge(job: str) -> Any:
+    return application.charge(job)
+
+
+@charge.undo(arguments={"job": "input.job", "id": "output.id"})
+def refund(job: str, id: str) -> None:
+    send("DELETE", f"{CHARGES}/{job}/{id}")
+
+
+@compensable("hotel.book")
+def book(job: str) -> Any:
+    return application.book(job)
+
+
+@book.undo(arguments={"job": "input.job", "id": "output.id"})
+def cancel(job: str, id: str) -> None:
+    send("DELETE", f"{BOOKINGS}/{job}/{id}")
+
+
+@irreversible("mail.send")
+def send_mail(job: str) -> Any:
+    return application.send_mail(job)
+
+
+TOOLS = {**application.TOOLS, Action.CHARGE: charge, Action.BOOK: book, Action.MAIL: send_mail}
+REQUESTS = ()
