@@ -164,6 +164,7 @@ def take_turn(world, steps, records_of=None):
                 is_beside_0_3=kafka.is_beside_0_3,
                 is_beside_0_4=kafka.is_beside_0_4,
                 is_beside_0_5=kafka.is_beside_0_5,
+                is_beside_0_6=kafka.is_beside_0_6,
             )
         pipeline.partition = type(pipeline.partition)(0, config)
         for key, value in world["state"].items():
@@ -172,6 +173,7 @@ def take_turn(world, steps, records_of=None):
         if records_of is not None:
             default_runtime().beside_older_agents = records_of == "0.2.0"
             default_runtime().is_beside_0_5 = kafka.is_beside_0_5
+            default_runtime().is_beside_0_6 = kafka.is_beside_0_6
             add, downgrade = pipeline.add, downgrader(records_of)
             pipeline.add = lambda fact: add(decode(downgrade(encode(fact))))
         turn = Turn(pipeline, deepcopy(world), patch)

@@ -432,6 +432,7 @@ class Header(Record, array_like=True, gc=False):
     refusal: str = ""  # why a block has refused it (`schemas.rules.blocks`)
     tenant: str = ""  # only for incidents and dead letters
     pause_kind: str = ""  # of its last pause, for its status (`schemas.rules.pauses`); "" from an older agent
+    is_revoked: bool = False  # an operator has rolled it back although it had not failed (`schemas.rules.jobs`)
 
     @property
     def current_stop(self) -> AgentStop | None:

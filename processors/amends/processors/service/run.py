@@ -201,6 +201,7 @@ def state_machine_factory(
         is_beside_0_3=kafka.is_beside_0_3,
         is_beside_0_4=kafka.is_beside_0_4,
         is_beside_0_5=kafka.is_beside_0_5,
+        is_beside_0_6=kafka.is_beside_0_6,
     )
 
     def config() -> PartitionConfig:

@@ -543,7 +543,9 @@ def _choose_layout(config: PartitionConfig) -> int:
         return changelog.UPGRADE_LAYOUT
     if config.is_beside_0_4:
         return changelog.LAYOUT_OF_0_4
-    return changelog.LAYOUT_OF_0_5 if config.is_beside_0_5 else changelog.LAYOUT
+    if config.is_beside_0_5:
+        return changelog.LAYOUT_OF_0_5
+    return changelog.LAYOUT_OF_0_6 if config.is_beside_0_6 else changelog.LAYOUT
 
 
 def _is_running_child(workflow: Workflow) -> bool:

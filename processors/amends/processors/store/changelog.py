@@ -62,10 +62,16 @@ from amends.schemas.later_updates import UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
-LAYOUT = 5
+LAYOUT = 6
 """Increment this when you add a field. A partition record without the number has layout 1.
 
 A new kind of key that starts with `SEPARATOR` needs no increment, because every release skips and keeps those.
+"""
+
+LAYOUT_OF_0_6 = 5
+"""The layout number that is written while `RECORDS_OF` names 0.6.0.
+
+If 0.6.0 takes over, it drops `Header.is_revoked`, so an operator's rollback then counts as the job's own failure.
 """
 
 LAYOUT_OF_0_5 = 4

@@ -271,6 +271,7 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     runtime.is_upgrading = kafka.is_beside_0_3
     runtime.can_acquire = not kafka.is_beside_0_4
     runtime.is_beside_0_5 = kafka.is_beside_0_5
+    runtime.is_beside_0_6 = kafka.is_beside_0_6
     if chosen.mode == "enforce":
         runtime._lane_watch = LaneWatch(partial(find_lane_problem, kafka))
     return runtime
