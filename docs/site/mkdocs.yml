@@ -62,6 +62,7 @@ nav:
           - guide/other-languages.md
           - guide/mcp.md
           - guide/workflows.md
+          - guide/jobs.md
           - guide/preflight.md
       - Undos:
           - guide/tools.md

@@ -14,7 +14,7 @@ stripe.api_base = os.environ.get("STRIPE_URL", stripe.api_base)
 intercept(contracts=["stripe", "aws"], hosts={"api.stripe.com": stripe.api_base})
 
 
-@workflow.run("fulfil-{order}")
+@workflow.run("fulfil-{order}", on_existing="retry")
 def fulfil(order: str, customer: str) -> None:
     charge = stripe.Charge.create(customer=customer, amount=1250, currency="eur", description=order)
     s3 = boto3.client("s3")

@@ -7,6 +7,7 @@ import itertools
 import logging
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -266,3 +267,23 @@ def test_an_open_workflow_learns_of_a_rollback_after_the_topic_is_deleted(settin
         request_rollback(agent(6))
         eventually(lambda: phase_of(wf) is Phase.COMPENSATED, 90)
     succeed("next", runtime)
+
+
+@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+def test_one_of_two_workers_retries_a_dead_job_across_a_restart_of_the_processor(settings, processor, agent, engine):
+    create_topics(settings, engine)
+    first = processor(engine=engine)
+    with workflow("w", runtime=agent(1), on_existing="retry") as dead:
+        dead.leave_open("3s")
+    first.kill()
+    runs = []
+
+    def retry(runtime):
+        with contextlib.suppress(AlreadyRunning), workflow("w", runtime=runtime, on_existing="retry") as wf:
+            runs.append(wf)
+
+    with ThreadPoolExecutor() as pool:
+        retries = pool.map(retry, [agent(3), agent(6)])
+        processor(engine=engine)
+        list(retries)
+    assert [wf.outcome for wf in runs] == [Succeeded()]

@@ -40,6 +40,8 @@ from amends.schemas.facts import (
 from amends.schemas.rules import approvals
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.approvals import Approval
+from amends.schemas.rules.jobs import RETRY
+from amends.schemas.rules.ownership import ON_EXISTING
 from amends.schemas.serialization.codec import decode, encode
 from amends.tools.errors import LedgerUnavailable
 
@@ -221,7 +223,8 @@ class MemoryLedger:
     def _apply(self, fact: StepEvent | WorkflowEvent, offset: int) -> bool:
         state = self._workflows.get(fact.workflow_id)
         if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
-            if state is None:
+            is_retry = fact.attributes.get(ON_EXISTING) == RETRY  # there is no undo to wait for
+            if state is None or (is_retry and state.phase in TURNED_PHASES):
                 scope = fact.attributes.get(SCOPE, "")
                 state = _Workflow(offset, fact.parent_workflow_id or "", fact.parent_workflow_offset, scope)
                 self._workflows[fact.workflow_id] = state

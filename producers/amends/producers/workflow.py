@@ -45,8 +45,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     """A context manager that records one agent run as a workflow. Use it with `with` or `async with`.
 
     If the block exits normally, the agent reports success and waits a limited time for the processor to confirm it. If
-    the block raises an exception, the workflow fails. If the agent exits, is cancelled or is killed, it reports
-    neither, and the workflow fails when the lease expires.
+    the block raises an exception, the workflow fails, and the exception waits as long for the rollback. If the agent
+    exits, is cancelled or is killed, it reports neither, and the workflow fails when the lease expires.
 
     `sys.exit()`, even with status 0, does not count as success, because signal handlers exit that way too. Like Ctrl-C,
     a cancelled task or a closed generator, it leaves the workflow open. amends logs a warning and records the cause.
@@ -70,13 +70,15 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     Args:
         id: The workflow's id: a non-empty string of at most 512 bytes in UTF-8.
         agent: The agent's name. Defaults to the `agent_id` setting.
-        on_existing: What to do if the id is already in use. `refuse` raises `AlreadyRunning`. `resume` takes the
+        on_existing: What to do if the id is already in use. `refuse` raises `AlreadyRunning`. `retry` waits up to
+            three leases until the id's failed or dead run is undone, and then begins a new run. `resume` takes the
             workflow over, and calls that already succeeded return their recorded results. `resume_only` does
             the same but never starts a workflow, which `resume` does if the id is unknown or its run closed long ago.
         lease: How long the agent may go without a heartbeat before the workflow counts as failed.
         deadline: How long the workflow may run, regardless of heartbeats, before it counts as failed. There is no
             deadline by default. Resuming a workflow does not change its deadline.
-        confirm_within: How long to wait, on leaving the `with` block, for the processor to confirm the outcome.
+        confirm_within: How long to wait, on leaving the `with` block, for a success to be confirmed or a failure to be
+            undone.
         confirm: What to do if no confirmation arrives in time. `warn` logs a warning and sets the outcome to
             `Unconfirmed`; `raise` raises `NotConfirmed`.
         requested_by: The user on whose behalf the agent acts. This user cannot approve the workflow's approval
@@ -102,14 +104,16 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
 
     Raises:
-        LedgerUnavailable: On entry, if the start could not be written.
+        LedgerUnavailable: On entry, if the start could not be written, or `retry` has timed out.
         LedgerUncertain: On entry, if Kafka did not acknowledge the start.
         WorkflowTurned: On entry, if the resumed or enclosing workflow is being rolled back. On exit, if the workflow
             was rolled back instead of succeeding.
         Rejected: On entry, if the enclosing workflow has already reported success, or if `resume_only` finds no
             open workflow.
         OutsideWorkflow: On entry, if suspended generators make the enclosing workflow ambiguous.
-        AlreadyRunning: On the first call or on exit, if the id is in use and `on_existing` is `refuse`.
+        AlreadyRunning: On the first call or on exit, if the id is in use and `on_existing` is `refuse`. On entry, if
+            `retry` finds a run that is alive, is paused or needs an operator.
+        AlreadyEnded: On entry, if `retry` finds a run that has succeeded or that an operator has ended.
         NotConfirmed: On exit, if `confirm` is `raise` and no confirmation arrived in time.
     """
 
@@ -118,7 +122,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         id: str,
         *,
         agent: str | None = None,
-        on_existing: Literal["refuse", "resume", "resume_only"] = "refuse",
+        on_existing: Literal["refuse", "retry", "resume", "resume_only"] = "refuse",
         lease: Duration | None = None,
         deadline: Duration | None = None,
         confirm_within: Duration | None = None,
@@ -150,7 +154,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             raise ValueError(f"workflow {id!r}: pass either parent={parent!r} or detached=True, not both")
         if confirm not in ("warn", "raise"):
             raise ValueError(f"confirm must be 'warn' or 'raise', not {confirm!r}")
-        existing = OnExisting.RESUME if on_existing == "resume_only" else OnExisting(on_existing)
+        if on_existing not in ("refuse", "retry", "resume", "resume_only"):
+            raise ValueError(f"on_existing must be 'refuse', 'retry', 'resume' or 'resume_only', not {on_existing!r}")
+        existing = OnExisting.REFUSE if on_existing in ("refuse", "retry") else OnExisting.RESUME
         options = Options(
             agent=agent,
             on_existing=existing,
@@ -169,6 +175,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             must_be_open=on_existing == "resume_only",
             tenant=tenant or "",
             release=release or "",
+            retries=on_existing == "retry",
         )
         self._session = Session(id, options)
         self._block: Block | None = None
@@ -293,9 +300,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         the savepoint. If a child needs an operator, the parent undoes the rest and stays open with a `child_waits`
         incident.
 
-        If a failed child has a naturally idempotent undo, or sent a request with your or an SDK's idempotency key, the
-        exception is delayed until the rollback ends, for at most `confirm_within`, so that the undo does not revert
-        what the parent does next. A cancelled child does not wait. A parent's success never waits for a child.
+        A parent's success never waits for a child.
 
         - A parent that is rolling back cannot start a child (`WorkflowTurned`), and a child that races with the
           rollback is rejected before its first call. A child also fails to start if registering it takes half of the
@@ -393,14 +398,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         to wait, for example for an approval, and is resumed later under the same id.
 
         Without `leave_open`, an exception that leaves the block starts the rollback, even Celery's `Retry`, and that
-        workflow cannot be resumed. To start over, give each attempt its own id, such as
-        `"trip-{self.request.id}-{self.request.retries}"`; the new attempt may then overlap the rollback of the previous
-        one. To keep the completed calls instead, catch the exception in the block, call `leave_open` with more time
-        than the retry delay, raise again, and open the workflow with `on_existing="resume"`.
-
-        With Celery's `acks_late`, `reject_on_worker_lost` and `on_existing="resume"`, a task whose worker process was
-        killed continues if it is delivered again within the lease. Later, it raises `WorkflowTurned`. `propagate(app,
-        root=True)` does all of this, and starts again after a rollback.
+        workflow cannot be resumed; `on_existing="retry"` starts it again. To keep the completed calls instead, catch
+        the exception in the block, call `leave_open` with more time than the retry delay, raise again, and open the
+        workflow with `on_existing="resume"`. For Celery, `propagate(app, root=True)` does that.
 
         Raises:
             ValueError: The workflow's start would leave the ledger before the lease ends.

@@ -17,7 +17,7 @@ from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.rules.approvals import ApprovalState
 from amends.testing._clock import SkippingClock
-from amends.testing._compensator import Compensator, SeenTools, encode_secret
+from amends.testing._compensator import SeenTools, encode_secret
 from amends.testing._faults import OF_CALLS, AgentKilled, Fault, FaultPlan
 from amends.testing._processor import Processor
 from amends.tools.definition.tool import Tool
@@ -25,9 +25,6 @@ from amends.tools.errors import LedgerUnavailable
 from amends.tools.lanes import find_needed_lane
 
 T = TypeVar("T")
-
-LEAVING_WAITS_S = 1.0
-"""How long the end of a workflow's block waits for the undos that can run at once, so that tests do not race them."""
 
 _DOWN = "the sandbox's ledger is down"
 
@@ -130,7 +127,6 @@ class SandboxRuntime(HostedRuntime):
         self,
         settings: ProducerSettings,
         processor: Processor,
-        compensator: Compensator,
         clock: SkippingClock,
         tools: SeenTools,
         faults: FaultPlan,
@@ -141,7 +137,6 @@ class SandboxRuntime(HostedRuntime):
         self.lanes: dict[str, set[str]] = {}
         super().__init__(settings, lambda: _Connection(processor, self.down), connections)
         self.encrypter = encode_secret
-        self._compensator = compensator
         self._clock = clock
         self._faults = faults
         self._open: dict[HostedWorkflow, _TimedCondition] = {}
@@ -161,9 +156,6 @@ class SandboxRuntime(HostedRuntime):
     def on_call(self, contract: Contract) -> None:
         if lane := find_needed_lane(contract):
             self.lanes.setdefault(lane, set()).add(contract.tool_name)
-
-    def on_left(self) -> None:
-        self._compensator.wait_until_idle(LEAVING_WAITS_S)
 
     def running_ids(self) -> set[str]:
         """Return the ids of the workflows whose agent is alive."""

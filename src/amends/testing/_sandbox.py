@@ -102,9 +102,7 @@ class Sandbox:
             compensator = Compensator(processor, clock, self._faults, self._tools, self._connections)
             cleanup.callback(compensator.stop)
             processor.on_command = compensator.submit
-            runtime = SandboxRuntime(
-                self._settings, processor, compensator, clock, self._tools, self._faults, self._connections
-            )
+            runtime = SandboxRuntime(self._settings, processor, clock, self._tools, self._faults, self._connections)
             cleanup.callback(runtime.close)
             scheduler = Scheduler(clock, processor, compensator, runtime)
             cleanup.callback(scheduler.stop)

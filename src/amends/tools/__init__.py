@@ -36,6 +36,7 @@ from amends.tools.definition.signature import KEY
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import (
     AlreadyDone,
+    AlreadyEnded,
     AlreadyRunning,
     AmendsError,
     ContractError,
@@ -63,6 +64,7 @@ __all__ = [
     "Absent",
     "Accepted",
     "AlreadyDone",
+    "AlreadyEnded",
     "AlreadyRunning",
     "AlreadyUndone",
     "AmendsError",

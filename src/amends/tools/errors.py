@@ -112,7 +112,7 @@ class WorkflowTurned(AmendsError):
     """The workflow is being rolled back or has been rolled back, so the tool was not called."""
 
     effect = CallEffect.NOT_CALLED
-    what_to_do = "Stop: a workflow that is rolled back cannot continue. Start a new workflow for new work."
+    what_to_do = "Stop: a workflow that is rolled back cannot continue. Its job can only be retried from the start."
 
     def __init__(self, message: str, *, workflow_id: str = "", phase: str = "", epoch: int = -1) -> None:
         super().__init__(message)
@@ -142,6 +142,19 @@ class AlreadyRunning(_AboutStep):
     whose_fault = Fault.AGENT
     effect = CallEffect.NOT_CALLED
     what_to_do = "Don't repeat it."
+
+
+class AlreadyEnded(AlreadyRunning):
+    """A job with `on_existing="retry"` will not run again, so its queue can drop it.
+
+    Attributes:
+        has_succeeded: Whether the job is done. If not, an operator has rolled it back, or has accepted that an effect
+            of its failed attempt remains.
+    """
+
+    def __init__(self, message: str, *, has_succeeded: bool = False) -> None:
+        super().__init__(message)
+        self.has_succeeded = has_succeeded
 
 
 class OutcomeUnknown(_AboutStep):
@@ -204,7 +217,7 @@ class GateRejected(Rejected):
         failures: Why each check failed, by the check's name.
     """
 
-    what_to_do = "Nothing was changed. Fix the cause, and start a new workflow."
+    what_to_do = "Nothing was changed. Fix the cause, and run the job again."
 
     def __init__(self, message: str, *, workflow_id: str = "", failures: Mapping[str, str] | None = None) -> None:
         super().__init__(message, which="gate")

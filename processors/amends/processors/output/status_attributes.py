@@ -6,12 +6,13 @@ import json
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step
-from amends.processors.model.step_queries import call_status, is_provisional
+from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_MAX
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
@@ -38,6 +39,12 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
     if header.refusal:
         found[BLOCKED] = header.refusal
+    if header.is_revoked:
+        found[REVOKED] = "true"
+    if header.phase is Phase.COMPENSATED and header.asked_offset != header.started_offset:
+        ids = [step.generated_id for step in workflow.steps if step.generated_id and has_undone_any(step)]
+        if ids:
+            found[UNDONE_IDS] = " ".join(ids[:UNDONE_IDS_MAX])
     if header.sharing is not None:
         found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}
     if header.is_reviewing and header.phase is Phase.SUCCEEDED:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Set
 from typing import Final
 
+from amends.processors.aggregate.later_runs import discount_later_runs
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
@@ -16,6 +17,7 @@ from amends.processors.state_machine.lane_control import LaneControl
 from amends.processors.state_machine.routing import (
     Unrouted,
     find_child_placeholder,
+    find_later_runs,
     find_newest_run,
     find_redrive_target,
     route_event,
@@ -173,7 +175,7 @@ class EventApplier:
         return self.slots.add(key, offset)
 
     def _supersede(self, key: bytes, offset: int) -> None:
-        """Mark the newest run as superseded by a STARTED that came after its grace period."""
+        """Mark the newest run as superseded by a STARTED that begins the next one."""
         before = find_newest_run(self.slots, key, offset)
         if before is not None:
             workflow = self.slots.hot(before)
@@ -197,6 +199,9 @@ class EventApplier:
             if isinstance(event, WorkflowEvent) and event.status is _CHILD_STARTED:
                 original = original_offset(record)
                 event = event if original is None else parent_side.redriven(event, original)
+            if type(event) is Resolution and event.probe_number is not None:
+                later_runs = find_later_runs(self.slots, slot, record.appended_at_ms, self._terms.grace_ms)
+                event = discount_later_runs(workflow, event, later_runs)
             concerns_lanes = type(event) is Resolution and event.writer is _COMPENSATOR
             if isinstance(event, (WorkflowEvent, Resolution)) and event.writer is _PERSON:
                 steps = _steps_with_affected_undos(workflow, event)

@@ -2,9 +2,9 @@
 
 - State is keyed by workflow id and start offset. An event belongs to the run that it names. If it names none, it
   belongs to the newest run, or to no run once that run's grace period is over.
-- A STARTED begins a new run if the id has no run, or its run has been closed for longer than the grace period.
-  Otherwise it resumes that run or is rejected. The STARTED of a child that a resumed parent reaches again names its
-  run.
+- A STARTED begins a new run if the id has no run, if its run has been closed for longer than the grace period, or if
+  it retries that run (`schemas.rules.jobs`). Otherwise it resumes that run or is rejected. The STARTED of a child that
+  a resumed parent reaches again names its run.
 - A parent's rollback request belongs to the child announced at the offset that the request names, because an unrelated
   workflow may use the same id. A child that is not loaded is searched for in the ledger.
 - Routing depends only on the ledger. The grace period is measured in append times, from the closing event to the event
@@ -16,6 +16,7 @@ times that go back after a leader change.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from enum import Enum
 
 from amends.processors.aggregate.workflow import Workflow
@@ -34,6 +35,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.jobs import AFTER_RUN
 from amends.schemas.rules.shared_work import UNDECIDED
 
 _OF_STEPS = frozenset({StepEvent, UndoEvent})
@@ -100,6 +102,8 @@ def route_event(
         blocked = _with_unread(slots, held, event.unread_offset)
         if blocked is not None:
             return blocked
+    if starts and _follows_undone_run(slots, key, event, offset):
+        return Unrouted.WAITING if has_pending_replay(held) else Unrouted.NEW
     if named == UNKNOWN_OFFSET or starts:
         return _route_to_newest(slots, key, offset, at_ms, grace_ms, starts=starts)
     if has_pending_replay(held):
@@ -125,6 +129,14 @@ def find_newest_run(slots: WorkflowStore, key: bytes, offset: int) -> Slot | Non
     return None
 
 
+def find_later_runs(slots: WorkflowStore, run: Slot, at_ms: int, grace_ms: int) -> Iterator[Workflow]:
+    """Yield the runs of an id that began after `run`, except those that may have been evicted by `at_ms`."""
+    for slot in slots.of(run.workflow_key):
+        is_loaded_successor = slot.started > run.started and slot.parked is None
+        if is_loaded_successor and not is_past_grace(slots.hot(slot), at_ms, grace_ms):
+            yield slots.hot(slot)
+
+
 def is_in_use_at(header: Header, offset: int) -> bool:
     """Whether the run has begun and had not been superseded at `offset`."""
     return header.phase is not Phase.NONE and (not header.superseded or offset < header.superseded_offset)
@@ -142,6 +154,13 @@ def find_child_placeholder(slots: WorkflowStore, key: bytes, event: WorkflowEven
         if slot.parked is None and child_side.is_placeholder_for(slots.hot(slot).header, event):
             return slot
     return None
+
+
+def _follows_undone_run(slots: WorkflowStore, key: bytes, started: Fact, offset: int) -> bool:
+    newest = find_newest_run(slots, key, offset)
+    if newest is None or started.attributes.get(AFTER_RUN) != str(newest.started):
+        return False
+    return slots.hot(newest).header.phase is Phase.COMPENSATED
 
 
 def _route_parent_request(slots: WorkflowStore, held: tuple[Slot, ...], request: WorkflowEvent) -> Slot | Unrouted:

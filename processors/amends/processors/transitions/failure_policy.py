@@ -51,6 +51,12 @@ def _report(workflow: Workflow, by: FailedBy, reason: str, offset: int, at_ms: i
     workflow.with_incident(_INCIDENTS[by], f"{reason}; its policy does not count that as a failure", offset, at_ms)
 
 
+def has_failed(workflow: Workflow) -> bool:
+    """Whether the workflow is rolled back, or would be if its policy had not left a failure to an operator."""
+    is_reported = any(find_open_incident(workflow.header.incidents, kind) for kind in _INCIDENTS.values())
+    return workflow.is_rolled_back or workflow.header.is_vacant or is_reported
+
+
 def is_past_pivot(workflow: Workflow) -> bool:
     """Whether a pivot call may have taken effect and is not marked for compensation."""
     return any(

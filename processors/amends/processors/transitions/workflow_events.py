@@ -221,7 +221,10 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 if workflow.unsure and workflow.is_rolled_back:
                     unanswered_calls.note_reply(workflow, event, at_ms)
             else:
+                is_operators_choice = event.writer is Party.PERSON and not failure_policy.has_failed(workflow)
                 _roll_back(workflow, signal, reason, event.savepoint, offset, at_ms)
+                if is_operators_choice and workflow.is_rolled_back:
+                    workflow.put_header(replace(workflow.header, is_revoked=True))
         case Action.FINISH:
             renew_probes(workflow)
             if workflow.header.if_unanswered:

@@ -119,8 +119,9 @@ class CallLog:
         self._doubts: dict[str, str] = {}
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
-        self.undo_can_hit_repeat = False  # some call has a naturally idempotent undo, or the caller's key
-        self.has_shared_key = False  # such a call has a key that another workflow can repeat
+        self._tools_with_undo: set[str] = set()
+        self._tools_of_dropped: set[str] = set()  # of the steps that `release` has dropped and that may be in effect
+        self.has_shared_key = False  # a call with an undo has a key that another workflow can repeat
         self.unanswered: set[str] = set()  # this scope's attempts that are running or have an unknown outcome
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.children = KnownChildren()
@@ -167,7 +168,6 @@ class CallLog:
         tool_name = call.contract.tool_name
         self._register_contract(call.contract)
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
-            self.undo_can_hit_repeat = True
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
@@ -219,9 +219,14 @@ class CallLog:
         """Return whether another scope made the call with this digest or, without one, any call."""
         return bool(self._remembered) if call_digest is None else call_digest in self._remembered
 
+    def may_need_undo(self) -> bool:
+        """Return whether a call with an undo may have taken effect, or an earlier scope has started a child."""
+        in_effect = self._tools_of_dropped | {step.tool_name for step in self._steps.values() if step.may_stand()}
+        return bool(self.children.announced or in_effect & self._tools_with_undo)
+
     def _register_contract(self, contract: Contract | None) -> None:
         if contract is not None and contract.undo is not None:
-            self.undo_can_hit_repeat = self.undo_can_hit_repeat or contract.undo.idempotency is Idempotency.NATURAL
+            self._tools_with_undo.add(contract.tool_name)
             if contract.undo.agent_tool or contract.undo.covers:
                 self._self_undos.declared(contract.tool_name, contract.undo)
 
@@ -367,6 +372,8 @@ class CallLog:
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
             self._newest.pop(step.call_id, None)
+            if step.may_stand():
+                self._tools_of_dropped.add(step.tool_name)
 
     def _step_ids(self, after: tuple[str, ...]) -> tuple[str, ...]:
         """Convert call ids to step ids. An id that matches no call is assumed to be a step id already."""

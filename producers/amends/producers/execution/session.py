@@ -62,7 +62,7 @@ from amends.schemas.rules.retention import RETENTION, longest_wait_ms, why_wait_
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.durations import DefaultDuration, Duration, duration_ms
-from amends.tools.errors import AmendsError, NotConfirmed
+from amends.tools.errors import AlreadyEnded, AlreadyRunning, AmendsError, NotConfirmed
 from amends.tools.runner import Runner, mode, secrets_here
 
 logger = logging.getLogger(__name__)
@@ -106,6 +106,7 @@ class Options(Record):
     must_be_open: bool = False
     tenant: str = ""
     release: str = ""
+    retries: bool = False
 
 
 class Joining(Record):
@@ -227,6 +228,7 @@ class Session:
             undo_abandoned=options.undo_abandoned,
             tracking=self.tracking,
             must_be_open=options.must_be_open,
+            retries=options.retries and not observe,
         )
         if (joining := self.joining) is not None:
             opening = replace(opening, call_id_prefix=joining.call_id_prefix, skips_history=joining.skips_history)
@@ -493,27 +495,34 @@ class Session:
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
             )
         else:
-            ending = fail_flow(scope.terms, error, scope.secrets, has_unanswered=bool(scope.events.call_log.unanswered))
-        if not scope.undo_can_hit_repeat():
-            return ending
-        if scope.has_shared_key():
-            return self._warn_if_unfinished(await_rollback_flow(scope.terms, ending, has_shared_key=True))
-        return await_rollback_flow(scope.terms, ending)
+            waits_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
+            replies_within_ms = waits_ms if scope.events.call_log.unanswered else None
+            ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
+        return self._with_rollback(ending)
 
-    def _warn_if_unfinished(self, ending: EndFlow) -> EndFlow:
-        """Run `ending`, and warn if a call under a key that the program chose may still be undone afterwards."""
+    def _with_rollback(self, ending: EndFlow) -> EndFlow:
+        """Run `ending` and, if the workflow has failed with something to undo, wait for its rollback."""
         outcome = yield from ending
+        scope = self.scope
+        if isinstance(outcome, Failed | Turned) and scope.may_need_undo():
+            self.outcome = outcome  # it holds even if the wait is interrupted
+            yield from await_rollback_flow(scope.terms, outcome)
+            if scope.has_shared_key() and not self._options.retries:
+                self._warn_if_unfinished()
+        return outcome
+
+    def _warn_if_unfinished(self) -> None:
+        """Warn if a call under a key that the program chose may still be undone."""
         status = self.scope.latest_status
-        if not isinstance(outcome, Failed | Turned) or status is None or status.stopped:  # then its parent waits
-            return outcome
+        if status is None or status.stopped:  # then its parent waits
+            return
         if status.phase in (Phase.RUNNING, Phase.FINISHING) or status.open_undos or status.dead_undos:
             logger.warning(
                 "workflow %r has failed, and its rollback has not finished. It sent an idempotency key that the "
-                "program chose, so a retry with that key can succeed on an effect that is undone afterwards. Give "
-                "the retry a new key, or delay it until the rollback has finished.",
+                "program chose, so a retry with that key can succeed on an effect that is undone afterwards. Retry "
+                "it under the same id with on_existing='retry', and add current_run_id() to the key.",
                 self.id,
             )
-        return outcome
 
     def end_span(self, error: BaseException | None) -> None:
         """End the workflow's span, if there is one."""
@@ -574,7 +583,7 @@ class Session:
             if error is None:
                 raise
         except BaseException as interruption:
-            self.outcome = Unconfirmed(f"interrupted while ending: {type(interruption).__name__}")
+            self.outcome = self.outcome or Unconfirmed(f"interrupted while ending: {type(interruption).__name__}")
             raise
         finally:
             self.live.runtime.left(self.scope)
@@ -591,6 +600,8 @@ class Session:
             logger.warning("%s. It has begun all the same.", why)
         if error is None and not self.live.observe:
             self._report_outcome()
+        if isinstance(error, AlreadyEnded):  # it concerns an inner job, and must not pass for this one's end
+            raise AlreadyRunning(error.message) from error
 
     def _report_outcome(self) -> None:
         """Raise or log if the processor did not confirm the reported success."""

@@ -169,6 +169,11 @@ class WorkflowHandle:
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
+    def owns_key(self, key: str) -> bool:
+        """Return whether a key has this run's id, so that no other run uses it, and no rollback can have spent it."""
+        status = self._scope.latest_status
+        return self._scope.run_id in key and not (status and status.turns)
+
     def runner(self, interceptor: CallInterceptor) -> Runner:
         """Return a runner that records calls in this workflow and lets `interceptor` take part in them."""
         return (ScopeRunner if self.is_enforced else ObservingRunner)(self._scope, interceptor)

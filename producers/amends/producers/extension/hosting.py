@@ -70,10 +70,6 @@ class HostedRuntime(Runtime, ABC):
         """Note that a tool or a recorder step is about to be called under this contract."""
 
     @abstractmethod
-    def on_left(self) -> None:
-        """Note that a workflow's block has ended. This may block the agent."""
-
-    @abstractmethod
     def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> AbstractContextManager[ToolBody]:
         """Return a context that lasts while the agent waits for a tool, and that gives the function to run."""
 
@@ -81,10 +77,6 @@ class HostedRuntime(Runtime, ABC):
         scope.around_tool = self._around_tool
         scope.on_call = self.on_call
         super().entered(scope)
-
-    def left(self, scope: Scope) -> None:
-        super().left(scope)
-        self.on_left()
 
     def _around_tool(self, scope: Scope, name: str, body: ToolBody) -> AbstractContextManager[ToolBody]:
         return self.around_tool(WorkflowHandle(scope), name, body)

@@ -5,10 +5,11 @@ open     Follow -> (announce to the parent, see `child_workflows`) -> WriteEvent
          A scope that `acquires` and is refused asks once more: AwaitReport -> WriteEvent(STARTED) -> AwaitProcessed.
          A scope that does not resume learns from the status record that its id is in use. This happens before its
          first effect, and it writes nothing further, because the workflow belongs to another agent.
+         A scope that `retries` learns that on entry, and may wait for its turn (see `next_attempt`).
 succeed  AwaitStatus -> AwaitPendingWrites -> (a child notifies its parent) -> WriteEvent(SUCCEEDED) -> AwaitEnd
          The agent gets the processor's decision or "not confirmed", never an assumed success.
 fail     AwaitStatus -> WriteEvent(FAILED), queued if the write fails. The agent's exception propagates either way.
-         A child then waits for its rollback (AwaitRollback) if that could revert what its parent does next.
+         If there is anything to undo, it first waits for the rollback (AwaitRollback).
 leave    WriteEvent(HEARTBEAT) with the lease for which the workflow stays open. A pause then waits for a status.
 """
 
@@ -27,6 +28,7 @@ from amends.producers.flows.child_workflows import (
     match_child_flow,
 )
 from amends.producers.flows.intent import ScopeConfig, workflow_event
+from amends.producers.flows.next_attempt import next_attempt_flow
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.effects import (
@@ -48,8 +50,6 @@ from amends.producers.model.effects import (
     ReadLastStatus,
     ReadStatus,
     StatusView,
-    Uncertain,
-    Unwritten,
     Write,
     WriteEvent,
 )
@@ -60,10 +60,11 @@ from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, WorkflowEvent, W
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
+from amends.schemas.rules.jobs import RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
-from amends.tools.errors import AlreadyRunning, AmendsError
+from amends.tools.errors import AlreadyRunning
 
 SUPERSEDED = "another scope has resumed the workflow, and only that scope can report its success or failure"
 
@@ -160,6 +161,7 @@ class Opening(Record):
     skips_history: bool = False  # it resumes without reading the history, and loads what it needs itself
     exclusive: Exclusive | None = None
     acquires: bool = False  # it is exclusive and resumes, and the processors know `acquire`
+    retries: bool = False  # it begins a new run once its id's failed run is undone (`schemas.rules.jobs`)
 
 
 OpenFlow = Generator[Effect, Any, int]
@@ -189,7 +191,7 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
         LedgerUnavailable, LedgerUncertain: The start was not acknowledged or, when resuming, not confirmed.
         WorkflowTurned: The workflow to resume is being rolled back.
         Rejected: The workflow cannot be a child of `parent`, or must be open and is not.
-        AlreadyRunning: The scope is exclusive, and another one owns the workflow.
+        AlreadyRunning: The scope is exclusive, and another one owns the workflow. Or it retries, and may not.
     """
     config = opening.terms
     exclusive = opening.exclusive
@@ -209,7 +211,9 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
         started = replace(started, attributes={**started.attributes, PAUSED_BY: paused_by})
     write: Write = yield WriteEvent(started)
     if not isinstance(write, Acknowledged):
-        raise _not_started(config, write)
+        raise error_messages.not_started(config.workflow_id, write)
+    if opening.retries:
+        return (yield from next_attempt_flow(config, started, write.offset))
     if (opening.on_existing is OnExisting.RESUME or (exclusive and exclusive.awaits_status)) and not opening.observe:
         is_refused = False
         try:
@@ -238,11 +242,6 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
     return write.offset
 
 
-def _not_started(config: ScopeConfig, write: Unwritten | Uncertain) -> AmendsError:
-    subject = f"start of workflow {config.workflow_id!r}"
-    return error_messages.not_written(subject, write, "STARTED", "The `with` block was not run.")
-
-
 def _ask_again(
     config: ScopeConfig, started: WorkflowEvent, refused: Acknowledged, *, takes_any_pause: bool
 ) -> Generator[Effect, Any, tuple[StatusView | None, Acknowledged]]:
@@ -255,7 +254,7 @@ def _ask_again(
         raise error_messages.has_live_owner(config.workflow_id, seen)
     attributes = {**started.attributes, SILENT_SINCE: str(refused.offset)}
     if not isinstance(write := (yield WriteEvent(replace(started, attributes=attributes))), Acknowledged):
-        raise _not_started(config, write)
+        raise error_messages.not_started(config.workflow_id, write)
     status: StatusView | None = yield AwaitProcessed(write.offset, config.standing_within_ms)
     if status is not None and status.is_foreign and status.phase is Phase.RUNNING:
         raise error_messages.has_live_owner(config.workflow_id, status)
@@ -334,11 +333,14 @@ def succeed_flow(
 
 
 def fail_flow(
-    config: ScopeConfig, error: BaseException, secrets: Collection[str] = (), *, has_unanswered: bool = True
+    config: ScopeConfig, error: BaseException, secrets: Collection[str] = (), *, replies_within_ms: int | None = 0
 ) -> EndFlow:
     """Report that the agent failed, with `secrets` redacted from the error.
 
     A failed write is queued instead of raised, so that it does not mask the agent's own exception.
+
+    Args:
+        replies_within_ms: How long the agent then waits, or None if it has no unanswered call whose probe needs that.
     """
     status: StatusView | None = yield AwaitStatus()
     if status is None:
@@ -348,8 +350,8 @@ def fail_flow(
     now: Instant = yield ReadClock()
     why = failure(error, secrets)
     event = workflow_event(config, status, WorkflowStatus.FAILED, now.wall_ms, why, instance=config.instance)
-    if has_unanswered:  # only a probe needs the time, so other failures do not pay for it
-        event = with_reply_time(config, event, 0)
+    if replies_within_ms is not None:
+        event = with_reply_time(config, event, replies_within_ms)
     write: Write = yield WriteEvent(event)
     if not isinstance(write, Acknowledged):
         yield QueueEvent(event)
@@ -365,19 +367,15 @@ def with_reply_time(config: ScopeConfig, end: WorkflowEvent, within_ms: int) -> 
     return replace(end, attributes={**end.attributes, REPLIES_WITHIN: str(within_ms)})
 
 
-def await_rollback_flow(config: ScopeConfig, ending: EndFlow, *, has_shared_key: bool = False) -> EndFlow:
-    """Run `ending` and, if the workflow is an unsuccessful child, wait up to `confirm_within_ms` for its rollback.
+def await_rollback_flow(config: ScopeConfig, outcome: Failed | Turned) -> Generator[Effect, Any, None]:
+    """Wait up to `confirm_within_ms` for the rollback of a workflow that has not succeeded.
 
-    Otherwise the parent might immediately repeat a call that the child's undo is about to revert. A workflow
-    without a parent waits only if it `has_shared_key`, because its retry would receive a replay of that call.
+    Otherwise its caller might at once repeat a call that an undo is about to revert, or read that the work is done.
     """
-    outcome = yield from ending
-    status: StatusView | None = yield ReadStatus()
-    if status is None or status.stopped:
-        return outcome
-    if isinstance(outcome, Failed | Turned) and (status.parent_id or has_shared_key):
-        yield AwaitRollback(status.epoch, UNKNOWN_OFFSET, config.confirm_within_ms, whole=True)
-    return outcome
+    status: StatusView = yield ReadStatus()
+    if not status.stopped:  # a stopped child is undone only after its parent's later steps, so the parent waits
+        offset = None if isinstance(outcome, Failed) else UNKNOWN_OFFSET
+        yield AwaitRollback(status.epoch, offset, config.confirm_within_ms, whole=True)
 
 
 def leave_flow(config: ScopeConfig, lease_ms: int, reason: str, paused: Mapping[str, str] | None = None) -> EndFlow:
@@ -433,6 +431,8 @@ def _build_started_event(
 ) -> WorkflowEvent:
     config = opening.terms
     attributes = {ON_EXISTING: ACQUIRE if opening.acquires else opening.on_existing.value, **dict(opening.attributes)}
+    if opening.retries:
+        attributes[ON_EXISTING] = RETRY
     if announced is not None:
         attributes[CHILD_STARTED_OFFSET] = str(announced.offset)
     if opening.observe:

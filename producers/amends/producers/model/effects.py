@@ -70,6 +70,7 @@ class StatusView(SelectiveRecord):
     folded_to: int = UNKNOWN_OFFSET
     started_at_ms: int = 0  # the append time of the STARTED that began the workflow; 0 if it is not known
     omits_calls: bool = False  # it reports a rollback as of before the agent's latest call; see `with_unread_calls`
+    incidents_open: int = 0
 
     _NOT_COMPARED = ("attributes", "folded_to", "started_at_ms")
 
@@ -178,7 +179,7 @@ class AwaitRollback(Record):
     epoch: int
     offset: int | None
     within_ms: int
-    whole: bool = False  # wait for outstanding undos even if the workflow cannot continue
+    whole: bool = False  # wait for the undos of a full rollback too, but not if the policy has started none
 
 
 class AwaitReport(Record):

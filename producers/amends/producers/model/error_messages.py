@@ -11,8 +11,10 @@ from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.jobs import FINAL, Attempt
 from amends.tools.errors import (
     AlreadyDone,
+    AlreadyEnded,
     AlreadyRunning,
     AmendsError,
     ContractError,
@@ -83,6 +85,10 @@ def not_written(subject: str, write: Write, event: str, consequence: str, if_unc
     )
 
 
+def not_started(workflow_id: str, write: Write) -> AmendsError:
+    return not_written(f"start of workflow {workflow_id!r}", write, "STARTED", "The `with` block was not run.")
+
+
 def record_too_large(subject: str, write: Unwritten) -> AmendsError:
     return Rejected(
         f"{subject}: its STARTED event is too large for the ledger ({write.reason}). Pass a reference to the "
@@ -121,7 +127,7 @@ def _blocked(workflow_id: str, status: StatusView) -> AmendsError:
         phase=status.phase.value,
         epoch=status.epoch,
     )
-    error.what_to_do = "Once an operator has lifted the block, run the work again under a new id."
+    error.what_to_do = "Once an operator has lifted the block, run the job again with on_existing='retry'."
     return error
 
 
@@ -170,22 +176,43 @@ def resumed_during_rollback(workflow_id: str, waited_ms: int) -> AmendsError:
 def finished(workflow_id: str, status: StatusView) -> AmendsError:
     return Rejected(
         f"workflow {workflow_id!r} is {status.phase}: its agent has reported success, so it accepts no new calls. "
-        "Start a new workflow with another id. After resuming a workflow, use `status()` to see whether it has "
-        "finished."
+        "After resuming a workflow, use `status()` to see whether it has finished."
     )
 
 
 def exists(workflow_id: str, status: StatusView) -> AmendsError:
     if BLOCKED in status.attributes:  # a caller would take `AlreadyRunning` for a duplicate, and drop its job
         return _blocked(workflow_id, status)
-    if status.phase in ENDED:
-        return AlreadyRunning(
-            f"workflow {workflow_id!r} already exists and has ended as {status.phase}. Nothing was called or "
-            "changed. Use another id for new work."
+    state = f"has ended as {status.phase}" if status.phase in ENDED else f"is {status.phase}"
+    error = AlreadyRunning(f"workflow {workflow_id!r} already exists and {state}. Nothing was called or changed.")
+    if status.phase not in (Phase.SUCCEEDED, Phase.CLOSED_WITH_LOSS):
+        error.what_to_do = (
+            "To run a job again after it has failed or died, pass on_existing='retry'. To continue an open workflow, "
+            "pass on_existing='resume'."
         )
-    return AlreadyRunning(
-        f"workflow {workflow_id!r} already exists and is {status.phase}. Nothing was called or changed. "
-        "Wait for it to end, use another id, or resume it with workflow(..., on_existing='resume')."
+    return error
+
+
+def job_refused(workflow_id: str, attempt: Attempt) -> AmendsError:
+    message = f"workflow {workflow_id!r} was not run again, because its earlier attempt {attempt.value}."
+    if attempt in FINAL:
+        return AlreadyEnded(message, has_succeeded=attempt is Attempt.SUCCEEDED)
+    error = AlreadyRunning(message)
+    error.what_to_do = "Try again later: the job runs again if that attempt ends up undone."
+    return error
+
+
+def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> AmendsError:
+    return still_waiting(
+        f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone after {waited_ms} ms. "
+        f"That attempt has {status.open_undos} undos in progress and {status.incidents_open} open incidents."
+    )
+
+
+def job_beside_older_release(workflow_id: str) -> AmendsError:
+    return still_waiting(
+        f"workflow {workflow_id!r} was not run again, because processors of 0.6.0 and older free an id only after "
+        "their `grace_ms`. Finish the upgrade, and remove AMENDS_KAFKA__RECORDS_OF."
     )
 
 
@@ -205,7 +232,7 @@ def has_live_owner(workflow_id: str, status: StatusView | None = None, *, has_ru
 def nothing_to_resume(workflow_id: str, *, has_succeeded: bool) -> AmendsError:
     why = "it has succeeded" if has_succeeded else "it never started, or it ended long ago and may have been undone"
     error = Rejected(f"workflow {workflow_id!r} cannot be resumed: {why}. Nothing was called.")
-    error.what_to_do = "Don't send the request again. Use another id for new work."
+    error.what_to_do = "Don't send the request again."
     return error
 
 
@@ -222,7 +249,8 @@ def other_parent(workflow_id: str, parent_id: str, status: StatusView) -> Amends
     is_now = f"is a child of {whose}" if status.parent_id else "has no parent"
     return Rejected(
         f"workflow {workflow_id!r} cannot be resumed as a child of {parent_id!r}: it {is_now}, so it would not be "
-        "rolled back with this parent. Nothing was called. Use another id, or resume it with detached=True.",
+        "rolled back with this parent. Nothing was called. Resume it with detached=True or, if it has failed, run it "
+        "again with on_existing='retry'.",
         which="family",
     )
 

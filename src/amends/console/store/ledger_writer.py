@@ -25,7 +25,7 @@ from amends.console.store.events import (
 )
 from amends.console.store.lost_effects import EFFECT_TABLES
 from amends.console.store.runs.archive import Archive, LedgerSource
-from amends.console.store.runs.history import NEIGHBOURS
+from amends.console.store.runs.history import NEIGHBOURS, SUCCESSORS
 from amends.console.store.runs.loaded import LoadedWorkflow, restore_copies
 from amends.console.store.runs.row_batch import RowBatch
 from amends.console.store.runs.summaries import SELECT_ARCHIVED, ArchivedRun, list_archived
@@ -301,10 +301,10 @@ class LedgerWriter:
 
 
 def _select_concerned(archived: Sequence[ArchivedRun], event: Fact) -> Sequence[ArchivedRun]:
-    """Return the archived runs to which an event may belong. The newest runs of its id are in memory already."""
+    """Return the archived runs that an event may concern. The newest runs of its id are in memory already."""
     if isinstance(event, WorkflowEvent) and child_side.is_request(event):
         return archived[-SEARCHED_MAX:]
-    return [each for each in archived if each.run == event.workflow_offset]
+    return [each for each in archived if each.run >= event.workflow_offset > NOWHERE][: 1 + SUCCESSORS]
 
 
 def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | None, workflow: Workflow) -> None:

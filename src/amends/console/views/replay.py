@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Iterable, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -210,7 +211,10 @@ def replay_entries(
         if (workflow := replay.find_run(started)) is None:
             return ReplayedRun(own)
         ever_open.update(index_open_incidents(workflow))
+    later = _list_later_runs_entries(entries, started)  # a retry's calls can explain what a recheck finds
     for entry in own:
+        while later and later[0][1].offset < entry.offset:
+            replay.apply_entry(*later.popleft())
         if workflow is not None and entry.offset <= workflow.header.folded_to:  # the snapshot includes it
             continue
         before = RunState.capture(workflow) if workflow is not None and is_operator_decision(entry.fact) else None
@@ -220,6 +224,13 @@ def replay_entries(
             outcomes[entry.offset] = find_outcome(entry.fact, entry.offset, before, workflow)[0]
         ever_open.update(index_open_incidents(workflow))
     return ReplayedRun(own, workflow, outcomes, frozenset(ever_open))
+
+
+def _list_later_runs_entries(entries: Sequence[LedgerEntry], started: int) -> deque[tuple[int, LedgerEntry]]:
+    """Return the entries of the runs that began after the offset `started`, each with the start of its run."""
+    runs = {entry.offset: entry.fact.workflow_offset for entry in entries if entry.fact is not None}
+    runs |= {start: start for start in runs.values()}
+    return deque((runs[entry.offset], entry) for entry in entries if runs.get(entry.offset, started) > started)
 
 
 def index_open_incidents(workflow: Workflow) -> dict[IncidentKey, StoredIncident]:

@@ -83,7 +83,7 @@ class Options(TypedDict, total=False):
     # The argument is a `Run`, which a higher layer defines. A protocol here would reject a function that takes a `Run`.
     on_end: Callable[[Any], None]
     agent_name: str
-    on_existing: Literal["refuse", "resume"]
+    on_existing: Literal["refuse", "retry", "resume"]
     lease: Duration
     deadline: Duration
     confirm_within: Duration

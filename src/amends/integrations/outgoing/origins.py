@@ -12,9 +12,8 @@ A rollback undoes an effect that is the step's own, and leaves one that existed.
 (`undo_withheld`), because either caller may have made it. That also applies if only a probe found the effect under the
 caller's key. Without `replay_header`, amends notices a replay only if the same block has already seen that response.
 
-A workflow that sent a key of its own choice and fails waits for its rollback, for at most `confirm_within`, so that a
-retry finds the effect undone. The agent logs a warning if the rollback takes longer, and when a call goes on with a
-replay.
+A key that contains `current_run_id()` counts as one that amends made. The agent logs a warning when a call goes on with
+a replay, and if a failed workflow with any other key of the caller's is not undone by the end of its block.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@
 - Work is refused if the caller or an ancestor is being rolled back. A rollback that starts after this check finds the
   child's announcement and undoes the child.
 - A workflow that was rolled back cannot be resumed, so the retry of a failed request runs in the next *generation* of
-  its id: `ID`, `ID.2`, `ID.3`. A generation starts only when the previous one is completely undone. Otherwise an effect
-  would exist twice, or a late undo would revert the new one.
+  its id: `ID`, `ID.2`, `ID.3`. A generation starts only when the previous one is undone (`schemas.rules.jobs`).
 - The processor forgets a closed child after its grace period, and the id would then start a new run. For a late
   delivery, the caller's history says which generation finished, and the child's STARTED names that run.
 """
@@ -28,12 +27,12 @@ from amends.producers.extension.model import (
     ReadHistory,
     StatusView,
     filter_by_run,
-    is_rollback_over,
     is_rolled_back,
 )
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.shared_work import SHARED
 from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned, still_waiting
 
@@ -161,18 +160,14 @@ def _find_latest(
 
 def _require_undone(workflow_id: str, seen: StatusView) -> AdmissionFlow:
     """Raise unless everything that a failed generation did has been undone."""
-    if seen.phase is Phase.COMPENSATED:
-        return
-    status: WorkflowEcho = yield AskStatus(workflow_id, seen.workflow_offset, after_rollback=True)
-    if status.phase is Phase.COMPENSATED:
-        return
-    if status.phase is Phase.TURNED and not (is_rollback_over(status) and status.dead_undos):
-        raise still_waiting(f"workflow {workflow_id!r}, an earlier try of this work, is still being rolled back.")
-    raise Rejected(
-        f"workflow {workflow_id!r}, an earlier try of this work, left an effect that is not undone. Running it again "
-        "would repeat that effect. See the workflow's incidents.",
-        which="not undone",
-    )
+    attempt = judge_attempt(seen)
+    if attempt is Attempt.ROLLING_BACK:
+        attempt = judge_attempt((yield AskStatus(workflow_id, seen.workflow_offset, after_rollback=True)))
+    message = f"workflow {workflow_id!r}, an earlier try of this work, {attempt.value}."
+    if attempt is Attempt.ROLLING_BACK:
+        raise still_waiting(message)
+    if attempt is not Attempt.UNDONE:
+        raise Rejected(f"{message} The work was not started again.", which="not undone")
 
 
 def _generation_id(base_id: str, generation: int) -> str:

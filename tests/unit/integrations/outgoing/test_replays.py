@@ -13,7 +13,7 @@ from tests.support.payment_service import KEYED, LOSE_REQUEST, LOSE_RESPONSE, RE
 from amends.integrations import intercept
 from amends.integrations.durable import Activities, Activity
 from amends.integrations.outgoing.origins import KeyedResponses
-from amends.producers import workflow
+from amends.producers import current_run_id, workflow
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Origin
 from amends.tools.errors import ContractError, Rejected
@@ -50,7 +50,7 @@ def test_a_failed_second_submission_keeps_the_first_payment(rig, key, asynchrono
 def test_the_replay_of_a_refunded_payment_is_an_error_without_effect(rig, asynchronous):
     with rig.sandbox.failing_workflow("first"):
         rig.pay("cart-1")
-    with rig.sandbox.failing_workflow(), pytest.raises(Rejected, match=r"has since been undone\. Use a new key"):
+    with rig.sandbox.failing_workflow(), pytest.raises(Rejected, match=r"has since been undone\. .*current_run_id"):
         rig.pay("cart-1", asynchronous=asynchronous)
     assert (len(rig.service.refunds), rig.incidents()) == (1, [])
 
@@ -76,6 +76,18 @@ def test_the_retry_of_a_failed_job_does_not_succeed_with_the_payment_that_is_bei
     with pytest.raises(Rejected, match="has since been undone"), workflow("second"):
         rig.pay("cart-1")
     assert (len(rig.service.refunds), rig.service.held) == (1, 0)
+
+
+@pytest.mark.parametrize("faults", [[], [LOSE_RESPONSE], [LOSE_REQUEST]])
+def test_a_retried_job_pays_once_and_needs_no_operator_if_its_key_has_the_runs_id(rig, faults):
+    rig.service.write_faults.extend(faults)
+    with contextlib.suppress(Exception), workflow("job", on_existing="retry"):
+        rig.pay(f"cart-1-{current_run_id()}")
+        raise KeyError
+    with workflow("job", on_existing="retry"):
+        rig.pay(f"cart-1-{current_run_id()}")
+    rig.sandbox.advance("12m")
+    assert (rig.service.held, rig.incidents()) == (1, [])
 
 
 def test_a_replay_whose_object_cannot_be_read_is_not_reported_as_a_success(rig):

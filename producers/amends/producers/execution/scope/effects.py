@@ -56,6 +56,7 @@ from amends.producers.model.ledger import ChecksOffsets, History
 from amends.producers.model.outcome import not_executed
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.keys import SALT_SUFFIX, digest
 from amends.tools.errors import ContractError
 
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
@@ -115,6 +116,12 @@ class Scope:
     def started_offset(self) -> int | None:
         """The offset of this scope's STARTED, once Kafka has acknowledged it."""
         return self.status.started_offset
+
+    @property
+    def run_id(self) -> str:
+        """A digest of the scope that began the run. A scope that does not resume needs no status to know that."""
+        salt = self.opening.mark + SALT_SUFFIX if self.status.latest is None else self.events.call_log.salt
+        return digest(salt.encode())[:8]
 
     # --- effects ----------------------------------------------------------------------------------------------------
 
@@ -283,9 +290,10 @@ class Scope:
             self.status.adopt(child.status)
             self.heartbeats.adopt(child.heartbeats)
 
-    def undo_can_hit_repeat(self) -> bool:
-        """Return whether this scope or a nested child has an undo that could also revert a repeat of its call."""
-        return self.events.call_log.undo_can_hit_repeat
+    def may_need_undo(self) -> bool:
+        """Return whether a rollback may have anything to undo, in this workflow or in its children."""
+        with self._lock:
+            return self.events.has_child_work or self.events.call_log.may_need_undo()
 
     def has_shared_key(self) -> bool:
         """Return whether this scope or a nested child has a call to undo under a key that the program chose."""
@@ -301,8 +309,8 @@ class Scope:
         """Stop the workflow's heartbeats, because its block has ended."""
         if self.status.latest is not None and self.status.latest.stopped:
             self.events.leave(STOPPED_LEASE_MS)
-        if self._parent is not None and self.events.call_log.undo_can_hit_repeat:
-            self._parent.events.call_log.undo_can_hit_repeat = True
+        if self._parent is not None and self.may_need_undo():
+            self._parent.events.has_child_work = True
             self._parent.events.call_log.has_shared_key |= self.events.call_log.has_shared_key
         self.heartbeats.alive = False
         self.is_closed = True

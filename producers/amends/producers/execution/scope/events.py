@@ -67,6 +67,11 @@ from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
 logger = logging.getLogger(__name__)
 
 _UPGRADING = "AMENDS_KAFKA__RECORDS_OF names 0.3.0 or older"
+_SPENT_KEY = (
+    "%s in workflow %r has returned an id that was undone after the job's earlier attempt. If the call has an "
+    "idempotency key of yours, the service has only replayed that response and made nothing. Add current_run_id() to "
+    "the key."
+)
 _WITHOUT_NEWS = WITHOUT_EFFECT | {StepStatus.REQUESTED, StepStatus.HEARTBEAT}  # they cannot reveal an effect
 
 
@@ -90,9 +95,11 @@ class EventTracker:
         deletion: A call in this workflow or its children that destroyed data for good.
         deletion_before: Such a call that the parent knew of when this workflow started.
         is_disowned: The scope queues nothing more, because another process may have continued its calls.
+        has_child_work: A nested child has left something to undo, or another process may have started a child.
     """
 
     is_disowned = False
+    has_child_work = False
 
     def __init__(
         self, opening: Opening, process: Process, status: StatusTracker, heartbeats: Heartbeats, lock: threading.RLock
@@ -158,6 +165,7 @@ class EventTracker:
     def note_reference(self) -> None:
         """Note that another process may start a child of this workflow."""
         self._tree_undos.has_reference = True
+        self.has_child_work = True
 
     def _tell_relatives(self, event: StepEvent) -> None:
         """Announce a call to the other workflows whose steps it may undo, or withdraw that if it had no effect."""
@@ -341,6 +349,9 @@ class EventTracker:
         if not isinstance(event, StepEvent):
             if event.status is WorkflowStatus.STARTED:
                 self.deletion_before = event.destroyed_by
+                if self._opening.retries:
+                    with self._lock:
+                        self._status.forget_run()
             elif event.status is WorkflowStatus.SAVEPOINT:
                 self.savepoints_written += 1
                 return replace(event, attributes={**event.attributes, BEHIND: str(self.acknowledged_to)})
@@ -350,6 +361,8 @@ class EventTracker:
         if event.generated_id:
             attempt = heartbeats.attempts.get(event.attempt)
             event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
+            if event.generated_id in self._status.undone_ids:
+                logger.warning(_SPENT_KEY, event.tool_name, event.workflow_id)
         ended = None
         with self._lock:
             if event.is_request:

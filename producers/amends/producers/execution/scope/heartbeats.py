@@ -153,7 +153,7 @@ class Heartbeats:
         started_offset = self._status.started_offset
         if not self.alive or started_offset is None:
             return []
-        if status is None and self._opening.acquires:
+        if status is None and (self._opening.acquires or self._opening.retries):
             return []  # it would show a dead owner as alive
         if status is None:
             return [unanswered_heartbeat(self._terms, self._opening.instance, wall_ms)]

@@ -10,13 +10,14 @@ from amends.producers.flows.child_workflows import with_parent_rollback
 from amends.producers.flows.lifecycle import Opening
 from amends.producers.model.effects import AwaitApproval, AwaitReport, StatusView
 from amends.producers.model.error_messages import TURNED_PHASES
-from amends.producers.model.rollback_report import with_unread_calls
+from amends.producers.model.rollback_report import is_rollback_over, with_unread_calls
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.approvals import ApprovalState
+from amends.schemas.rules.jobs import UNDONE_IDS
 
 EARLY_STATUSES_MAX = 64
 
@@ -32,7 +33,10 @@ class StatusTracker:
         folded_to: The offset up to which the processor had applied the ledger when it wrote the latest record.
         announced: The position of the workflow's CHILD_STARTED on its parent's partition.
         changed: Wakes the scope's waits. The scope's pending writes announce their progress here too.
+        undone_ids: The `UNDONE_IDS` of the job's earlier run.
     """
+
+    undone_ids = ""
 
     def __init__(self, opening: Opening, lock: threading.RLock) -> None:
         self.latest: StatusView | None = None
@@ -61,6 +65,14 @@ class StatusTracker:
         self.started_offset = offset
         early, self._early = self._early, ()
         return early
+
+    def forget_run(self) -> None:
+        """Return to the state before the scope's first STARTED, because the next one may begin another run."""
+        if self.latest is not None:
+            self.undone_ids = self.latest.attributes.get(UNDONE_IDS, "")
+        self.latest = None
+        self.started_offset = None
+        self._known_epoch = None
 
     def admit(self, record: WorkflowEcho) -> bool:
         """Return whether to apply a record, which must not be stale, predate STARTED or belong to another run.
@@ -121,6 +133,7 @@ class StatusTracker:
             attributes=record.attributes,
             folded_to=record.folded_to,
             started_at_ms=record.started_at_ms,
+            incidents_open=record.incidents_open,
         )
 
     def continue_in(self, epoch: int) -> bool:
@@ -191,9 +204,9 @@ class StatusTracker:
         return None if status is None or status.epoch <= epoch or status.open_undos else status
 
     def if_rollback_finished(self, epoch: int, as_of: int) -> StatusView | None:
-        """Like `if_plan_closed`, but a full rollback must have no open undos either."""
-        status = self.if_plan_closed(epoch, as_of)
-        return None if status is not None and status.phase is Phase.TURNED and status.open_undos else status
+        """The workflow has left `epoch` or, as of that offset, has not, and no undo is running or due."""
+        status = self.if_ended(epoch) or self.if_processed(as_of)
+        return status if status is not None and is_rollback_over(status) else None
 
     def if_ended(self, epoch: int) -> StatusView | None:
         """The workflow is over, or has left `epoch`."""

@@ -16,6 +16,8 @@ from amends.processors.model.config import PartitionConfig
 
 NEIGHBOURS = 2
 """How many runs before a run are replayed with it. They can decide how it begins, as a child's placeholder does."""
+SUCCESSORS = 10
+"""How many runs after it are replayed. A job's retries can explain what its rechecks find (`aggregate.later_runs`)."""
 
 
 def read_history(db: Reader, archive: Archive, workflow_id: str) -> Iterator[StoredRecord]:
@@ -60,7 +62,7 @@ def find_archived_tree(db: Reader, workflow_id: str, run: int) -> Iterator[Archi
 
 
 def _list_near(archived: list[ArchivedRun], index: int) -> list[ArchivedRun]:
-    return archived[max(0, index - NEIGHBOURS) : index + 2]
+    return archived[max(0, index - NEIGHBOURS) : index + 1 + SUCCESSORS]
 
 
 def _merge(db: Reader, archive: Archive, workflow_id: str, runs: list[ArchivedRun]) -> Iterator[EventRow]:

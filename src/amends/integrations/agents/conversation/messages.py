@@ -10,7 +10,7 @@ the message with `answering`, the task's id is derived from that name, and a fur
 | was cancelled or killed | rolls it back, and runs if that ends within `report_within` |
 | has failed and was undone | runs |
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
-| has failed, and something was not undone | raises `RolledBack` |
+| was not entirely undone, or was rolled back by an operator | raises `RolledBack` |
 
 A message is remembered for as long as `look_up` finds its task. One that continued a task that was kept open is
 remembered while that task is the thread's last, and for 15 minutes after its end, or less on a busy cluster. The lookup
@@ -30,9 +30,10 @@ from contextvars import ContextVar
 from amends.integrations.agents.conversation.notices import Notice, join_notices
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
 from amends.producers import Story
-from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, build_workflow_story
+from amends.producers.extension.model import HistoryGone, Ledger, build_workflow_story
 from amends.schemas.commands import Phase
-from amends.schemas.facts import PAUSED, StepEvent
+from amends.schemas.facts import StepEvent
+from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.pauses import is_kept_open
 
 logger = logging.getLogger(__name__)
@@ -136,14 +137,18 @@ def find_next_task(
                 history = ledger.history(id, status.workflow_offset, status.folded_to)
                 if not any(isinstance(event, StepEvent) for _, event in history):
                     continue
-        if PAUSED in status.attributes or status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+        attempt = judge_attempt(status)
+        if attempt in (Attempt.PAUSED, Attempt.FINISHING, Attempt.SUCCEEDED):
             raise build_answered_error(id, "message")
-        report = build_workflow_story(status) if status.phase in TURNED_PHASES else end_dead(id)
+        report = build_workflow_story(status)
+        if attempt is Attempt.RUNNING:
+            report = end_dead(id)
+            attempt = Attempt.UNDONE if report.is_undone else Attempt.NEEDS_OPERATOR
+        subject = f"workflow {id!r}, an earlier try at this message,"
         if not report.complete:
-            raise EarlierTaskOpen(f"workflow {id!r}, an earlier try at this message, is still being rolled back.")
-        if not report.is_undone:
-            why = "has failed and was not entirely undone, so another try could repeat its effects. Nothing ran."
-            text = f"workflow {id!r}, an earlier try at this message, {why}\n{report}"
+            raise EarlierTaskOpen(f"{subject} is still being rolled back.")
+        if attempt is not Attempt.UNDONE:
+            text = f"{subject} {attempt.value}. Nothing ran.\n{report}"
             raise RolledBack(text, report=report, workflow_id=id, phase=status.phase.value)
 
 

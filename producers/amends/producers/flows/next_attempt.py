@@ -1,0 +1,100 @@
+"""The flow that enters a job with `on_existing="retry"`, under the rule of `schemas.rules.jobs`. No I/O.
+
+    WriteEvent(STARTED) -> AwaitProcessed -> (AwaitReport -> WriteEvent(STARTED) -> AwaitProcessed)...
+
+A first attempt writes the same events as any other workflow. If the id is in use, the scope asks again until the
+earlier run is undone, and then names that run in its STARTED. The repeats also keep an idle partition from extending
+the lease of a dead agent.
+
+A live agent answers each refused STARTED with a heartbeat. A silent one may only be slow, so the newcomer does not fail
+its run, and waits for the lease instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from amends.producers.flows.intent import ScopeConfig
+from amends.producers.model import error_messages
+from amends.producers.model.effects import (
+    Acknowledged,
+    AwaitProcessed,
+    AwaitReport,
+    Effect,
+    Instant,
+    ReadClock,
+    ReadHistory,
+    ReadStatus,
+    StatusView,
+    Write,
+    WriteEvent,
+)
+from amends.producers.model.ledger import History
+from amends.schemas._record import replace
+from amends.schemas.facts import Party, StepEvent, WorkflowEvent
+from amends.schemas.rules.jobs import AFTER_RUN, Attempt, judge_attempt
+from amends.schemas.rules.ownership import ANSWER_MS
+
+LEASES_MAX = 3
+"""How many leases an entry waits. By default, a dead agent is detected after one, and a call that it left after two."""
+
+_WORTH_WAITING = (Attempt.RUNNING, Attempt.ROLLING_BACK)
+
+
+def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) -> Generator[Effect, Any, int]:
+    """Continue after the scope's first STARTED, at `offset`. Return the offset of the one that begins its run.
+
+    Raises:
+        AlreadyRunning: The job's latest attempt stands in the way.
+        LedgerUnavailable, LedgerUncertain: The job cannot begin yet.
+    """
+    began: Instant = yield ReadClock()
+    until_ms = began.elapsed_ms + LEASES_MAX * config.lease_ms
+    asked_offset = offset
+    wait_ms = min(ANSWER_MS, config.lease_ms // 2)
+    while True:
+        status: StatusView | None = yield AwaitProcessed(offset, config.standing_within_ms)
+        if status is None:
+            raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
+        if status.own or status.workflow_offset == offset:
+            return offset
+
+        attempt = judge_attempt(status)
+        if attempt is Attempt.RUNNING and asked_offset < offset:
+            history: History = yield ReadHistory(asked_offset, offset)
+            if _has_agent_written(history, status.workflow_offset):
+                raise error_messages.job_refused(config.workflow_id, attempt)
+        if attempt in _WORTH_WAITING:
+            now: Instant = yield ReadClock()
+            if now.elapsed_ms >= until_ms:
+                raise error_messages.job_not_undone(config.workflow_id, status, now.elapsed_ms - began.elapsed_ms)
+            yield AwaitReport(offset, lambda seen: judge_attempt(seen) not in _WORTH_WAITING, wait_ms)
+            wait_ms = config.lease_ms // 3
+
+        started = _build_next_start(config, started, (yield ReadStatus()))
+        write: Write = yield WriteEvent(started)
+        if not isinstance(write, Acknowledged):
+            raise error_messages.not_started(config.workflow_id, write)
+        asked_offset = offset
+        offset = write.offset
+
+
+def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, status: StatusView) -> WorkflowEvent:
+    """Return the STARTED that asks again or, if the earlier run is undone, follows it. Raise if neither would help."""
+    attempt = judge_attempt(status)
+    attributes = dict(refused.attributes)
+    named_run = attributes.pop(AFTER_RUN, None)
+    if attempt is Attempt.UNDONE:
+        attributes[AFTER_RUN] = str(status.workflow_offset)
+        was_ignored = attributes[AFTER_RUN] == named_run
+        if config.is_beside_0_6 or was_ignored:
+            raise error_messages.job_beside_older_release(config.workflow_id)
+    elif attempt not in _WORTH_WAITING:
+        raise error_messages.job_refused(config.workflow_id, attempt)
+    return replace(refused, attributes=attributes)
+
+
+def _has_agent_written(history: History, run: int) -> bool:
+    events = (event for _, event in history if isinstance(event, StepEvent | WorkflowEvent))
+    return any(event.writer is Party.AGENT and event.workflow_offset == run for event in events)

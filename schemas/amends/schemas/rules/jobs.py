@@ -1,0 +1,92 @@
+"""When a job may be tried again. An id names a job, and each run of that id is one attempt.
+
+Suppose that a job creates a subscription and fails. Its retry finds the subscription, writes nothing and succeeds. The
+first attempt's undo then deletes the subscription. No later check can notice that, so a retry must not even read before
+the earlier attempt is undone.
+
+`judge_attempt` is that rule for `on_existing="retry"`, for the web and Celery middleware, and for `answering`, which
+the gateway uses too. Only the first keeps its id. The others derive an id for each attempt, by which the processes of
+older releases find it as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum
+from typing import Protocol
+
+from amends.schemas.commands import Phase
+from amends.schemas.facts import PAUSED
+
+RETRY = "retry"
+"""The value of `on_existing` in a job's STARTED. Processors treat it like `refuse`."""
+
+AFTER_RUN = "after_run"
+"""Attribute of a STARTED: it begins a new run if the run at this offset is its id's newest, and is COMPENSATED.
+
+Of several retries that name one run, the first in the ledger wins, and a late copy of the event begins nothing.
+Processors of 0.6.0 and older would replay it as a refused start, so it is not written while `RECORDS_OF` names them.
+"""
+
+REVOKED = "revoked"
+"""Attribute of a status record: an operator has rolled the run back although it had not failed."""
+
+UNDONE_IDS = "undone_ids"
+"""Attribute of an undone run's status, once a retry has asked: digests of the ids that services had generated for it.
+
+If the retry gets one of them again, its idempotency key was probably spent. That is only worth a warning, because some
+services reuse the id of a deleted object.
+"""
+UNDONE_IDS_MAX = 50
+
+
+class Attempt(Enum):
+    """What has become of a job's latest attempt. A value describes that attempt in an error."""
+
+    UNDONE = "has failed and is undone"  # only now may the job run again
+    RUNNING = "is running"  # or its agent has died, and the lease has yet to expire
+    ROLLING_BACK = "is still being rolled back"
+    PAUSED = "is paused"
+    FINISHING = "has reported success"
+    NEEDS_OPERATOR = "was not entirely undone, and waits for an operator's decision"
+    SUCCEEDED = "has succeeded"
+    REVOKED = "was rolled back by an operator"
+    LEFT_EFFECT = "has left an effect that is not undone"
+
+
+FINAL = frozenset({Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT})
+"""After these, no further attempt can begin."""
+
+
+class Status(Protocol):
+    """A status record, or an agent's view of one."""
+
+    @property
+    def phase(self) -> Phase: ...
+    @property
+    def open_undos(self) -> int: ...
+    @property
+    def incidents_open(self) -> int: ...
+    @property
+    def attributes(self) -> Mapping[str, str]: ...
+
+
+def judge_attempt(status: Status) -> Attempt:
+    """Return what the status of a job's latest run means for a further attempt."""
+    if REVOKED in status.attributes:
+        return Attempt.REVOKED
+    match status.phase:
+        case Phase.SUCCEEDED:
+            return Attempt.SUCCEEDED
+        case Phase.FINISHING:
+            return Attempt.FINISHING
+        case Phase.CLOSED_WITH_LOSS:
+            return Attempt.LEFT_EFFECT
+        case Phase.TURNED | Phase.COMPENSATED if status.incidents_open and not status.open_undos:
+            return Attempt.NEEDS_OPERATOR
+        case Phase.TURNED:
+            return Attempt.ROLLING_BACK
+        case Phase.COMPENSATED:
+            return Attempt.UNDONE
+        case _:
+            return Attempt.PAUSED if PAUSED in status.attributes else Attempt.RUNNING
