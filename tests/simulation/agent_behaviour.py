@@ -385,6 +385,8 @@ class Agent:
         for by, taken in self._script.own_undos:
             if by == number:
                 given["takes_back"] = self._ids.get(taken, "nothing")
+        if tool.extras.status:
+            given["status"] = tool.extras.status
         return given | ({"account": tool.account} if tool.account else {})
 
     def _subject(self, number: int, tool: Tool) -> str:

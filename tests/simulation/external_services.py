@@ -164,6 +164,9 @@ class ToolExtras:
     failed_calls_max: int | None = None
     covers: tuple[str, ...] = ()  # this tool's undo also reverts the dependent calls of those tools
     agent_tool: str = ""  # the tool with which an agent undoes the call itself
+    resources: tuple[str, ...] | None = None  # replaces the declaration of its account
+    has_short_ids: bool = False  # its service numbers the effects from 1
+    status: str = ""  # an argument that looks like an id, but names nothing
 
 
 NO_EXTRAS = ToolExtras()
@@ -172,7 +175,10 @@ NO_EXTRAS = ToolExtras()
 @lru_cache(65_536)
 def _declared(tool: str, kind: Kind, account: str, extras: ToolExtras) -> tuple[Contract, bytes]:
     contract = replace(contract_of(tool, kind, account), failed_calls_max=extras.failed_calls_max)
-    if contract.undo is not None and (extras.covers or extras.agent_tool):
+    if extras.resources is not None:
+        contract = replace(contract, resources=extras.resources)
+    is_undone_by_id = extras.covers or extras.agent_tool or extras.resources
+    if contract.undo is not None and is_undone_by_id:
         arguments = {"id": "output.id"} if extras.agent_tool or not kind.from_input else contract.undo.arguments
         undo = replace(contract.undo, covers=extras.covers, agent_tool=extras.agent_tool, arguments=arguments)
         contract = replace(contract, undo=undo)
@@ -229,7 +235,7 @@ class Tool:
 
     name: str
     kind: Kind
-    account: str = ""  # the resource that it declares and changes
+    account: str = ""  # the resource that it changes, and normally declares
     extras: ToolExtras = NO_EXTRAS
     contract: Contract = field(init=False)
     contract_bytes: bytes = field(init=False)
@@ -269,9 +275,12 @@ class AppliedEffect:
     undid: int = -1  # the effect that an agent undid with this one
     undone: list[AppliedUndo] = field(default_factory=list)
     replaced_at_ms: int | None = None  # when a late repeat of an older effect wrote its value over this one's
+    has_short_id: bool = False
 
     @property
     def id(self) -> str:
+        if self.has_short_id:
+            return str(self.number + 1)
         return f"deed-{self.number:04d}"  # this id is in the ledger, so changing it changes every run's records
 
     @property
@@ -355,6 +364,7 @@ class World:
         effect = AppliedEffect(
             len(self.effects), tool.name, subject, key, attempt, now_ms, str(given.get("account", "")), names
         )
+        effect.has_short_id = tool.extras.has_short_ids
         if "takes_back" in given and not self._apply_agent_undo(effect, given["takes_back"], tool.extras.covers):
             return None
         self.effects.append(effect)

@@ -76,7 +76,25 @@ def first_in_first_out(patch: pytest.MonkeyPatch) -> None:
 
 
 def data_flow_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(dependency_graph, "claims_of", lambda step: frozenset({Claim(dependency_graph.ANY, ClaimRole.READS)}))
+    nothing = frozenset({Claim(dependency_graph.ANY, ClaimRole.READS)})
+    patch.setattr(dependency_graph, "claims_of", lambda step, contract: nothing)
+
+
+def independence_is_inferred_from_ids(patch: pytest.MonkeyPatch) -> None:
+    """Take whatever looks like an id for the resources of a tool that declares none, as releases up to 0.6.0 did."""
+    real = dependency_graph.claims_of
+
+    def claims(step: Any, contract: Any) -> Any:
+        if step.flow is None or step.flow.touches:
+            return real(step, contract)
+        return real(replace(step, flow=step.flow._replace(touches=step.flow.uses)), None)
+
+    patch.setattr(dependency_graph, "claims_of", claims)
+    patch.setattr("amends.processors.aggregate.workflow.STEPS_MAX", 0)
+
+
+def short_ids_in_results_are_ignored(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(dependency_graph, "is_id", lambda text: True)
 
 
 def unknown_is_failed(patch: pytest.MonkeyPatch) -> None:

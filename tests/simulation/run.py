@@ -48,6 +48,7 @@ from tests.simulation.scripts import (
     with_children,
     with_complete_contracts,
     with_covering,
+    with_declared_resources,
     with_deferred_work,
     with_detached_workflows,
     with_hidden_pending_undos,
@@ -56,6 +57,7 @@ from tests.simulation.scripts import (
     with_policies,
     with_retry_deadlines,
     with_savepoints,
+    with_short_ids,
     with_special_tools,
 )
 from tests.simulation.status_shards import check_status_shards
@@ -110,6 +112,7 @@ LAYERS |= {"rebuilds": 0.1, "editing": 0.1, "retention": 0.1, "read failures": 0
 LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadlines": 0.1, "covered dependencies": 0.7}
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
+LAYERS |= {"declared resources": 0.5, "short ids": 0.4}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -122,13 +125,14 @@ SINCE |= dict.fromkeys(("child reports", "hidden pending undos"), 100_700_000)
 SINCE |= {"abandoning": 200_000_000, "pausing": 300_000_000}
 SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
 SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 1_100_000_000}
+SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
 """
 ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
-BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards"}
+BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -242,6 +246,12 @@ def draw_scenario(
         scripts = [with_complete_contracts(script, complete) for script in scripts]
         mix.demands_progress = True
         mix.operator_acts = 0.0
+    if "declared resources" in layers:
+        scripts = [with_declared_resources(script) for script in scripts]
+    if "short ids" in layers and "abandoning" not in layers:  # what builds on an abandoned call is inferred from ids
+        spelling = Random(f"{seed} short ids")
+        scripts = [with_short_ids(script, spelling) for script in scripts]
+        mix.undo_refused = max(mix.undo_refused, 0.4)  # an undo can overtake only one that is retried
     if "limits" in layers:
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import Enum
 from random import Random
@@ -296,6 +296,37 @@ def with_complete_contracts(script: Script, rng: Random) -> Script:
     kinds = [kind for kind in COMPLETE_KINDS if not (script.plans and kind.from_input)]  # see `with_plans`
     tools = tuple(Tool(tool.name, rng.choice(kinds), tool.account) for tool in script.tools)
     children = tuple(replace(child, script=with_complete_contracts(child.script, rng)) for child in script.children)
+    return replace(script, tools=tools, children=children)
+
+
+def with_declared_resources(script: Script) -> Script:
+    """Let every tool declare what it changes, so that unrelated calls are independent."""
+
+    def declare(tool: Tool) -> ToolExtras:
+        resource = "input.account" if tool.account else "input.subject"
+        return replace(tool.extras, resources=(resource,))
+
+    return _with_extras(script, declare)
+
+
+def with_short_ids(script: Script, rng: Random) -> Script:
+    """Make values misleading: ids are short, statuses repeat and look like ids, and accounts go undeclared."""
+
+    def disguise(tool: Tool) -> ToolExtras:
+        extras = replace(tool.extras, status=rng.choice(("in_progress", "on_hold", "open")))
+        if not tool.kind.compares and rng.random() < 0.5:  # nothing else in a restore's contract names its register
+            extras = replace(extras, resources=())
+        if extras.covers or extras.agent_tool:  # these match a short id only under the same parameter name
+            return extras
+        # A contract with resources is incomplete if neither they nor its undo name the short id that others use.
+        return replace(extras, has_short_ids=extras.resources == () or not tool.kind.from_input)
+
+    return _with_extras(script, disguise)
+
+
+def _with_extras(script: Script, choose: Callable[[Tool], ToolExtras]) -> Script:
+    tools = tuple(Tool(t.name.removeprefix(f"{t.kind.lane}."), t.kind, t.account, choose(t)) for t in script.tools)
+    children = tuple(replace(child, script=_with_extras(child.script, choose)) for child in script.children)
     return replace(script, tools=tools, children=children)
 
 

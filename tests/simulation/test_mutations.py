@@ -83,25 +83,29 @@ AGENT_UNDOS = ("agent undos",)
 ABANDONING = ("abandoning",)
 LATE_REQUESTS = ("late requests",)
 PROGRESS = ("progress",)
+RESOURCES = ("declared resources",)
+SHORT_IDS = ("short ids",)
 
 MUTATIONS = (
     Mutation(m.no_ownership_check, 2, "compensators", 0),
     Mutation(m.first_in_first_out, 3, "mixed", 4),
-    Mutation(m.data_flow_is_ignored, 3, "mixed", 10),
+    Mutation(m.data_flow_is_ignored, 3, "mixed", 10, RESOURCES),
+    Mutation(m.independence_is_inferred_from_ids, 3, "compensators", 57, SHORT_IDS),
+    Mutation(m.short_ids_in_results_are_ignored, 3, "compensators", 124, SHORT_IDS + RESOURCES),
     Mutation(m.wider_rollbacks_do_not_release_undos, 3, "", 1164181, None),
     Mutation(m.unknown_is_failed, 1, "mixed", 16),
-    Mutation(m.attempt_in_the_undo_key, 2, "compensators", 18),
+    Mutation(m.attempt_in_the_undo_key, 2, "compensators", 2),
     Mutation(m.an_owner_is_a_host, 2, "compensators", 89),
     Mutation(m.verify_is_not_asked_first, 2, "compensators", 40),
     Mutation(m.no_visibility_delay, 1, "agents", 69),
     Mutation(m.new_steps_do_not_release_undos, 3, "processors", 123),
     Mutation(m.zombies_may_checkpoint, 4, "processors", 46, SAVEPOINTS),
     Mutation(m.compensators_ignore_the_clock, 2, "compensators", 120),
-    Mutation(m.idle_gaps_extend_no_lease, 4, "mixed", 31),
+    Mutation(m.idle_gaps_extend_no_lease, 4, "mixed", 58),
     Mutation(m.agents_have_no_fence, 5, "agents", 34),
     Mutation(m.success_by_self_report, 7, "agents", 30),
     Mutation(m.no_output_after_a_restore, 6, "processors", 48),
-    Mutation(m.commands_are_sent_once, 6, "compensators", 3),
+    Mutation(m.commands_are_sent_once, 6, "compensators", 34),
     Mutation(m.non_idempotent_undos_are_retried, 2, "compensators", 60),
     Mutation(m.non_owners_can_release_an_undo, 2, "compensators", 967),
     Mutation(m.rollbacks_name_no_epoch, 4, "mixed", 0, SAVEPOINTS),
@@ -118,7 +122,7 @@ MUTATIONS = (
     Mutation(m.undos_write_over_others, 2, "mixed", 14, SPECIAL_TOOLS),
     Mutation(m.runs_share_step_ids, 2, "mixed", 4, EVICTION),
     Mutation(m.events_of_evicted_runs_are_orphaned, 6, "processors", 21, EVICTED_CHILDREN),
-    Mutation(m.children_have_no_undo_order, 3, "processors", 2, CHILDREN),
+    Mutation(m.children_have_no_undo_order, 3, "processors", 26, CHILDREN),
     Mutation(m.waiting_children_count_as_undone, 1, "mixed", 2, CHILDREN),
     Mutation(m.unstarted_children_are_forgotten, 1, "mixed", 47, CHILDREN),
     Mutation(m.a_childs_success_is_final, 1, "compensators", 0, CHILDREN),
@@ -136,11 +140,11 @@ MUTATIONS = (
     Mutation(m.failures_past_the_pivot_undo, 6, "compensators", 1, POLICIES),
     Mutation(m.failed_calls_are_not_counted, 6, "mixed", 17, POLICIES),
     Mutation(m.halt_policy_is_ignored, 3, "compensators", 36, POLICIES),
-    Mutation(m.sequential_policy_is_ignored, 3, "mixed", 19, POLICIES),
-    Mutation(m.covered_steps_block_nothing, 3, "compensators", 8, COVERED),
+    Mutation(m.sequential_policy_is_ignored, 3, "mixed", 19, POLICIES + RESOURCES),
+    Mutation(m.covered_steps_block_nothing, 3, "compensators", 8, COVERED + RESOURCES),
     Mutation(m.covered_steps_are_never_undone_alone, 3, "compensators", 391, COVERED),
     Mutation(m.agent_undos_are_ignored, 2, "mixed", 4, AGENT_UNDOS),
-    Mutation(m.no_concurrency_limits, 6, "mixed", 293, LIMITS),
+    Mutation(m.no_concurrency_limits, 6, "mixed", 293, LIMITS + RESOURCES),
     Mutation(m.abandoned_calls_are_kept, 1, "mixed", 56, ABANDONING),
     Mutation(m.repeated_calls_are_abandoned, 7, "mixed", 40, ABANDONING),
     Mutation(m.dependents_of_abandoned_calls_are_ignored, 3, "mixed", 8, ABANDONING),
@@ -151,7 +155,7 @@ MUTATIONS = (
     Mutation(m.verify_is_believed_at_once, 2, "compensators", 91, LATE_REQUESTS),
     Mutation(m.successes_wait_for_abandoned_calls, 6, "mixed", 2, LATE_REQUESTS + ABANDONING),
     Mutation(m.every_undo_is_withheld, NO_PROGRESS, "compensators", 0, PROGRESS),
-    Mutation(m.unanswered_undos_are_never_retried, NO_PROGRESS, "compensators", 0, PROGRESS),
+    Mutation(m.unanswered_undos_are_never_retried, NO_PROGRESS, "compensators", 1, PROGRESS),
 )
 
 

@@ -161,7 +161,7 @@ class HeldBackSteps:
 def _shape(step: Step) -> tuple[object, ...]:
     """Return the properties of a step on which its paths depend."""
     what = call_status(step)
-    return step.first_offset, step.flow, what, what is ABSENT and step.undo is None
+    return step.first_offset, step.flow, step.undo_arguments, what, what is ABSENT and step.undo is None
 
 
 def _reached(in_order: Iterable[int], nearest: Callable[[int], Iterable[int]]) -> dict[int, int]:

@@ -1,15 +1,12 @@
 """The dependency graph of a workflow's steps, which determines the order of their undos.
 
-Each step names ids and resources (`state.DataFlow`). A later step, by the offset of its STARTED, depends on an earlier
-one in any of these cases:
+Steps are undone in the reverse order of their STARTED events. Two steps are independent only if both tools declare
+their resources and the calls share none. Even then, the later step depends on the earlier one in these cases:
 
 - It declares so with `after`.
-- It uses an id that the earlier step produced.
-- Both touch a resource that their tools declare.
-- Both name the same id, and at least one tool declares no resources, so it may have changed anything that it names. If
-  both declare resources, an id that both merely received does not order them.
-- Independence cannot be shown. A step whose input has no ids, has too many, or was not analysed is ordered (LIFO)
-  against all others. A step whose output was never seen may have produced anything that a later step uses.
+- It uses an id that the earlier step produced (`state.DataFlow`).
+- It may use one unnoticed: the earlier step's output was never seen, or its undo takes a value from that output that
+  does not look like an id, such as order 17.
 
 A step that is known to have had no effect is left out.
 
@@ -25,15 +22,17 @@ own step. A step's dependencies are called its *bases*.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import StrEnum
 from typing import Final
 
 from msgspec import Struct, field
 
+from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.model.state import ABSENT, DataFlow, Step
 from amends.processors.model.step_queries import call_status
-from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE
+from amends.schemas.contract import Contract
+from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, is_id
 
 ANY = "*"
 """The name that every step claims. A step that must be ordered against all others claims it as a writer."""
@@ -50,7 +49,7 @@ _LAST = (1 << 62, 0)
 class ClaimRole(StrEnum):
     WRITES = "writes"
     READS = "reads"
-    MAKES = "makes"  # output unseen: a writer to later steps, and a reader to earlier ones
+    MAKES = "makes"  # may have made any id: a writer to later steps, and a reader to earlier ones
 
 
 _WRITES: Final = ClaimRole.WRITES
@@ -66,7 +65,7 @@ class Claim(Struct, frozen=True, gc=False):
 _BARRIER = frozenset({Claim(ANY, _WRITES)})
 
 
-def claims_of(step: Step) -> frozenset[Claim]:
+def claims_of(step: Step, contract: Contract | None) -> frozenset[Claim]:
     """Return a step's claims, based on what is currently known about it."""
     if step.undo is None and call_status(step) is ABSENT:
         return frozenset()
@@ -74,25 +73,21 @@ def claims_of(step: Step) -> frozenset[Claim]:
     if flow is None or not may_be_independent(flow):
         return _BARRIER
     made = flow.makes or ()
-    given = _READS if flow.touches else _WRITES
-    claims = {Claim(name, given) for name in flow.uses if name not in made and name[:1] != VALUE}
+    claims = {Claim(name, _READS) for name in flow.uses if name not in made and name[:1] != VALUE}
     for name in made:
         if name != UNKNOWN_ID:
             claims.add(Claim(name, _WRITES))
     for name in flow.touches:
         claims.add(Claim(f"key {name}", _WRITES))
     seen = flow.makes is not None and UNKNOWN_ID not in made
-    claims.add(Claim(ANY, _READS if seen else _MAKES))
+    is_traceable = seen and all(map(is_id, record_address(step, contract, "output")))
+    claims.add(Claim(ANY, _READS if is_traceable else _MAKES))
     return frozenset(claims)
 
 
 def may_be_independent(flow: DataFlow) -> bool:
-    """Whether a step names ids or resources, and all are known. Otherwise it is ordered against every other step."""
-    named = flow.uses + flow.touches
-    for name in named:
-        if name[:1] != VALUE:
-            return UNKNOWN_ID not in named
-    return False
+    """Whether a step declares resources, and all that it names is known. Otherwise it is ordered against every step."""
+    return bool(flow.touches) and UNKNOWN_ID not in flow.uses + flow.touches
 
 
 class _Name(Struct, gc=False):
@@ -158,7 +153,8 @@ class DependencyGraph:
     `ready` maps each tool to the sorted ranks of its pending steps that no dependent holds.
     """
 
-    def __init__(self, *, lifo: bool = False) -> None:
+    def __init__(self, find_contract: Callable[[str], Contract | None], *, lifo: bool = False) -> None:
+        self._find_contract = find_contract
         self._lifo = lifo
         self._names: dict[str, _Name] = {}
         self._nodes: dict[int, _Node] = {}
@@ -253,7 +249,7 @@ class DependencyGraph:
         return node
 
     def _claims(self, step: Step) -> frozenset[Claim]:
-        claims = _BARRIER if step.flow is None and step.undo is not None else claims_of(step)
+        claims = claims_of(step, self._find_contract(step.contract))
         return _BARRIER if claims and self._lifo else claims
 
     def _move(

@@ -1,7 +1,7 @@
 """A cheap substitute for the dependency graph when steps are undone in strict reverse order.
 
-It serves small workflows whose policy disables parallel undos or whose steps name no ids. Building it visits each
-step once, and nothing is kept between events.
+It serves small workflows whose policy disables parallel undos or whose steps declare no resources. Building it visits
+each step once, and nothing is kept between events.
 """
 
 from __future__ import annotations

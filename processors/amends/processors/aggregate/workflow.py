@@ -128,7 +128,7 @@ class Workflow(Struct):
     _dependencies: DependencyGraph | None = None
     _kept_back: HeldBackSteps | None = None
     _moved: set[int] = field(default_factory=set)  # steps that changed since the undo order was last computed
-    _names_data: bool = False  # whether data flow affects the undo order, which may then not be a chain
+    _names_data: bool = False  # whether resources or coverage affect the undo order, which may then not be a chain
     coverage: CoverageIndex = NO_COVERAGE  # covering undos and the agent's own undos
     safeguards: SafeguardIndex = field(default_factory=lambda: NO_SAFEGUARDS)
     # steps that rollbacks kept; some may be marked since
@@ -368,7 +368,7 @@ class Workflow(Struct):
                 self._moved.clear()
                 in_order = [self.steps[number] for _, number in self.order]
                 return LinearOrder([(step, self._holds(step), self._closes_at_ms(step)) for step in in_order])
-            self._dependencies = DependencyGraph(lifo=not policy_of(self.header).parallel_undos)
+            self._dependencies = DependencyGraph(self.contracts.get, lifo=not policy_of(self.header).parallel_undos)
             self._dependencies.build(
                 (step, self._declared_dependencies(step), self._holds(step), self._closes_at_ms(step))
                 for step in self.steps

@@ -2,10 +2,11 @@
 
 A batch starts with a step that is ready in the dependency graph and whose undo is due. It continues with the steps that
 become ready as it proceeds, provided that they are also due and in the same lane. A chain of dependent steps therefore
-forms one batch, and independent steps form parallel batches, up to a limit per tool and per lane. Among ready steps,
+forms one batch, and independent steps form separate batches, up to a limit per tool and per lane. Among ready steps,
 the one whose undo window closes first goes first, then the later step.
 
-A batch holds up to 32 undos. One workflow runs at most 4 undos per tool and 8 per lane at a time.
+A batch holds up to 32 undos. One workflow has at most 4 batches per tool and 8 per lane under way. A compensator runs
+those of one lane in sequence.
 """
 
 from __future__ import annotations

@@ -17,17 +17,18 @@ def step(
     number: int,
     uses: tuple[str, ...] | None = None,
     makes: tuple[str, ...] | None = (),
-    touches: tuple[str, ...] = (),
+    touches: tuple[str, ...] | None = None,
     *,
     state: AttemptState = AttemptState.SUCCEEDED,
 ) -> Step:
+    touches = (f"own{number}",) if touches is None else touches
     flow = None if uses is None else DataFlow(uses, touches, makes)
     attempt = Attempt("a", state, 0, number, number)
     return Step(number, f"s{number}", "t", 0, number, attempts=(attempt,), flow=flow)
 
 
 def built(*steps: Step, told: dict[int, tuple[int, ...]] | None = None) -> DependencyGraph:
-    made = DependencyGraph()
+    made = DependencyGraph({}.get)
     made.build((s, (told or {}).get(s.number, ()), True, WINDOW_OPEN) for s in steps)
     return made
 
@@ -66,9 +67,10 @@ def test_steps_that_touch_one_declared_key_are_in_order() -> None:
     assert ready(made) == {1, 2}
 
 
-def test_a_shared_id_orders_unless_both_declare_what_they_touch() -> None:
-    assert ready(built(step(0, ("c",)), step(1, ("c",)))) == {1}
-    assert ready(built(step(0, ("c",), touches=("k",)), step(1, ("c",)))) == {1}
+def test_steps_are_in_order_unless_both_declare_what_they_touch() -> None:
+    assert ready(built(step(0, ("c",), touches=()), step(1, ("d",), touches=()))) == {1}
+    assert ready(built(step(0, ("c",), touches=("k",)), step(1, ("d",), touches=()))) == {1}
+    assert ready(built(step(0, ("c",), touches=()), step(1, ("d",), touches=("k",)))) == {1}
     assert ready(built(step(0, ("c",), touches=("k",)), step(1, ("c",), touches=("l",)))) == {0, 1}
 
 
@@ -78,7 +80,7 @@ def test_a_declared_dependency_counts() -> None:
     assert ready(made) == {1}
 
 
-@pytest.mark.parametrize("flow", [None, (), (UNKNOWN_ID,), ("x", UNKNOWN_ID)])
+@pytest.mark.parametrize("flow", [None, (UNKNOWN_ID,), ("x", UNKNOWN_ID)])
 def test_a_step_with_unknown_data_flow_is_ordered_with_all_others(flow: tuple[str, ...] | None) -> None:
     made = built(step(0, ("a",)), step(1, flow), step(2, ("b",)))
     assert is_path(made, 0, 1)
@@ -115,13 +117,13 @@ def random_step(chance: random.Random, number: int) -> Step:
     names = [f"id{n}" for n in range(6)]
     uses = None if chance.random() < 0.08 else tuple(chance.sample(names, chance.randint(0, 2)))
     makes = None if chance.random() < 0.15 else tuple(chance.sample(names, chance.randint(0, 2)))
-    touches = tuple(chance.sample(["k", "l", "m"], chance.choice((0, 0, 1))))
+    touches = tuple(chance.sample(["k", "l", "m"], chance.choice((0, 1, 1, 1))))
     state = AttemptState.FAILED if chance.random() < 0.1 else AttemptState.SUCCEEDED
     return step(number, uses, makes, touches, state=state)
 
 
 def is_known(flow: DataFlow) -> bool:
-    return bool(flow.uses or flow.touches) and UNKNOWN_ID not in (*flow.uses, *flow.touches)
+    return bool(flow.touches) and UNKNOWN_ID not in (*flow.uses, *flow.touches)
 
 
 def named_edges(steps: dict[int, Step], told: dict[int, tuple[int, ...]]) -> Iterator[tuple[int, int]]:
@@ -139,10 +141,7 @@ def named_edges(steps: dict[int, Step], told: dict[int, tuple[int, ...]]) -> Ite
 def is_ordered(a: DataFlow | None, b: DataFlow | None) -> bool:
     if a is None or b is None or not is_known(a) or not is_known(b) or a.makes is None:
         return True
-    if set(a.makes) & set(b.uses) or set(a.touches) & set(b.touches):
-        return True
-    both_declare = bool(a.touches and b.touches)
-    return not both_declare and bool({*a.uses, *a.makes} & {*b.uses, *(b.makes or ())})
+    return bool(set(a.makes) & set(b.uses) or set(a.touches) & set(b.touches))
 
 
 def reached(edges: set[tuple[int, int]], base: int) -> set[int]:
@@ -162,7 +161,7 @@ def test_ready_steps_match_a_plain_search_after_any_change(seed: int) -> None:
     steps: dict[int, Step] = {}
     told: dict[int, tuple[int, ...]] = {}
     pending: dict[int, bool] = {}
-    made = DependencyGraph()
+    made = DependencyGraph({}.get)
     count = chance.randint(2, 9)
     for number in range(count):
         steps[number] = random_step(chance, number)
@@ -209,14 +208,14 @@ def all_apart(size: int) -> Iterator[Step]:
 
 
 def test_the_window_that_closes_first_goes_first_and_then_the_later_step() -> None:
-    made = DependencyGraph()
+    made = DependencyGraph({}.get)
     windows = {0: 500, 1: WINDOW_OPEN, 2: 900, 3: WINDOW_OPEN}
     made.build((step(n, (f"u{n}",)), (), True, at_ms) for n, at_ms in windows.items())
     assert [number for _, _, number in made.ready["t"]] == [0, 2, 3, 1]
 
 
 def test_lifo_orders_all_that_happened() -> None:
-    made = DependencyGraph(lifo=True)
+    made = DependencyGraph({}.get, lifo=True)
     made.build((step(n, (f"u{n}",)), (), True, WINDOW_OPEN) for n in range(4))
     assert ready(made) == {3}
 
