@@ -7,6 +7,7 @@ import base64
 import contextvars
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from itertools import count
@@ -83,7 +84,9 @@ class _HandlerThreads:
 
 
 class Compensator:
-    """Executes each command as a task. A task that sleeps on the sandbox's clock does not count as busy.
+    """Executes the commands of one workflow and lane in sequence, as one task, like a real compensator.
+
+    A task that sleeps on the sandbox's clock does not count as busy.
 
     Attributes:
         errors: Exceptions of the compensator itself. Those of handlers are results, and are in the ledger.
@@ -107,6 +110,7 @@ class Compensator:
         self._busy = 0
         self._sleeping: list[tuple[int, asyncio.Event]] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        self._queues: dict[tuple[str, str], deque[Command]] = {}  # by lane and workflow; the first command is running
         self._stopped = False
         self._stop = asyncio.Event()
         registry = MemoryRegistry(clock.elapsed_ms)
@@ -133,7 +137,7 @@ class Compensator:
                 self._loop.call_soon_threadsafe(function, *arguments, context=contextvars.Context())
 
     def submit(self, command: Command) -> None:
-        """Start executing a command. This can be called from any thread."""
+        """Queue a command. This can be called from any thread."""
         self._count(+1)
         self._call_in_loop(self._start, command)
 
@@ -162,15 +166,23 @@ class Compensator:
             self._changed.notify_all()
 
     def _start(self, command: Command) -> None:
-        task = self._loop.create_task(self._execute(command))
+        queue = self._queues.setdefault((command.lane, command.workflow_id), deque())
+        queue.append(command)
+        if len(queue) > 1:
+            self._count(-1)  # the queue's task is counted already
+            return
+        task = self._loop.create_task(self._execute(queue))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _execute(self, command: Command) -> None:
+    async def _execute(self, queue: deque[Command]) -> None:
         try:
-            await self._executor.execute(command, f"{NAME}-{next(self._deliveries)}", NAME)
-        except Exception as error:
-            self.errors.append(error)
+            while queue:
+                try:
+                    await self._executor.execute(queue[0], f"{NAME}-{next(self._deliveries)}", NAME)
+                except Exception as error:
+                    self.errors.append(error)
+                queue.popleft()
         finally:
             self._count(-1)
 
