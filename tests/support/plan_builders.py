@@ -30,8 +30,10 @@ def ledger() -> Ledger:
 def begin(
     on: Ledger, step: str, uses: Iterable[str] = (), *, contract: Contract | None = None, **more: object
 ) -> Contract:
+    """Start a call. If it uses ids, it declares a resource of its own by default, so that only those ids order it."""
     declared = contract or contract_of(step)
-    fields: dict[str, Any] = {"data_flow": RULES, "uses": ids(*uses), **more}
+    touches = ids(f"resource of {step}") if uses else ()
+    fields: dict[str, Any] = {"data_flow": RULES, "uses": ids(*uses), "touches": touches, **more}
     on.started(step, declared, **fields)
     return declared
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 from tests.support.call_counter import Calls
@@ -20,14 +21,14 @@ from amends.schemas.rules.late_requests import HAS_KEY, PROVISIONAL
 ITEM, ITEM_WITHOUT_UNDO = contract_of("item"), contract_of("item", undo=None)
 
 
-def shopped(*calls: str, item: Contract = ITEM, undo: Idempotency = Idempotency.KEY) -> Ledger:
+def shopped(*calls: str, item: Contract = ITEM, undo: Idempotency = Idempotency.KEY, **fields: object) -> Ledger:
     """A workflow that failed after these calls, each its name and those that it was built on: "item cart product"."""
     on = ledger()
     on.start()
     declared = {"item": item, "cart": covering("cart", "item", undo=undo), "shop": covering("shop", "cart")}
     for name, *bases in map(str.split, calls):
         tool = name.rstrip("0123456789")
-        did(on, name, [f"for-{name}", *bases], [name], contract=declared.get(tool) or contract_of(tool))
+        did(on, name, [f"for-{name}", *bases], [name], contract=declared.get(tool) or contract_of(tool), **fields)
     fail(on)
     return on
 
@@ -56,6 +57,41 @@ def test_the_dependency_of_a_covered_step_waits_for_the_covering_undo(calls: tup
     assert commanded(on)[-1] == ["product"]
 
 
+@pytest.mark.parametrize(("item", "alone"), [(ITEM, ["item2"]), (ITEM_WITHOUT_UNDO, [])])
+def test_without_resources_a_covered_step_keeps_the_reverse_order_if_it_can(item: Contract, alone: list[str]) -> None:
+    on = shopped("cart", "item1 cart", "other", "item2 cart", item=item, touches=())
+    assert commanded(on) == [[*alone, "other", "cart"]]
+
+
+@pytest.mark.parametrize("last_status", [UndoStatus.STARTED, UndoStatus.FAILED, UndoStatus.UNKNOWN, None])
+@pytest.mark.parametrize("overtaking", ["first", "cart"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_rollback_that_0_6_0_began_in_another_order_finishes(
+    last_status: UndoStatus | None, overtaking: str, restarts: bool
+) -> None:
+    """That release took calls without a common id for independent, so an earlier call's undo could start first."""
+    on = shopped("first", "cart", "other", "item cart", "last", touches=())
+    if last_status is None:
+        on.undone(overtaking)
+    else:
+        on.undo(overtaking, UndoStatus.STARTED)
+        on.undo(overtaking, last_status)
+    on.sent.clear()
+    if restarts:
+        on.crash()
+    undone = []
+    for _ in range(10):
+        on.wait(10_000)
+        for command in on.of(UndoCommand)[-1:]:
+            on.sent.clear()
+            for entry in command.entries:
+                on.undone(entry.step_id, attempt=entry.attempt, generation=entry.generation)
+                undone.append(entry.step_id)
+    assert (on.phase, on.workflow.list_open_incidents()) == ("COMPENSATED", [])
+    assert undone.count(overtaking) == (0 if last_status is None else 1)
+    assert ("item" in undone) == (overtaking == "first" or last_status is UndoStatus.FAILED)
+
+
 def test_the_dependency_waits_for_the_outermost_covering_undo() -> None:
     on = shopped("product", "shop", "cart shop", "item cart product")
     assert commanded(on) == [["shop"]]
@@ -78,7 +114,7 @@ def test_a_step_that_is_found_late_is_not_closed_by_an_earlier_covering_undo() -
 
 def test_no_batch_includes_a_step_that_waits_for_a_covering_undo() -> None:
     on = shopped("product", "cart", "item cart product", "review product")
-    assert commanded(on) == [["review", "cart"]]
+    assert commanded(on) == [["review"], ["cart"]]
 
 
 def test_a_covered_step_is_undone_alone_if_the_covering_undo_waits_for_its_dependency() -> None:
@@ -177,10 +213,11 @@ def drawn_calls(chance: random.Random) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_no_step_is_reverted_before_its_dependents_under_any_coverage(seed: int) -> None:
+@pytest.mark.parametrize("fields", [{}, {"touches": ()}], ids=["resources", "no resources"])
+def test_no_step_is_reverted_before_its_dependents_under_any_coverage(seed: int, fields: dict[str, Any]) -> None:
     chance = random.Random(seed)
     calls = drawn_calls(chance)
-    gone = undo_all(shopped(*calls), chance)
+    gone = undo_all(shopped(*calls, **fields), chance)
     for name, *bases in map(str.split, calls):
         assert all(gone[base] >= gone[name] for base in bases), (seed, name, calls, gone)
 
