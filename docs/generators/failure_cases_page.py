@@ -59,7 +59,7 @@ CASES = {
         "C26": "With duplicate deliveries, or a paused or killed compensator, an undo runs once or goes to an "
         "operator.",
         "C27": "A Redis that is flushed, failed over or gone causes extra work, but no lost or repeated undo.",
-        "C28": "Dependent steps are undone in order and the others in parallel. Three bookings made in a loop are all"
+        "C28": "Steps are undone in reverse order unless declared independent. Three bookings made in a loop are all"
         " undone.",
         "C29": "A before-image is restored only over the step's own write, never over a newer value.",
         "C30": "The undo whose window closes first goes first, and an operator is warned before the window closes.",

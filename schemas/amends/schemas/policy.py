@@ -66,8 +66,8 @@ class Policy:
             `edit_args`, `mark_undone`, `mark_absent`, `present`, `accept_loss` and `approve`.
         failed_calls_roll_back: Whether passing `failed_calls_max`, the workflow's or a tool's, fails the workflow. If
             False, it only opens an incident.
-        parallel_undos: Whether independent steps are undone in parallel. If False, all steps are undone one at a time
-            in reverse order.
+        parallel_undos: Whether calls that declare different `resources` are undone independently. If False, all steps
+            are undone in reverse order.
     """
 
     failed_calls_max: int | None = None

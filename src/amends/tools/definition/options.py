@@ -69,8 +69,8 @@ class ToolOptions(TypedDict, total=False):
     repeatable: bool
     """Whether equal calls are meant to run again instead of being treated as duplicates. Default: False."""
     resources: Sequence[str]
-    """JMESPath expressions over `input` that name the resources the call touches. They determine the undo order.
-    A constant needs JMESPath's quotes, as in `["'calendar'"]`."""
+    """JMESPath expressions over `input` that name the resources the call touches. Without them, it is undone in
+    strict reverse order. A constant needs JMESPath's quotes, as in `["'calendar'"]`."""
     version: str
     """The tool's version, which is recorded with each call."""
     duplicates: DuplicatesName
