@@ -97,7 +97,7 @@ MUTATIONS = (
     Mutation(m.attempt_in_the_undo_key, 2, "compensators", 2),
     Mutation(m.an_owner_is_a_host, 2, "compensators", 89),
     Mutation(m.verify_is_not_asked_first, 2, "compensators", 40),
-    Mutation(m.no_visibility_delay, 1, "agents", 69, SPECIAL_TOOLS),
+    Mutation(m.no_visibility_delay, 1, "mixed", 4, ABANDONING),
     Mutation(m.new_steps_do_not_release_undos, 3, "processors", 123),
     Mutation(m.zombies_may_checkpoint, 4, "processors", 46, SAVEPOINTS),
     Mutation(m.compensators_ignore_the_clock, 2, "compensators", 120),

@@ -299,7 +299,7 @@ def cart(on: Ledger, *, item: Contract | None = None, undo: Idempotency = Idempo
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item", undo=undo))
     for name in ("i1", "i2"):
-        did(on, name, ["cart-1"], contract=item or contract_of("item"))
+        did(on, name, ["cart-1"], contract=item or contract_of("item"), touches=())
     did(on, "note", ["cart-1"])
 
 
@@ -402,7 +402,7 @@ def test_a_covered_steps_window_warns_while_the_covering_undo_waits_for_an_opera
     on.wait(46_000)
     assert on.incidents() == {"undo_failed": "OPEN", "window_closing": "OPEN"}
     on.resolve("cart", Decision.ACCEPT_LOSS, writer=Party.PERSON)
-    assert commanded(on)[-2:] == [["i2"], ["i1"]]
+    assert commanded(on)[-1] == ["i2", "i1"]
 
 
 @pytest.mark.parametrize("failed_after_ms", [0, 11_000])

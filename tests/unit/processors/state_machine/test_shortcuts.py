@@ -95,7 +95,7 @@ def test_a_quiet_workflow_is_rolled_back_when_its_agent_goes_silent():
     ],
 )
 @pytest.mark.parametrize("chain_max", [0, aggregate.STEPS_MAX])
-def test_a_chain_replaces_the_graph_only_if_no_step_names_an_id(uses, expected, chain_max, monkeypatch):
+def test_a_chain_replaces_the_graph_only_if_no_step_declares_resources(uses, expected, chain_max, monkeypatch):
     monkeypatch.setattr(aggregate, "STEPS_MAX", chain_max)
     ledger = plan_builders.ledger()
     ledger.start()

@@ -67,6 +67,7 @@ RELEASED_STATE = [
     for golden in [json.loads(path.read_text("utf-8"))]
     for number, sample in enumerate(golden["samples"])
 ]
+WITH_INFERRED_ORDER = {"0.3.0-1", "0.6.0-14"}
 
 
 def names(kind: type) -> list[str]:
@@ -115,7 +116,23 @@ def test_every_release_since_0_2_0_has_golden_state() -> None:
     assert frozen == set(released_versions()) - {"0.1.0"}
 
 
-@pytest.mark.parametrize("sample", RELEASED_STATE)
+def without_batches(published: list[str]) -> list[str]:
+    """Give each undo a line of its own."""
+    lines = []
+    for line in published:
+        command, *entries = line.removesuffix(")").split(", UndoEntry")
+        lines += [command + entry for entry in entries] or [line]
+    return sorted(lines)
+
+
+@pytest.mark.parametrize("sample", [each for each in RELEASED_STATE if each.id in WITH_INFERRED_ORDER])
+def test_undos_that_a_release_took_for_independent_become_one_batch(sample: dict[str, Any]) -> None:
+    published = golden_state.published_after_restore(golden_state.changelog_of(sample), sample["offset"])
+    assert len(published) == len(sample["published"]) - 1
+    assert without_batches(published) == without_batches(sample["published"])
+
+
+@pytest.mark.parametrize("sample", [each for each in RELEASED_STATE if each.id not in WITH_INFERRED_ORDER])
 def test_restored_state_of_a_release_publishes_what_that_release_published(sample: dict[str, Any]) -> None:
     changelog = golden_state.changelog_of(sample)
     assert golden_state.published_after_restore(changelog, sample["offset"]) == sample["published"]

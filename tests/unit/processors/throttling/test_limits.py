@@ -564,7 +564,7 @@ def test_a_batch_that_is_commanded_again_shorter_keeps_the_slots_of_its_first_co
     ledger.start(lease_ms=10_000_000)
     for contract in (TOOL, OTHER):
         named: dict[str, Any] = {"data_flow": RULES} if again == "parted" else {}
-        ledger.started(contract.tool_name, contract, uses=(id_digest(contract.tool_name),), **named)
+        ledger.started(contract.tool_name, contract, touches=(id_digest(contract.tool_name),), **named)
         ledger.ended(contract.tool_name, StepStatus.SUCCEEDED, **named)
     ledger.did("ship", contract_of("ship"))
     ledger.report(WorkflowStatus.FAILED)
