@@ -299,7 +299,7 @@ def cart(on: Ledger, *, item: Contract | None = None, undo: Idempotency = Idempo
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item", undo=undo))
     for name in ("i1", "i2"):
-        did(on, name, ["cart-1"], contract=item or contract_of("item"))
+        did(on, name, ["cart-1"], contract=item or contract_of("item"), touches=())
     did(on, "note", ["cart-1"])
 
 
