@@ -17,7 +17,9 @@ an operator, a long `settles_in` or another attempt, the call is released, and i
 from __future__ import annotations
 
 from amends.processors.aggregate.repeated_calls import undo_target_key
+from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
+from amends.processors.aggregate.safeguards.records import named_records
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, UNDO_DEAD, DataFlow, Step, replace, truncate_text
@@ -85,7 +87,13 @@ def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     status = call_status(step)
     if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
         return without_report(step, at_ms)
-    return reported(step, offset, at_ms) if status is PRESENT else step
+    return reported(step, offset, at_ms) if status is PRESENT and not is_set_again(workflow, step) else step
+
+
+def is_set_again(workflow: Workflow, step: Step) -> bool:
+    """Whether a later call has set the same values in the same record, and the success includes that call."""
+    retries = later_equal_calls(workflow, step) if named_records(step) else []
+    return any(not (is_abandoned(each) or each.handled or workflow.is_marked_step(each)) for each in retries)
 
 
 def without_report(step: Step, at_ms: int) -> Step:

@@ -41,7 +41,7 @@ def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
 def _is_answered_for(workflow: Workflow, step: Step) -> bool:
     """Whether a retry gave the program this effect after all, or has a `duplicate_effect` incident that names it."""
     tries = {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
-    return any(
+    return abandoned_steps.is_set_again(workflow, step) or any(
         other.origin is Origin.EXISTED or any(retried_step(attempt.name) in tries for attempt in other.attempts)
         for other in later_equal_calls(workflow, step)
         if other.number not in workflow.marked
