@@ -42,7 +42,15 @@ from amends.producers.deduplication.known_steps import (
     result_for_repeat,
 )
 from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
-from amends.producers.deduplication.retries import Retries, can_be_retry, can_fetch_result, is_matched_by_arguments
+from amends.producers.deduplication.retries import (
+    MAY_HAVE_EFFECT,
+    Retries,
+    can_be_retry,
+    can_fetch_result,
+    find_retried_step,
+    is_matched_by_arguments,
+    reaches_caller,
+)
 from amends.producers.deduplication.self_undone import SelfUndoTracker
 from amends.producers.deduplication.tool_call_ids import ToolCallIds
 from amends.producers.flows.child_workflows import KnownChildren
@@ -172,6 +180,7 @@ class CallLog:
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
             self._own_keys.record(call, step)
+            step.is_unanswered &= not isinstance(known, Recorded)
             if isinstance(known, Recorded) and retried is not None and (known.payload is not None or resent is None):
                 self._retries.take(retried, call)
             elif isinstance(known, Recorded) and is_matched_by_arguments(call):
@@ -308,6 +317,7 @@ class CallLog:
                     step.ended_before(offset)  # this is our own attempt, sent after those that had ended
             if step.kept or self._self_undos.needs(step):
                 step.uses = event.uses
+                step.touches = event.touches
                 step.is_irreversible = event.side_effect_classification is Effect.IRREVERSIBLE
 
     def name_savepoints(self, status: StatusView) -> dict[str, SavepointRef]:
@@ -453,8 +463,11 @@ class CallLog:
             plans_before += 1
             identity, step = self._identify_in_plan(call, tool_call_id, plans_before)
         self._tool_call_ids.record(call, plans_before)
-        if step is None and not call.repeatable and call.contract.duplicates != ALLOW:
-            step = self._equal(call)
+        if step is None and not call.repeatable and call.call_digest in self._digests:
+            if call.contract.duplicates != ALLOW:
+                step = self._equal(call)
+            elif step := find_retried_step(call, self._steps.values()):
+                step.call_id = identity  # the ledger then has both ids, so a resumed agent repeats neither
             if step is not None:
                 step.kept = True
         return identity, step or asked
@@ -477,8 +490,6 @@ class CallLog:
         Of two calls started in parallel, one may have succeeded while the other is unknown. Retrying the unknown one
         could cause a second effect, so the successful one is preferred.
         """
-        if call.call_digest not in self._digests:
-            return None
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
             if not _asks_the_same(step, call) or step.marked(call.status):
@@ -517,6 +528,10 @@ class CallLog:
             self._steps[event.step_id] = step
             if event.call_id:
                 self._newest[event.call_id] = event.step_id
+        if event.call_id:
+            self._newest.setdefault(event.call_id, event.step_id)
+        if event.status in MAY_HAVE_EFFECT and not step.present:
+            step.is_unanswered = not reaches_caller(event)
         before = step.attempts.get(event.attempt)
         step.tool_name = step.tool_name or event.tool_name
         if not step.call_digest:

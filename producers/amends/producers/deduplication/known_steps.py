@@ -47,6 +47,8 @@ class KnownStep(Struct):
     own_attempt: str = ""  # this scope's latest attempt
     uses: tuple[str, ...] = ()  # digests of ids, used to tell which call undoes which
     makes: tuple[str, ...] = ()
+    touches: tuple[str, ...] = ()
+    is_unanswered: bool = False  # an attempt has ended that may have taken effect, and no caller has got a result
     undo_arguments: bytes | None = None
     is_irreversible: bool = False
     unrecorded: Unrecorded = NOTHING_UNRECORDED

@@ -3,13 +3,15 @@
 A call is unanswered if it may have taken effect and its caller got no result: it raised, returned an error, timed out
 or was cancelled. The next equal call is its retry, whatever has been learned since. The call stays unanswered until a
 retry returns a result. A call that is still running has no retry. A model's call can be unanswered too, because it is
-also matched by its arguments.
+also matched by its arguments. If its tool allows duplicates, only an unanswered call matches (`find_retried_step`).
 
 A retry is a new attempt of the same step, with the same key, if the service then applies it at most once. Otherwise it
 is a new step that names the first one, so that the processor can report it if both took effect.
 """
 
 from __future__ import annotations
+
+from collections.abc import Reversible
 
 from msgspec import Struct
 
@@ -22,7 +24,7 @@ from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus
 from amends.tools.runner import Unrecorded
 
 _NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
-_MAY_HAVE_EFFECT = (StepStatus.SUCCEEDED, StepStatus.UNKNOWN)
+MAY_HAVE_EFFECT = (StepStatus.SUCCEEDED, StepStatus.UNKNOWN)
 
 
 class TriedCall(Struct, eq=False):
@@ -120,8 +122,8 @@ class Retries:
     def note(self, event: StepEvent) -> None:
         """Note an attempt's outcome. One without effect changes nothing: an earlier attempt may have had one."""
         tried = self._running.get(event.attempt)
-        if tried is not None and event.status in _MAY_HAVE_EFFECT:
-            tried.is_unanswered = not _reaches_caller(event)
+        if tried is not None and event.status in MAY_HAVE_EFFECT:
+            tried.is_unanswered = not reaches_caller(event)
 
     def answered(self, attempt: str) -> None:
         """Note that an attempt's caller gets the result of another process's call."""
@@ -150,6 +152,25 @@ def is_matched_by_arguments(call: Admit) -> bool:
     return is_models and not call.repeatable and call.contract.duplicates != ALLOW
 
 
+def find_retried_step(call: Admit, steps: Reversible[KnownStep]) -> KnownStep | None:
+    """Return the unanswered step that a model's call retries, for a tool whose equal calls are otherwise separate."""
+    contract = call.contract
+    if contract.call.idempotency is Idempotency.NEITHER:
+        return None
+    sets_value = contract.call.idempotency is Idempotency.NATURAL or contract.effect is Effect.REVERSIBLE
+    written_later = set()
+    for step in reversed(steps):
+        if contract.undo is not None and step.tool_name == contract.undo.agent_tool:
+            break  # the agent may have taken the earlier calls back
+        is_equal = step.call_digest == call.call_digest and call.unrecorded.is_like(step.unrecorded)
+        if is_equal and step.is_unanswered and not step.marked(call.status):
+            must_set_again = sets_value and (step.present or step.touches in written_later)
+            return None if must_set_again or step.open() else step
+        if step.tool_name == contract.tool_name:
+            written_later.add(step.touches)
+    return None
+
+
 def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:
     """Return whether a call should be sent again to get its result, because a probe confirmed it without one."""
     terms = call.contract.call
@@ -159,7 +180,7 @@ def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:
     return terms.idempotency is Idempotency.KEY and not is_key_expired(terms, step, wall_ms)
 
 
-def _reaches_caller(outcome: StepEvent) -> bool:
+def reaches_caller(outcome: StepEvent) -> bool:
     """Return whether the caller gets a result with this outcome. A 202 response is one."""
     if LATE in outcome.attributes:
         return False

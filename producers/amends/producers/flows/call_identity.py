@@ -9,7 +9,7 @@ The tool's options decide what happens to a repeat under a new `tool_call_id`:
   is running, or `OutcomeUnknown` if its outcome is unknown and the service takes no key. Both have `.step`.
 - With `duplicates="refuse"`, the repeat of a completed call raises too: `AlreadyDone`, which has `.output`.
 - With `duplicates="allow"`, the default for `idempotency="natural"`, it runs again. Use this for values that change
-  back and forth.
+  back and forth. If the first call lost its answer and the service is idempotent, the repeat is a retry of that call.
 - With `repeatable=True`, which `.options` also takes, it is always a new call.
 
 A call that the agent has reverted itself runs again. The same id with the same arguments is normally the same call. If

@@ -25,6 +25,12 @@ from amends.integrations.agents.journal import build_note
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
 from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.repeats.other_agents import DoneCall
+from amends.integrations.agents.repeats.reworded import (
+    EarlierCallDone,
+    EarlierCallUnknown,
+    find_reworded,
+    reworded_flow,
+)
 from amends.integrations.agents.subagents.credits import REPEAT
 from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
 from amends.producers.extension import WorkflowHandle, clock
@@ -135,6 +141,7 @@ class ToolInvocation(CallInterceptor):
         self.paused_calls: PausedCalls | None = None
         self.pending: ApprovalPending | None = None
         self._holds: list[Held] = []  # appending is thread-safe
+        self._reworded: dict[str, CallRecord] = {}  # by a call's digest, the unanswered call that it may retry
         self._steps: list[StepObserver] = []
 
     # --- the framework's side ---------------------------------------------------------------------------------------
@@ -286,12 +293,20 @@ class ToolInvocation(CallInterceptor):
         return step
 
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
-        """Let a repeat run again if the effect of the earlier call is gone."""
+        """Let a repeat run again if the effect of the earlier call is gone, and check a retry with other arguments."""
 
         def make(checked: Call, doubt: str) -> CallFlow:
             self._doubt_if_repeat = doubt
             return proceed(checked)
 
+        handle = self._handle
+        is_checked = call.contract.resources and call.tool_call_id
+        if is_checked and handle is not None and handle.is_enforced:
+            digest = handle.digest(call)
+            others = [each for each in self.journal.calls() if each not in self.records]  # a body knows its own calls
+            if earlier := self._reworded.get(digest) or find_reworded(call, others, digest):
+                self._reworded[digest] = earlier
+                return reworded_flow(call, earlier, handle, proceed)
         return self.index.check_effect(call, make)
 
     def withdraw_own_step(self, reason: str) -> None:
@@ -386,6 +401,11 @@ class ToolInvocation(CallInterceptor):
         if isinstance(error, AlreadyRunning | NotApproved):
             return
         digest = handle.digest(call)
+        if isinstance(error, EarlierCallUnknown):  # there is still only one failure to recover
+            self.records.append(self._reworded[digest])
+            return
+        if isinstance(error, EarlierCallDone):
+            digest = self._reworded[digest]._digest
         self.doubt = self._doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)
         is_repeat = is_done and call.tool_call_id and self.journal.is_repeat(digest, self.call.id or call.tool_call_id)

@@ -114,6 +114,7 @@ class Journal:
         record = CallRecord(name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
         record._call_id = event.call_id
         record._overwrites = event.captured is not None
+        record._touches = event.touches
         record._is_request = event.is_request
         record._is_slow = contract.probe is not None and contract.call.settle_ms > PROMPT_MS
         self._attempts.setdefault(event.attempt, record)

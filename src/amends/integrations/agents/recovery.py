@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord, in_brackets
 from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation, is_already_done
+from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown
@@ -121,6 +122,10 @@ def answer_of_alternative(what: str, other: ToolInvocation) -> Answer:
 
 def answer_to_refusal(name: str, error: AmendsError) -> Answer:
     """Return what the model is told about a call that amends did not make."""
+    if isinstance(error, EarlierCallDone):
+        return Answer(error.output, error.message)
+    if isinstance(error, EarlierCallUnknown):
+        return Answer(note=error.message, is_error=True)
     if is_already_done(error):
         note = f"{name} has already succeeded with these arguments, so it was not run again."
         if isinstance(error, AlreadyDone):

@@ -1,0 +1,76 @@
+"""Keeps a model's retry with other arguments from repeating an effect. No I/O.
+
+A transfer loses its answer, and the model tries again with another memo. The two calls are not equal, but their tool
+and a declared resource are. So amends first asks the probe what became of the earlier call:
+
+- If it had no effect, the new call runs.
+- If it took effect, the model gets its result instead. A further call runs, because the model then knows of the first.
+- If that stays unknown, a call that cannot be undone does not run. An error in words without a probe is an exception:
+  the model may be correcting its arguments, and nothing would ever release the call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from amends.integrations.agents.declarations import called_as
+from amends.integrations.agents.ending import CallRecord
+from amends.producers.extension import WorkflowHandle, unwrap_result
+from amends.producers.extension.model import Call, CallFlow, resolve_flow
+from amends.schemas.contract import Idempotency
+from amends.tools.arguments.resource_keys import resource_digests
+from amends.tools.errors import AlreadyDone, OutcomeUnknown, Rejected
+
+_PROBE_WAIT_MS = 20_000
+
+
+class EarlierCallDone(AlreadyDone):
+    """An unanswered call for the same resource has taken effect."""
+
+
+class EarlierCallUnknown(OutcomeUnknown):
+    """An unanswered call for the same resource may have taken effect."""
+
+
+def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str) -> CallRecord | None:
+    """Return the unanswered call that `call` may be a retry of."""
+    contract = call.contract
+    # Setting a value twice does no harm. The resources of a request with an undo can stand for a whole service.
+    is_undoable_request = call.own_key is not None and contract.undo is not None
+    if contract.call.idempotency is Idempotency.NATURAL or contract.captures or is_undoable_request:
+        return None
+    touches = set(resource_digests(contract, call.arguments))
+    answered = {each._step_id for each in calls if each.succeeded}
+    found = None
+    for each in calls:
+        is_related = each.tool == called_as(contract) and touches.intersection(each._touches)
+        if not is_related or each.took_effect is False:
+            continue
+        if each._digest == digest:
+            return None  # the call log decides about equal calls
+        if each.error and each._step_id not in answered:
+            found = each
+    return found
+
+
+def reworded_flow(
+    call: Call, earlier: CallRecord, handle: WorkflowHandle, proceed: Callable[[Call], CallFlow]
+) -> CallFlow:
+    """Make `call`, unless the model must first hear what became of `earlier`."""
+    step = earlier._step_id
+    has_probe = call.contract.probe is not None
+    results = yield from resolve_flow(handle.config, _PROBE_WAIT_MS if has_probe else 0, at_once=True)
+    took_effect = next((each.took_effect for each in results if each.step_id == step), False)
+    why = f"{earlier.tool} was not run, because an earlier call for the same resource, which seemed to fail,"
+    if took_effect:
+        output = None
+        with suppress(Rejected):  # the ledger may lack the result
+            output = unwrap_result((yield from proceed(replace(call, call_id=earlier._call_id, repeatable=False))))
+        message = f"{why} has succeeded. Call it again only if a second effect is wanted. The earlier result:"
+        raise EarlierCallDone(message, output, step=step)
+    must_know = call.contract.undo is None and (has_probe or not earlier._is_error_text)
+    if took_effect is None and must_know:
+        raise EarlierCallUnknown(f"{why} may have taken effect. Retry only with that call's arguments.", step=step)
+    return (yield from proceed(call))
