@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import retried_calls
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
-from amends.processors.aggregate.safeguards.records import may_be_same_record
+from amends.processors.aggregate.safeguards.records import may_be_same_record, named_records
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, DEFAULT_SETTLE_MS, NOWHERE, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status, is_provisional
@@ -134,6 +134,8 @@ def _can_hide_duplicate(workflow: Workflow, step: Step) -> bool:
     """Whether a repeat duplicates the effect, and the first request may have landed after its retry."""
     contract = workflow.contract_of(step)
     if contract is None or contract.probe is None or contract.call.idempotency is Idempotency.NATURAL:
+        return False
+    if named_records(step):  # setting a record's values twice is harmless
         return False
     settled_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
     if any(retry.first_at_ms < settled_ms for retry in retried_calls.later_equal_calls(workflow, step)):
