@@ -112,6 +112,13 @@ def test_a_reworded_retry_pays_once_and_the_model_hears_the_result(sandbox, decl
     assert f"Paid {memo}." in texts[2]
 
 
+def test_an_equal_retry_pays_once_if_the_bank_ignores_keys(sandbox):
+    pay, paid = open_bank(duplicates="allow", idempotency="neither")
+    converse(pay, RENT, RENT)
+    assert incidents(sandbox) == []
+    assert len(paid) == 1
+
+
 def test_a_model_that_has_heard_of_the_first_payment_can_make_a_second(sandbox):
     pay, paid = open_bank()
     converse(pay, RENT, REWORDED, REWORDED)

@@ -300,7 +300,7 @@ class ToolInvocation(CallInterceptor):
             return proceed(checked)
 
         handle = self._handle
-        is_checked = call.contract.resources and call.tool_call_id
+        is_checked = call.contract.resources and call.tool_call_id and self.journal.has_failed_call()
         if is_checked and handle is not None and handle.is_enforced:
             digest = handle.digest(call)
             others = [each for each in self.journal.calls() if each not in self.records]  # a body knows its own calls

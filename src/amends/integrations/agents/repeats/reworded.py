@@ -19,7 +19,7 @@ from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.ending import CallRecord
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallFlow, resolve_flow
-from amends.schemas.contract import Idempotency
+from amends.schemas.contract import ALLOW, Idempotency
 from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.errors import AlreadyDone, OutcomeUnknown, Rejected
 
@@ -43,13 +43,14 @@ def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str) -> CallR
         return None
     touches = set(resource_digests(contract, call.arguments))
     answered = {each._step_id for each in calls if each.succeeded}
+    is_deduplicated = contract.duplicates != ALLOW or contract.call.idempotency is Idempotency.KEY
     found = None
     for each in calls:
         is_related = each.tool == called_as(contract) and touches.intersection(each._touches)
         if not is_related or each.took_effect is False:
             continue
-        if each._digest == digest:
-            return None  # the call log decides about equal calls
+        if each._digest == digest and (is_deduplicated or each._call_id == call.tool_call_id):
+            return None  # the call log recognises it
         if each.error and each._step_id not in answered:
             found = each
     return found
