@@ -26,6 +26,7 @@ from amends.producers.flows.verdict import FailFlow
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
+from amends.producers.model.error_messages import diverged
 from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
@@ -351,6 +352,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         undone or waiting for an operator, and the report says which. Until then, new calls are rejected. Calls already
         running in other threads or tasks are undone when they finish. In async code, use `undo_to_async`.
 
+        - A resumed agent that repeats its calls since the savepoint gets the report, and nothing is undone again.
         - A workflow keeps 64 savepoints and can roll back 64 times; any further rollback undoes everything.
         - If an operator rolls the workflow back to a savepoint, the agent's next call raises `EpochEnded`. Call
           `undo_to` to get the report, and continue.
@@ -364,7 +366,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             within: How long to wait for the rollback.
 
         Raises:
-            Rejected: The savepoint does not exist or its name is ambiguous. No rollback was requested.
+            Rejected: The savepoint does not exist, its name is ambiguous, or a resumed agent cannot replay this
+                rollback. No rollback was requested.
             NotConfirmed: The rollback did not finish in time. It continues; call this again to keep waiting.
             WorkflowTurned: The whole workflow is being rolled back.
             LedgerUnavailable: No rollback was requested.
@@ -539,7 +542,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
-        cause = rejection if error is None else error
+        cause = (rejection or self._find_divergence()) if error is None else error
         try:
             flow = self._end(cause, rejection)
             if flow is not None:
@@ -547,8 +550,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = drive(flow, session.scope.perform)
         finally:
             session.end_span(cause)
-        if error is None and rejection is not None:
-            raise rejection
+        if error is None and cause is not None:
+            raise cause
 
     async def __aenter__(self) -> Self:
         session = self._session
@@ -572,7 +575,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
-        cause = rejection if error is None else error
+        cause = (rejection or self._find_divergence()) if error is None else error
         try:
             flow = self._end(cause, rejection)
             if flow is not None:
@@ -581,8 +584,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = await drive_async(flow, scope.perform_async, scope.at_once_or_later)
         finally:
             session.end_span(cause)
-        if error is None and rejection is not None:
-            raise rejection
+        if error is None and cause is not None:
+            raise cause
 
     def _begin(self, parent: ParentReference | None, outer: Scope | None) -> OpenFlow | None:
         flow = self._session.begin(parent, outer)
@@ -591,6 +594,12 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             return flow
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)
         return flow if self._gate is None else self._gate.opening(flow)
+
+    def _find_divergence(self) -> Exception | None:
+        """Return the error for a block that ends midway through the replay of a rollback."""
+        live = self._session.live
+        is_misled = live is not None and live.scope.events.call_log.replay.misleading
+        return diverged(self.id) if is_misled and not self._has_failed else None
 
     def _close_gate(self) -> GateRejected | None:
         """Return the gate's rejection, unless the agent has dealt with it by calling `fail`."""

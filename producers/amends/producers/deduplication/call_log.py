@@ -13,7 +13,7 @@ the step's state and on the service:
 A retry is a new attempt of the same step. A call becomes a new step regardless if the tool is repeatable, if a rollback
 has marked its step for compensation, or if its step is absent and has a before-image, which is stale by then. After a
 rollback to a savepoint, the call counts are reset to their values at the savepoint, so that an agent resumed later
-derives the same ids.
+derives the same ids. For an agent that is resumed from the top, see `rollback_replay`.
 
 A call without an id is not counted if it retries one whose caller got no result: see `retries`.
 
@@ -51,6 +51,7 @@ from amends.producers.deduplication.retries import (
     is_matched_by_arguments,
     reaches_caller,
 )
+from amends.producers.deduplication.rollback_replay import RollbackReplay
 from amends.producers.deduplication.self_undone import SelfUndoTracker
 from amends.producers.deduplication.tool_call_ids import ToolCallIds
 from amends.producers.flows.child_workflows import KnownChildren
@@ -60,11 +61,13 @@ from amends.producers.model.effects import (
     AdmitAgain,
     Admitted,
     Closed,
+    Diverged,
     IdTaken,
     NotMade,
     Pending,
     Recorded,
     Repeated,
+    ReplayRollback,
     StatusView,
 )
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
@@ -77,6 +80,7 @@ from amends.schemas.facts import (
     LATE,
     Decision,
     Fact,
+    Party,
     Resolution,
     StepEvent,
     StepStatus,
@@ -99,6 +103,7 @@ _MAY_BE_THAT_TRY = (
     "an earlier run made an equal call after one that was refused, and this run has already received its result; "
     "it is unknown whether this is that call or a new one"
 )
+_WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
 TRIES_MAX = 256
 """How many consecutive tries without effect a resumed agent searches to find the one that took effect."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
@@ -131,6 +136,7 @@ class CallLog:
         self.has_shared_key = False  # such a call has a key that another workflow can repeat
         self.unanswered: set[str] = set()  # this scope's attempts that are running or have an unknown outcome
         self.salt = ""  # part of the ids of new steps; the status record supplies it
+        self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
 
     def __len__(self) -> int:
@@ -152,6 +158,8 @@ class CallLog:
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:
                 written = (event.timestamp_ms, event.attributes.get(BEHIND, ""))
                 self._savepoints.remembered(event.savepoint, LedgerPosition(event.epoch, offset), written)
+            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.ROLLBACK_REQUESTED:
+                self.replay.requests.setdefault(event.epoch, event if event.writer is Party.AGENT else None)
             elif isinstance(event, WorkflowEvent):
                 self.children.remember([(offset, event)])
             elif isinstance(event, Resolution):
@@ -167,6 +175,11 @@ class CallLog:
 
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Assign a call to a step and an attempt, or return why it must not be made."""
+        undone = self.replay.take_undone(call) if call.status.turns else None
+        if undone is not None and SUCCEEDED in undone.attempts.values():
+            return Recorded(undone.step_id, undone.payload)
+        if undone is not None and StepStatus.UNKNOWN in undone.attempts.values():
+            return Pending(undone.step_id, open=False, why=_WAS_ROLLED_BACK)
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._identify(call, resent)
@@ -180,6 +193,8 @@ class CallLog:
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
             self._own_keys.record(call, step)
+            self.replay.note(step)
+            self.replay.misleading.discard(step.step_id)
             step.is_unanswered &= not isinstance(known, Recorded)
             if isinstance(known, Recorded) and retried is not None and (known.payload is not None or resent is None):
                 self._retries.take(retried, call)
@@ -190,6 +205,9 @@ class CallLog:
             return known
         if call.status.phase is not Phase.RUNNING:
             return Closed()
+        is_new_write = undone is None and call.contract.effect is not Effect.NONE
+        if is_new_write and self.replay.misleading:
+            return Diverged()
         epoch = call.status.epoch
         continues = continues_step(call, step)
         if retried is not None and retried.may_double(call, step if continues else resent):
@@ -208,6 +226,8 @@ class CallLog:
                 step.key = call.own_key
                 step.kept = True
         self._own_keys.record(call, step)
+        if call.contract.effect is not Effect.NONE:
+            self.replay.note(step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)
@@ -330,7 +350,18 @@ class CallLog:
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
+        self.replay.pass_savepoint(name, status)
+        if name not in self._savepoints.names(status.turns, ()):
+            status = self.replay.as_replayed(status)
         return self._savepoints.meet(name, status.turns, self._counts)
+
+    def replay_rollback(self, asked: ReplayRollback) -> StatusView | bool:
+        """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
+        answer = self.replay.replay(asked)
+        if isinstance(answer, StatusView):
+            self._counts = self._savepoints.return_to(asked.name)
+            self._matched_early.clear()
+        return answer
 
     def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
         """Note that a savepoint is in the ledger.
@@ -348,6 +379,7 @@ class CallLog:
 
     def go_on(self, status: StatusView) -> None:
         """Reset the call counts to their values at the savepoint that a rollback has reached."""
+        self.replay.end(status)
         counts = self._savepoints.undone_to(status.turns, status.workflow_offset, status.savepoint)
         if counts is not None:
             self._counts = counts

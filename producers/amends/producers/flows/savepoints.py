@@ -2,7 +2,7 @@
 
 take  AwaitStatus -> AwaitPendingWrites -> MatchSavepoint -> WriteEvent(SAVEPOINT) -> KeepSavepoint
       Pending writes are flushed first, because a missing outcome would make the savepoint void.
-undo  AwaitStatus -> AwaitPendingWrites -> WriteEvent(ROLLBACK_REQUESTED) -> AwaitRollback
+undo  AwaitStatus -> AwaitPendingWrites -> ReplayRollback -> WriteEvent(ROLLBACK_REQUESTED) -> AwaitRollback
       -> (ReadOthers -> LoadHistory) -> ContinueInEpoch
       The agent's calls are rejected until the processor reports that every step is undone or awaits an operator.
 """
@@ -30,6 +30,7 @@ from amends.producers.model.effects import (
     QueueEvent,
     ReadClock,
     ReadOthers,
+    ReplayRollback,
     StatusView,
     Unwritten,
     Write,
@@ -99,12 +100,19 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     """Request a rollback to a savepoint and wait for it.
 
     Raises:
-        Rejected: The savepoint is unknown or ambiguous.
+        Rejected: The savepoint is unknown or ambiguous, or a resumed agent cannot replay this rollback.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
         NotConfirmed: The rollback was requested but has not finished.
     """
-    status = yield from require_running(config)
+    status = yield from require_running(config, or_has_finished=True)
+    replayed: StatusView | bool = status.known and (yield ReplayRollback(name, reason, status))
+    if isinstance(replayed, StatusView):
+        return build_rollback_report(name, replayed)
+    if replayed:
+        raise error_messages.diverged(config.workflow_id)
+    if status.phase is not Phase.RUNNING:
+        raise error_messages.finished(config.workflow_id, status)
     before = status if status.known else replace(status, epoch=status.epoch - 1, turns=status.turns[:-1])
     known: dict[str, SavepointRef] = yield ListSavepoints(before)
     if name not in known:

@@ -52,6 +52,7 @@ from amends.producers.model.effects import (
     AwaitStatus,
     CallFlow,
     Closed,
+    Diverged,
     Effect,
     IdTaken,
     Instant,
@@ -228,6 +229,8 @@ def _result_without_call(
         raise error_messages.already_done(subject, admission.step_id, output)
     if isinstance(admission, IdTaken):
         raise error_messages.id_taken(subject, admission)
+    if isinstance(admission, Diverged):
+        raise error_messages.diverged(config.workflow_id)
     if isinstance(admission, Closed):
         raise error_messages.finished(config.workflow_id, status)
     raise error_messages.pending(subject, admission)

@@ -149,7 +149,11 @@ class IdTaken(Record):
     tool_name: str
 
 
-NotMade = Recorded | Pending | Repeated | Closed | IdTaken
+class Diverged(Record):
+    """The call is new, but the resumed agent is midway through the replay of a rollback."""
+
+
+NotMade = Diverged | Recorded | Pending | Repeated | Closed | IdTaken
 Admission = Admitted | NotMade
 
 # --- effects --------------------------------------------------------------------------------------------------------
@@ -236,6 +240,17 @@ class KeepSavepoint(Record):
 class ListSavepoints(Record):
     """List the savepoints available for a rollback, oldest first. Result: `dict[str, SavepointRef]`."""
 
+    status: StatusView
+
+
+class ReplayRollback(Record):
+    """Match an `undo_to` with a rollback that an earlier scope has finished.
+
+    Result: the `StatusView` to report if it is replayed, or else whether it must be rejected.
+    """
+
+    name: str
+    reason: str
     status: StatusView
 
 
@@ -396,6 +411,7 @@ Effect = (
     | KeepSavepoint
     | DoubtSavepoint
     | ListSavepoints
+    | ReplayRollback
     | ContinueInEpoch
     | Admit
     | AdmitAgain

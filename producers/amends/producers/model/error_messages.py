@@ -152,6 +152,16 @@ def unclear_savepoint(workflow_id: str, name: str) -> AmendsError:
     )
 
 
+def diverged(workflow_id: str) -> AmendsError:
+    error = Rejected(
+        f"workflow {workflow_id!r} went back to a savepoint before it was resumed, and that rollback cannot be "
+        "replayed: this run has taken another path since the savepoint, or has started a child workflow there.",
+        which="savepoint",
+    )
+    error.what_to_do = "Nothing further was called. When you resume, take the same path or skip that savepoint."
+    return error
+
+
 def rollback_unfinished(workflow_id: str, name: str, waited_ms: int) -> AmendsError:
     return NotConfirmed(
         f"workflow {workflow_id!r}: the rollback to savepoint {name!r} was requested but did not finish within "

@@ -91,6 +91,15 @@ class Savepoints:
         same[number].is_matched = True
         return True
 
+    def return_to(self, name: str) -> dict[str, int]:
+        """Go back to the last savepoint of this name that the scope has passed, and return its call counts."""
+        passed = [s for s in self._taken if s.counts is not None]
+        while passed and passed[-1].name != name:
+            later = passed.pop()
+            later.counts = None
+            self._match_counts[later.name] -= 1
+        return dict(passed[-1].counts or {}) if passed else {}
+
     def ahead(self, turns: tuple[EndedEpoch, ...]) -> int:
         """Return the offset of the next savepoint that this scope has yet to reach, or IN_FLIGHT if there is none."""
         remaining = self._remaining(turns)

@@ -272,6 +272,7 @@ class Scope:
     def build_reference_flow(self, child_id: str | None = None) -> ReferenceFlow:
         """Return the flow that builds a parent reference for one child, or for any if `child_id` is None."""
         with self._lock:
+            self.events.call_log.replay.note(None)
             finished = self.events.call_log.children.offset_range(child_id)
         return reference_flow(self.terms, finished, self.events.deletion or self.events.deletion_before)
 

@@ -43,6 +43,7 @@ from amends.producers.model.effects import (
     ReadOthers,
     Recorded,
     Repeated,
+    ReplayRollback,
     StatusView,
     Withdraw,
     Write,
@@ -270,6 +271,8 @@ class EventTracker:
             return self.call_log.doubt_savepoint(effect.name)
         if isinstance(effect, ListSavepoints):
             return self.call_log.name_savepoints(effect.status)
+        if isinstance(effect, ReplayRollback):
+            return self.call_log.replay_rollback(effect)
         if isinstance(effect, ContinueInEpoch):
             return self._continue_in_epoch(effect.status)
         if isinstance(effect, ListAbandoned) and self._results is not None:

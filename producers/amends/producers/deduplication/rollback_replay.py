@@ -1,0 +1,138 @@
+"""Replays the rollbacks that an agent finished before it was resumed.
+
+An agent takes a savepoint, books a flight, goes back, books a train and pauses. Its resume runs the same code. Once it
+has passed the savepoint, it gets the cancelled flight's recorded result, and `undo_to` undoes nothing. An agent that
+continues from a checkpoint of its own does not pass the savepoint, so its calls and its `undo_to` are new.
+
+Between the flight and `undo_to`, the agent is misled about what is in effect. If it leaves its earlier path there, it
+can neither make a new call nor succeed.
+
+A failure may not recur. So if the agent went back only to try again, it gets the results of its last try at once.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep
+from amends.producers.model.effects import Admit, ReplayRollback, StatusView
+from amends.schemas._record import replace
+from amends.schemas.commands import ToldStep
+from amends.schemas.facts import WorkflowEvent
+
+_EARLIER = "dealt with before the resume"
+
+
+@dataclass(slots=True)
+class _Rollback:
+    request: WorkflowEvent
+    undone: list[KnownStep]
+    unplayed: list[KnownStep]  # those with which an equal call is still to be answered
+    is_followed: bool  # repeating it would undo later calls
+
+
+class RollbackReplay:
+    """The replay of one scope. Not thread-safe: the caller holds the scope's lock.
+
+    Attributes:
+        requests: By epoch, an earlier scope's request for a rollback, or None if an operator asked first.
+        misleading: The steps that the agent takes to be in effect although they are undone, or the reverse.
+    """
+
+    def __init__(self, steps: dict[str, KnownStep]) -> None:
+        self.requests: dict[int, WorkflowEvent | None] = {}
+        self.misleading: set[str] = set()
+        self._steps = steps
+        self._expected: dict[int, _Rollback] = {}  # by epoch
+        self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; None is a child
+
+    def pass_savepoint(self, name: str, status: StatusView) -> None:
+        """Expect the agent's earlier rollbacks to this savepoint."""
+        for number, turn in enumerate(status.turns):
+            request = self.requests.get(turn.epoch)
+            if request is None or request.savepoint != name:
+                continue
+            before = replace(status, turns=status.turns[:number])
+            steps = [each for each in self._steps.values() if each.sent_at() > turn.offset and not each.marked(before)]
+            undone = [each for each in steps if each.epoch <= turn.epoch and each.marked(status)]
+            kept = {each.call_digest for each in steps if each.may_stand() and not each.marked(status)}
+            self._expected.setdefault(turn.epoch, _Rollback(request, undone, _list_replayed(undone, kept), bool(kept)))
+            self._since[name] = []
+
+    def as_replayed(self, status: StatusView) -> StatusView:
+        """Return the status without the rollbacks that the agent has yet to reach."""
+        if not self.misleading and not any(each.unplayed for each in self._expected.values()):
+            return status
+        return replace(status, turns=tuple(each for each in status.turns if not self.requests.get(each.epoch)))
+
+    def take_undone(self, call: Admit) -> KnownStep | None:
+        """Return the undone step that `call` replays, if there is one."""
+        for _, rollback in sorted(self._expected.items()):
+            for step in rollback.unplayed:
+                if step.call_digest == call.call_digest:
+                    if SUCCEEDED in step.attempts.values():  # the agent may retry a failure any number of times
+                        rollback.unplayed.remove(step)
+                    self.note(step)
+                    self.misleading.add(step.step_id)
+                    return step
+        return None
+
+    def note(self, step: KnownStep | None) -> None:
+        """Note the step of a call, or None for a child workflow."""
+        for steps in self._since.values():
+            steps.append(step)
+
+    def replay(self, asked: ReplayRollback) -> StatusView | bool:
+        """Answer an `undo_to`, as `ReplayRollback` describes."""
+        since = self._since.get(asked.name, [])
+        steps = list(filter(None, since))
+        for epoch, rollback in self._expected.items():
+            if rollback.request.savepoint == asked.name and _is_repeated(rollback, steps, asked.reason):
+                del self._expected[epoch], self.requests[epoch]
+                if any(each is None or (each.here and each.may_stand()) for each in since):
+                    return rollback.is_followed
+                self.misleading |= {each.step_id for each in steps if each.present and not each.marked(asked.status)}
+                self.misleading -= {each.step_id for each in rollback.undone}
+                since.clear()
+                return _status_after(rollback, asked.status)
+        return False
+
+    def end(self, status: StatusView) -> None:
+        """End the replay, because the agent has been told of a new rollback."""
+        self.requests.clear()
+        self._expected.clear()
+        self._since.clear()
+        self.misleading = {id for id in self.misleading if self._steps[id].sent_at() < status.turns[-1].offset}
+
+
+def _list_replayed(undone: list[KnownStep], kept: set[str]) -> list[KnownStep]:
+    """Return the undone steps to replay. `kept` has the digests of the later calls that are in effect."""
+    answered = [each for each in undone if SUCCEEDED in each.attempts.values()]
+    digests = {each.call_digest for each in answered}
+    failed = [each for each in undone if each.call_digest not in digests]
+    if failed and not kept:
+        return []  # the agent stopped after a failed try, so the resume is its next one
+    if failed or digests <= kept:
+        return [each for each in answered + failed if each.call_digest not in kept]
+    return answered
+
+
+def _is_repeated(rollback: _Rollback, since: list[KnownStep], reason: str) -> bool:
+    """Return whether the calls since a savepoint show that an `undo_to` is this rollback, and not a new one."""
+    if any(each in rollback.undone for each in since):
+        return True
+    has_same_calls = {each.call_digest for each in since} == {each.call_digest for each in rollback.undone}
+    return has_same_calls and reason == rollback.request.reason and all(each.present for each in rollback.undone)
+
+
+def _status_after(rollback: _Rollback, status: StatusView) -> StatusView:
+    """Return the status to report. The processor describes only the last rollback, and the steps that are open."""
+    request = rollback.request
+    if request.epoch == status.turns[-1].epoch:
+        return status
+    described = {each.step_id: each for each in status.steps}
+    steps = tuple(
+        described.get(each.step_id) or ToldStep(each.step_id, each.tool_name, each.call_id, _EARLIER, False)
+        for each in reversed(rollback.undone)
+    )
+    return replace(status, epoch=request.epoch + 1, steps=steps, savepoint=request.savepoint or "", attributes={})

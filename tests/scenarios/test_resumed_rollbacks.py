@@ -1,0 +1,185 @@
+"""An agent goes back to a savepoint and pauses. Its resume runs the code from the top."""
+
+import pytest
+
+from amends.producers import workflow
+from amends.testing import Sandbox
+from amends.tools import Absent, Step, compensable
+from amends.tools.errors import OutcomeUnknown, Rejected
+
+
+class SoldOutError(Exception):
+    pass
+
+
+class Agency:
+    def __init__(self):
+        self.log = []
+        self.held = []
+        self.errors = {"suite": SoldOutError, "ferry": TimeoutError}
+
+        @compensable("travel.book", refused_by=(SoldOutError,))
+        def book(what: str, on: str = "") -> str:
+            if what in self.errors:
+                raise self.errors[what]
+            ticket = f"{what}-{len(self.log)}"
+            self.log.append(ticket)
+            self.held.append(ticket)
+            return ticket
+
+        @book.undo(arguments={"ticket": "output"})
+        def cancel(ticket: str) -> None:
+            self.log.append(f"cancel {ticket}")
+            self.held.remove(ticket)
+
+        @book.probe
+        def find(step: Step) -> Absent:
+            return Absent()
+
+        self.book = book
+
+    def run(self, plan, *, pauses=False):
+        with workflow("trip", on_existing="resume") as trip:
+            trip.savepoint("start")
+            result = plan(trip, self.book)
+            if pauses:
+                trip.pause("waiting for the traveller", lasting="2d")
+        return result
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+        opened.settle()
+        assert not opened.incidents()
+
+
+@pytest.fixture
+def agency(sandbox):
+    return Agency()
+
+
+def changes_to_train(trip, book):
+    return book("flight"), str(trip.undo_to("start")), book("train")
+
+
+def books_nothing_more(trip, book):
+    return book("flight"), trip.undo_to("start").is_undone
+
+
+def undoes_nothing(trip, book):
+    trip.undo_to("start")
+    return book("train")
+
+
+def books_the_same_again(trip, book):
+    book("flight")
+    trip.undo_to("start")
+    return book("flight")
+
+
+def builds_on_results(trip, book):
+    for epoch, extra in enumerate(("spa", "golf"), 1):
+        book(extra, on=book("hotel"))
+        report = trip.undo_to("start")
+        assert (report.epoch, len(report.steps)) == (epoch, 2)
+    return book("dinner", on=book("hotel"))
+
+
+def nests(trip, book):
+    book("flight")
+    trip.savepoint("landed")
+    book("taxi")
+    trip.undo_to("landed")
+    book("bus")
+    trip.undo_to("start")
+    return book("train")
+
+
+def nests_twice(trip, book):
+    nests(trip, book)
+    trip.savepoint("landed")
+    book("bus")
+    trip.undo_to("landed")
+    return book("taxi")
+
+
+def avoids_failures(trip, book):
+    for extra in ("suite", "ferry", "train"):
+        trip.savepoint(extra)
+        try:
+            return book("hotel"), book(f"way to {extra}"), book(extra)
+        except (SoldOutError, TimeoutError, OutcomeUnknown):
+            trip.undo_to(extra)
+    return None
+
+
+PLANS = [changes_to_train, books_nothing_more, undoes_nothing, books_the_same_again, builds_on_results]
+
+
+@pytest.mark.parametrize("plan", [*PLANS, nests, nests_twice, avoids_failures])
+def test_a_resume_books_and_cancels_nothing(agency, plan):
+    result = agency.run(plan, pauses=True)
+    before = list(agency.log)
+    assert agency.run(plan, pauses=True) == result
+    assert agency.run(plan) == result
+    assert agency.log == before
+
+
+def test_a_workflow_that_has_succeeded_is_replayed_too(agency):
+    assert agency.run(changes_to_train) == agency.run(changes_to_train)
+    assert agency.held == ["train-2"]
+
+
+@pytest.mark.parametrize("replay", [changes_to_train, lambda _, book: book("train"), lambda *_: None])
+def test_a_new_rollback_after_the_resume_is_carried_out(agency, replay):
+    agency.run(changes_to_train, pauses=True)
+    agency.run(lambda trip, book: (replay(trip, book), trip.undo_to("start"), book("flight")))
+    assert agency.held == ["flight-4"]
+
+
+def test_an_agent_that_continues_from_its_own_checkpoint_can_book_the_undone_flight(agency):
+    agency.run(changes_to_train, pauses=True)
+    with workflow("trip", on_existing="resume"):
+        agency.book("flight")
+    assert agency.held == ["train-2", "flight-3"]
+
+
+@pytest.mark.parametrize("tries", [1, 2])
+def test_a_failure_that_does_not_recur_is_not_replayed(agency, tries):
+    def plan(trip, book):
+        for _ in range(tries):
+            try:
+                return book("suite", on=book("flight"))
+            except SoldOutError:
+                trip.undo_to("start")
+                agency.errors.clear()
+        return None
+
+    agency.run(plan, pauses=True)
+    assert agency.run(plan) == "suite-3"
+    assert agency.held == ["flight-2", "suite-3"]
+
+
+@pytest.mark.parametrize("extras", [[], ["meal"]])
+def test_an_agent_cannot_go_on_with_the_cancelled_flight(agency, sandbox, extras):
+    agency.run(changes_to_train, pauses=True)
+    with pytest.raises(Rejected, match="another path"):
+        agency.run(lambda _, book: [book(each) for each in ("flight", *extras)])
+    sandbox.settle()
+    assert agency.log == ["flight-0", "cancel flight-0", "train-2", "cancel train-2"]
+
+
+def test_the_rollback_of_a_child_is_not_repeated_in_silence(agency, sandbox):
+    def plan(trip, book):
+        with workflow(f"leg-{len(agency.log)}"):
+            book("flight")
+        trip.undo_to("start")
+        book("train")
+
+    agency.run(plan, pauses=True)
+    with pytest.raises(Rejected, match="child workflow"):
+        agency.run(plan)
+    sandbox.settle()
+    assert agency.held == []
