@@ -13,7 +13,7 @@ the step's state and on the service:
 A retry is a new attempt of the same step. A call becomes a new step regardless if the tool is repeatable, if a rollback
 has marked its step for compensation, or if its step is absent and has a before-image, which is stale by then. After a
 rollback to a savepoint, the call counts are reset to their values at the savepoint, so that an agent resumed later
-derives the same ids.
+derives the same ids. For an agent that is resumed from the top, see `rollback_replay`.
 
 A call without an id is not counted if it retries one whose caller got no result: see `retries`.
 
@@ -42,7 +42,16 @@ from amends.producers.deduplication.known_steps import (
     result_for_repeat,
 )
 from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
-from amends.producers.deduplication.retries import Retries, can_be_retry, can_fetch_result, is_matched_by_arguments
+from amends.producers.deduplication.retries import (
+    MAY_HAVE_EFFECT,
+    Retries,
+    can_be_retry,
+    can_fetch_result,
+    find_retried_step,
+    is_matched_by_arguments,
+    reaches_caller,
+)
+from amends.producers.deduplication.rollback_replay import RollbackReplay
 from amends.producers.deduplication.self_undone import SelfUndoTracker
 from amends.producers.deduplication.tool_call_ids import ToolCallIds
 from amends.producers.flows.child_workflows import KnownChildren
@@ -52,11 +61,13 @@ from amends.producers.model.effects import (
     AdmitAgain,
     Admitted,
     Closed,
+    Diverged,
     IdTaken,
     NotMade,
     Pending,
     Recorded,
     Repeated,
+    ReplayRollback,
     StatusView,
 )
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
@@ -69,6 +80,7 @@ from amends.schemas.facts import (
     LATE,
     Decision,
     Fact,
+    Party,
     Resolution,
     StepEvent,
     StepStatus,
@@ -91,6 +103,7 @@ _MAY_BE_THAT_TRY = (
     "an earlier run made an equal call after one that was refused, and this run has already received its result; "
     "it is unknown whether this is that call or a new one"
 )
+_WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
 TRIES_MAX = 256
 """How many consecutive tries without effect a resumed agent searches to find the one that took effect."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
@@ -124,6 +137,7 @@ class CallLog:
         self.has_shared_key = False  # a call with an undo has a key that another workflow can repeat
         self.unanswered: set[str] = set()  # this scope's attempts that are running or have an unknown outcome
         self.salt = ""  # part of the ids of new steps; the status record supplies it
+        self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
 
     def __len__(self) -> int:
@@ -145,6 +159,8 @@ class CallLog:
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:
                 written = (event.timestamp_ms, event.attributes.get(BEHIND, ""))
                 self._savepoints.remembered(event.savepoint, LedgerPosition(event.epoch, offset), written)
+            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.ROLLBACK_REQUESTED:
+                self.replay.requests.setdefault(event.epoch, event if event.writer is Party.AGENT else None)
             elif isinstance(event, WorkflowEvent):
                 self.children.remember([(offset, event)])
             elif isinstance(event, Resolution):
@@ -160,6 +176,11 @@ class CallLog:
 
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Assign a call to a step and an attempt, or return why it must not be made."""
+        undone = self.replay.take_undone(call) if call.status.turns else None
+        if undone is not None and SUCCEEDED in undone.attempts.values():
+            return Recorded(undone.step_id, undone.payload)
+        if undone is not None and StepStatus.UNKNOWN in undone.attempts.values():
+            return Pending(undone.step_id, open=False, why=_WAS_ROLLED_BACK)
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._identify(call, resent)
@@ -172,6 +193,9 @@ class CallLog:
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if step is not None and known is not None:
             self._own_keys.record(call, step)
+            self.replay.note(step)
+            self.replay.misleading.discard(step.step_id)
+            step.is_unanswered &= not isinstance(known, Recorded)
             if isinstance(known, Recorded) and retried is not None and (known.payload is not None or resent is None):
                 self._retries.take(retried, call)
             elif isinstance(known, Recorded) and is_matched_by_arguments(call):
@@ -181,6 +205,9 @@ class CallLog:
             return known
         if call.status.phase is not Phase.RUNNING:
             return Closed()
+        is_new_write = undone is None and call.contract.effect is not Effect.NONE
+        if is_new_write and self.replay.misleading:
+            return Diverged()
         epoch = call.status.epoch
         continues = continues_step(call, step)
         if retried is not None and retried.may_double(call, step if continues else resent):
@@ -199,6 +226,8 @@ class CallLog:
                 step.key = call.own_key
                 step.kept = True
         self._own_keys.record(call, step)
+        if call.contract.effect is not Effect.NONE:
+            self.replay.note(step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)
@@ -313,6 +342,7 @@ class CallLog:
                     step.ended_before(offset)  # this is our own attempt, sent after those that had ended
             if step.kept or self._self_undos.needs(step):
                 step.uses = event.uses
+                step.touches = event.touches
                 step.is_irreversible = event.side_effect_classification is Effect.IRREVERSIBLE
 
     def name_savepoints(self, status: StatusView) -> dict[str, SavepointRef]:
@@ -325,7 +355,18 @@ class CallLog:
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
+        self.replay.pass_savepoint(name, status)
+        if name not in self._savepoints.names(status.turns, ()):
+            status = self.replay.as_replayed(status)
         return self._savepoints.meet(name, status.turns, self._counts)
+
+    def replay_rollback(self, asked: ReplayRollback) -> StatusView | bool:
+        """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
+        answer = self.replay.replay(asked)
+        if isinstance(answer, StatusView):
+            self._counts = self._savepoints.return_to(asked.name)
+            self._matched_early.clear()
+        return answer
 
     def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
         """Note that a savepoint is in the ledger.
@@ -343,6 +384,7 @@ class CallLog:
 
     def go_on(self, status: StatusView) -> None:
         """Reset the call counts to their values at the savepoint that a rollback has reached."""
+        self.replay.end(status)
         counts = self._savepoints.undone_to(status.turns, status.workflow_offset, status.savepoint)
         if counts is not None:
             self._counts = counts
@@ -460,8 +502,11 @@ class CallLog:
             plans_before += 1
             identity, step = self._identify_in_plan(call, tool_call_id, plans_before)
         self._tool_call_ids.record(call, plans_before)
-        if step is None and not call.repeatable and call.contract.duplicates != ALLOW:
-            step = self._equal(call)
+        if step is None and not call.repeatable and call.call_digest in self._digests:
+            if call.contract.duplicates != ALLOW:
+                step = self._equal(call)
+            elif step := find_retried_step(call, self._steps.values()):
+                step.call_id = identity  # the ledger then has both ids, so a resumed agent repeats neither
             if step is not None:
                 step.kept = True
         return identity, step or asked
@@ -484,8 +529,6 @@ class CallLog:
         Of two calls started in parallel, one may have succeeded while the other is unknown. Retrying the unknown one
         could cause a second effect, so the successful one is preferred.
         """
-        if call.call_digest not in self._digests:
-            return None
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
             if not _asks_the_same(step, call) or step.marked(call.status):
@@ -524,6 +567,10 @@ class CallLog:
             self._steps[event.step_id] = step
             if event.call_id:
                 self._newest[event.call_id] = event.step_id
+        if event.call_id:
+            self._newest.setdefault(event.call_id, event.step_id)
+        if event.status in MAY_HAVE_EFFECT and not step.present:
+            step.is_unanswered = not reaches_caller(event)
         before = step.attempts.get(event.attempt)
         step.tool_name = step.tool_name or event.tool_name
         if not step.call_digest:
