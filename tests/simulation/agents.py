@@ -96,6 +96,7 @@ class AgentProcess(Process):
         self._unanswered: dict[str, Tool] = {}  # by idempotency key
         self._shard = ShardReader(pipeline, self) if pipeline.mix.status_shards else None
         self._append = partial(pipeline.write, self) if self._shard is None else self._shard.write
+        resumes = resumes and not pipeline.mix.retries_jobs
         existing = OnExisting.RESUME if resumes else OnExisting.REFUSE
         terms = ScopeConfig(
             script.workflow_id,
@@ -114,6 +115,8 @@ class AgentProcess(Process):
         )
         if pipeline.mix.acquires and parent is None:
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
+        if pipeline.mix.retries_jobs:
+            opening = replace(opening, retries=True, mark=name)
         self._scope = Scope(opening, self)
         self._waiting: _Waiting | None = None
         self._agent = Agent(pipeline, script, knowledge, self._scope, self, parent, independence)

@@ -41,14 +41,14 @@ from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.scope.status import StatusTracker
-from amends.producers.flows import intent, lifecycle, tool_call
+from amends.producers.flows import intent, lifecycle, next_attempt, tool_call
 from amends.producers.model import effects, outcome
 from amends.producers.model.call_results import CallResults
 from amends.schemas import keys
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, StepStatus, UndoEvent, WorkflowStatus
 from amends.schemas.policy import Around
-from amends.schemas.rules import approvals
+from amends.schemas.rules import approvals, jobs
 
 Break = Callable[[pytest.MonkeyPatch], None]
 
@@ -580,3 +580,23 @@ def every_undo_is_withheld(patch: pytest.MonkeyPatch) -> None:
 
 def unanswered_undos_are_never_retried(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_attempts, "can_be_tried_again", lambda *given: False)
+
+
+# --- retried jobs -----------------------------------------------------------------------------------------------------
+
+
+def jobs_are_never_retried(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(routing, "_follows_undone_run", lambda *given: False)
+
+
+def retries_do_not_wait_for_the_rollback(patch: pytest.MonkeyPatch) -> None:
+    def judge(status: Any) -> jobs.Attempt:
+        return jobs.Attempt.UNDONE if status.phase is Phase.TURNED else jobs.judge_attempt(status)
+
+    patch.setattr(next_attempt, "judge_attempt", judge)
+    every_retry_begins_a_run(patch)
+
+
+def every_retry_begins_a_run(patch: pytest.MonkeyPatch) -> None:
+    """Let two workers that have seen the same undone run both follow it."""
+    patch.setattr(routing, "_follows_undone_run", lambda slots, key, started, at: jobs.AFTER_RUN in started.attributes)

@@ -3,19 +3,19 @@
 The other checks accept an incident as the end of any effect, so an engine that undid nothing would pass them. This one
 applies to runs with the layer "progress": every contract is complete, every fault is transient, the services are
 honest, and there is no other writer and no operator. Such a run must end with no open incident, and the services must
-hold no effect of work that has failed.
+hold no effect of work that has failed. A job that a queue retries must succeed once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from tests.simulation.invariants import NO_PROGRESS, Violation
 from tests.simulation.ledger_history import Case
 from tests.simulation.pipeline import Pipeline
 
 from amends.console.views.read_model import LatestByKey
-from amends.schemas.commands import Incident, IncidentState
+from amends.schemas.commands import Incident, IncidentState, Phase
 
 EXCEPTIONS = {
     "undo_failed": "an undo that is safe to repeat is abandoned when its attempts are used up",
@@ -26,7 +26,7 @@ EXCEPTIONS = {
 """The kinds of incident that such a run may still leave open, each with the fault in amends that causes it."""
 
 
-def check_progress(pipeline: Pipeline, cases: Sequence[Case]) -> list[Violation]:
+def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str]) -> list[Violation]:
     """Return the incidents that no operator should have to see, and the effects that should have been undone."""
     violations = []
     excused_steps = set()
@@ -42,6 +42,10 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case]) -> list[Violation]
                 continue
             if case.is_rolled_back(case.workflow_of(step_id), step_id):
                 violations.append(Violation(NO_PROGRESS, f"effect {effect.number} of {effect.tool} was never undone"))
+    for job in () if excused_steps else jobs:
+        phases = [run.header.phase for run in cases[pipeline.partition_of(job)].runs(job)]
+        if phases.count(Phase.SUCCEEDED) != 1:
+            violations.append(Violation(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}"))
     return violations
 
 

@@ -83,12 +83,13 @@ class FaultMix:
     storage_full: float | None = None  # a write of closed runs is refused; None: they stay decoded in memory
     lands_late: float = 0.0  # an unanswered request lands long after its `settle_ms`; 0: the ledger is that of 0.5.0
     pays_again: float = 0.0  # the user repeats an unanswered call after the agent has replied
+    retries_jobs: bool = False  # a queue retries workflows under their ids, and no agent resumes one
     demands_progress: bool = False  # no refusal is permanent, and the run must end without an operator
 
     @property
     def may_reuse_ids(self) -> bool:
-        """Whether a workflow id can get a second run, because an agent starts after the first run's grace period."""
-        return self.late_restarts > 0 or self.grace_ms < LONG_GRACE_MS
+        """Whether a workflow id can get a second run, because of a retry or after the first run's grace period."""
+        return self.retries_jobs or self.late_restarts > 0 or self.grace_ms < LONG_GRACE_MS
 
     @classmethod
     def none(cls) -> FaultMix:

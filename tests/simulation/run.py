@@ -26,6 +26,7 @@ from tests.simulation.invariants import (
     check_processor_state,
     check_replay_after_expiry,
 )
+from tests.simulation.jobs import JobQueue, check_retries
 from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
@@ -112,7 +113,7 @@ LAYERS |= {"rebuilds": 0.1, "editing": 0.1, "retention": 0.1, "read failures": 0
 LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadlines": 0.1, "covered dependencies": 0.7}
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
-LAYERS |= {"declared resources": 0.5, "short ids": 0.4}
+LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -126,6 +127,7 @@ SINCE |= {"abandoning": 200_000_000, "pausing": 300_000_000}
 SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
 SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 1_100_000_000}
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
+SINCE |= {"retried jobs": 1_300_000_000}
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -133,6 +135,7 @@ Start a new layer above all regression seeds, so that they keep their runs.
 ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
+BESIDE_PROGRESS |= {"retried jobs"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -258,6 +261,7 @@ def draw_scenario(
         mix.storage_full = Random(f"{seed} stored").choice((0.0, 0.0, 0.3))
     if "shards" in layers:
         mix.status_shards = Random(f"{seed} shards").choice((1, 3))
+    mix.retries_jobs = "retried jobs" in layers
     mix.pauses = "pausing" in layers
     mix.acquires = "acquiring" in layers
     if mix.acquires:  # a request that arrives again meets a live owner
@@ -310,6 +314,9 @@ class Run:
         self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
         self._names = 10
+        jobs = [script.workflow_id for script in scenario.scripts if scenario.mix.retries_jobs]
+        start = partial(self._begin, resumes=False)
+        self.queues = {id: JobQueue(self.pipeline, self.knowledge_by_id[id], start) for id in jobs}
 
     def play(self) -> RunResult:
         """Run to the end, and check the guarantees."""
@@ -395,14 +402,20 @@ class Run:
     def _over(self, process: AgentProcess) -> None:
         """Start the successor of an agent that ended without success, if its script has one."""
         script, ends = process.script, self.knowledge_by_id[process.script.workflow_id].ends
+        self._retry_job(script)
         if not script.successors or (ends and isinstance(ends[-1][1], Succeeded)):
             return
         left = script.successors - 1
         successor = replace(script, successors=left, fails_at_the_end=script.fails_at_the_end and left > 0)
         self.schedule.after(self.rng.choice((100, 3_000, 9_000)), partial(self._again, process, successor))
 
+    def _retry_job(self, script: Script) -> None:
+        if script.workflow_id in self.queues:
+            self.queues[script.workflow_id].retry(script)
+
     def _killed(self, process: Process) -> None:
         if isinstance(process, AgentProcess):
+            self._retry_job(process.script)
             self.knowledge_by_id[process.script.workflow_id].disturbed = True
             if self.rng.random() < self.scenario.resumes:
                 self.schedule.after(self.rng.choice((100, 3_000, 9_000)), lambda: self._again(process))
@@ -584,6 +597,8 @@ class Run:
             self.scenario.scripts
         ):
             return False
+        if any(queue.is_waiting for queue in self.queues.values()):
+            return False
         workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):
             return False
@@ -621,6 +636,8 @@ class Run:
             violations.extend(check_policies(case, partition_knowledge))
             if mix.lands_late:
                 violations.extend(check_late_requests(case, pipeline.world, partition_knowledge))
+            for workflow_id in partition_knowledge if mix.retries_jobs and mix.keeps_a1 else ():
+                violations.extend(check_retries(case, pipeline.world, workflow_id, mix.grace_ms))
             if mix.pauses:
                 violations.extend(check_pauses(case.ledger, pipeline.world.reached))
             if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats
@@ -636,7 +653,7 @@ class Run:
         if mix.status_shards:
             violations.extend(check_status_shards(pipeline))
         if mix.demands_progress and mix.keeps_a1:
-            violations.extend(check_progress(pipeline, cases))
+            violations.extend(check_progress(pipeline, cases, self.queues))
         if not rest:
             violations.append(Violation(6, "the system is still busy long after the last fault"))
         return RunResult(violations, self.timeline, self.schedule.events, getattr(self.scenario.faults, "counts", {}))

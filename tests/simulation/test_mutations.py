@@ -83,6 +83,7 @@ AGENT_UNDOS = ("agent undos",)
 ABANDONING = ("abandoning",)
 LATE_REQUESTS = ("late requests",)
 PROGRESS = ("progress",)
+JOBS = ("retried jobs",)
 RESOURCES = ("declared resources",)
 SHORT_IDS = ("short ids",)
 
@@ -156,6 +157,9 @@ MUTATIONS = (
     Mutation(m.successes_wait_for_abandoned_calls, 6, "mixed", 2, LATE_REQUESTS + ABANDONING),
     Mutation(m.every_undo_is_withheld, NO_PROGRESS, "compensators", 0, PROGRESS),
     Mutation(m.unanswered_undos_are_never_retried, NO_PROGRESS, "compensators", 1, PROGRESS),
+    Mutation(m.jobs_are_never_retried, NO_PROGRESS, "compensators", 0, JOBS + PROGRESS),
+    Mutation(m.retries_do_not_wait_for_the_rollback, 4, "compensators", 0, JOBS),
+    Mutation(m.every_retry_begins_a_run, 4, "agents", 0, JOBS),
 )
 
 
