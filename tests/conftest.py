@@ -49,8 +49,9 @@ NO_REDIS = "no Redis server: "
 
 # A failure prints the blob that repeats it: @reproduce_failure(...).
 # No limit on time: machines are shared, and a slow one is no failure.
+# With CI set, `derandomize` would be on and would override TEST_SEED.
 hypothesis_settings.register_profile(
-    "amends", print_blob=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "amends", print_blob=True, derandomize=False, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 hypothesis_settings.load_profile("amends")
 

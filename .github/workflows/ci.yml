@@ -1,4 +1,4 @@
-# Runs the checks and the everyday tests. `.ci/run` adds the slow suites, and takes about an hour.
+# Runs the checks and the everyday tests. `.ci/run` adds the slow suites.
 name: CI
 
 on:
@@ -34,5 +34,4 @@ jobs:
           cache-dependency-path: constraints.txt
       - run: make install
       - run: make check
-      # A fixed order lets you reproduce a failure with the same command.
-      - run: make test ORDER=1
+      - run: make test

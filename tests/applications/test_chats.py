@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 from tests.applications.conversations import PROSE, Conversation
+from tests.support.repetitions import chosen_in_ci
 
 from amends.testing import AgentKilled, Sandbox
 
@@ -35,7 +36,7 @@ def play_without_amends(seed, build_app, trips):
     return chat, repeats
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", chosen_in_ci(SEEDS, SEEDS[: len(FAULTS)]))
 def test_an_answered_chat_has_the_same_data_and_answers_as_without_amends(seed, build_app, trips):
     plain, repeats = play_without_amends(seed, build_app, trips)
     with Sandbox() as sandbox:
@@ -57,7 +58,7 @@ def test_an_answered_chat_has_the_same_data_and_answers_as_without_amends(seed, 
     assert "undone" not in told, str(chat)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", chosen_in_ci(SEEDS, SEEDS[: len(FAULTS)]))
 def test_after_an_error_or_a_kill_the_unanswered_work_is_undone_or_an_incident_names_it(seed, build_app, trips):
     chance = random.Random(f"fault {seed}")
     fault = FAULTS[seed % len(FAULTS)]

@@ -8,12 +8,13 @@ import subprocess
 import pytest
 from tests.compatibility.surface import released_surfaces
 from tests.support import typescript
+from tests.support.repetitions import last_in_ci
 from tests.upgrades.history import release
 
 RELEASES = [version for version, surface in released_surfaces().items() if "gateway_api" in surface]
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=last_in_ci(RELEASES))
 def released(request, tmp_path, tmp_path_factory):
     """A copy of a release's package, with this version's development tools, and this version's source in `current`."""
     checkout = release(request.param, tmp_path_factory.mktemp("releases"))

@@ -18,7 +18,13 @@ if TYPE_CHECKING:
 REAL_ENGINES = ["transactions", "faust"]
 
 
-@pytest.fixture(params=["memory", *(pytest.param(name, marks=pytest.mark.kafka) for name in REAL_ENGINES)])
+@pytest.fixture(
+    params=[
+        "memory",
+        pytest.param("transactions", marks=pytest.mark.kafka),
+        pytest.param("faust", marks=[pytest.mark.kafka, pytest.mark.exhaustive]),
+    ]
+)
 def world(request: pytest.FixtureRequest, topic_prefix: str, tmp_path: Path) -> Iterator[World]:
     made: World
     if request.param == "memory":
@@ -40,6 +46,12 @@ only_in_memory_in_ci = pytest.mark.parametrize(
 """For a fault that another test also injects into the real engines."""
 
 
+with_faust_in_ci = pytest.mark.parametrize(
+    "world", ["memory", *(pytest.param(name, marks=pytest.mark.kafka) for name in REAL_ENGINES)], indirect=True
+)
+
+
+@with_faust_in_ci
 def test_events_are_applied_once_and_in_order_also_across_a_clean_stop(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a")
@@ -100,6 +112,7 @@ def test_two_processes_share_the_partitions_and_a_killed_one_is_taken_over(world
 
 
 @pytest.mark.failure_case("C40")
+@with_faust_in_ci
 def test_a_frozen_process_that_wakes_after_a_failover_is_fenced(world: World) -> None:
     ledger = ExpectedState(world)
     world.start("a", fault="freeze", at=BEFORE_CHECKPOINT)

@@ -20,6 +20,7 @@ from xml.etree import ElementTree
 
 from tests.frameworks.driver import CORE_DRIVERS, GATEWAY
 from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
+from tests.support.seeds import TEST_SEED
 from tests.support.shared_broker import NEVER_RESTARTED
 
 from amends.local.servers.kafka import start_kafka
@@ -130,10 +131,12 @@ def run_suite(name, python, servers, pytest_arguments, *, is_alone):
     """
     started = time.monotonic()
     strict = ["-W", "error"] if name in CORE_DRIVERS else []  # the other frameworks warn of their own code
+    order = [] if name in FRAMEWORKS else [f"--randomly-seed={TEST_SEED}"]  # only the development environment shuffles
+    options = [*SUITE, *strict, *order]
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory) / "report.xml"
         finished = subprocess.run(
-            [python, "-m", "pytest", *SUITE, *strict, f"--junitxml={report}", *files_of(name), *pytest_arguments],
+            [python, "-m", "pytest", *options, f"--junitxml={report}", *files_of(name), *pytest_arguments],
             cwd=CHECKOUT,
             env={**os.environ, **TELEMETRY_OFF, **servers, "FRAMEWORKS": name},
             stdout=None if is_alone else subprocess.PIPE,

@@ -11,6 +11,7 @@ import time
 from contextlib import contextmanager
 
 import pytest
+from tests.services.npm_packages import PINNED
 from tests.support import typescript
 from tests.support.kafka_helpers import DEADLINE_S, ROOT, eventually
 
@@ -55,7 +56,9 @@ def running(folder, *command, log, **variables):
 def project(tmp_path_factory):
     """A copy of the example outside the checkout, with the tarball installed."""
     folder = shutil.copytree(EXAMPLE, tmp_path_factory.mktemp("first-steps") / "project")
-    typescript.npm("install", "--prefer-offline", "--ignore-scripts", typescript.pack(folder.parent), cwd=folder)
+    typescript.npm(
+        "install", PINNED, "--prefer-offline", "--ignore-scripts", typescript.pack(folder.parent), cwd=folder
+    )
     return folder
 
 

@@ -16,6 +16,9 @@ from tests.architecture.source_roots import ROOT
 from tests.frameworks.environments import FRAMEWORKS
 from tests.support.kafka_helpers import eventually
 
+# Any new release of a dependency can fail these tests. In CI, test_distribution.py installs the wheel with the pins.
+pytestmark = pytest.mark.exhaustive
+
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 EXTRAS = PROJECT["optional-dependencies"]
 ADAPTERS = ["celery", "dbos", "restate", "temporal"]
@@ -110,14 +113,12 @@ def test_every_module_can_be_imported(installed, tmp_path):
     run(installed / "python", "-c", IMPORT_EVERYTHING, *adapters, needs_langchain, *drivers, folder=tmp_path)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("lowest", [False, True], ids=["newest", "lowest"])
 def test_the_mcp_extra_can_be_imported(wheel, lowest, tmp_path):
     programs = install(tmp_path, wheel, ["mcp"], at_lower_bounds(EXTRAS["mcp"]) if lowest else [])
     run(programs / "python", "-c", "import amends.compensators.execution.mcp_transport", folder=tmp_path)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("lowest", [False, True], ids=["newest", "lowest"])
 @pytest.mark.parametrize("name", ADAPTERS)
 def test_an_adapter_can_be_imported_with_its_extra_alone(wheel, name, lowest, tmp_path):
@@ -125,8 +126,7 @@ def test_an_adapter_can_be_imported_with_its_extra_alone(wheel, name, lowest, tm
     run(programs / "python", "-c", f"import amends.integrations.{name}", folder=tmp_path)
 
 
-@pytest.mark.parametrize("installed", [pytest.param("newest", marks=pytest.mark.exhaustive), "lowest"], indirect=True)
-@pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("engine", ["transactions", "faust"])
 def test_a_failed_workflow_is_undone(installed, engine, kafka, redis_url, topic_prefix, tmp_path):
     variables = {
         "AMENDS_KAFKA__BOOTSTRAP_SERVERS": kafka.bootstrap_servers,
@@ -161,7 +161,6 @@ def test_a_failed_workflow_is_undone(installed, engine, kafka, redis_url, topic_
             service.wait(90)
 
 
-@pytest.mark.exhaustive
 def test_the_demo_runs(installed, kafka, redis_url, tmp_path):
     """It exits with 1 if its payment, warehouse or shipping service is left with an effect."""
     run(installed / "amends", "demo", "--kafka", kafka.bootstrap_servers, "--redis", redis_url, folder=tmp_path)

@@ -17,6 +17,7 @@ import psutil
 import pytest
 from tests.contract.engine_kafka import KafkaWorld, until
 from tests.contract.expected_state import ExpectedState
+from tests.support.repetitions import repeated
 
 from amends.kafka.admin.groups import describe_group
 from amends.kafka.admin.topics import create_topics
@@ -173,6 +174,7 @@ def test_fausts_own_commands_answer_without_a_broker(command: str, told: str) ->
     assert told in done.stdout
 
 
+@pytest.mark.exhaustive
 def test_a_worker_whose_broker_is_gone_ends_on_sigterm_within_seconds_and_says_so(
     own_kafka: KafkaServer, topic_prefix: str, tmp_path: Path
 ) -> None:
@@ -207,7 +209,7 @@ def test_a_missing_changelog_is_an_error_that_says_how_to_create_it(kafka: Kafka
         check_start(settings, refold=False, engine=FAUST)
 
 
-@pytest.mark.parametrize("command", [AMENDS, WORKER], ids=["amends processor", "faust worker"])
+@pytest.mark.parametrize("command", [AMENDS, repeated(WORKER)], ids=["amends processor", "faust worker"])
 def test_an_option_that_it_cannot_express_is_refused(command: list[str], settings: KafkaSettings) -> None:
     given = {**environment(settings), "AMENDS_KAFKA__SOCKET_TIMEOUT_MS": "9000"}
     done = subprocess.run(command, env=given, capture_output=True, text=True, timeout=60, check=False)
@@ -216,7 +218,7 @@ def test_an_option_that_it_cannot_express_is_refused(command: list[str], setting
     assert "Traceback" not in done.stderr
 
 
-@pytest.mark.parametrize(("first", "second"), [(FAUST, TRANSACTIONS), (TRANSACTIONS, FAUST)])
+@pytest.mark.parametrize(("first", "second"), [(FAUST, TRANSACTIONS), repeated(TRANSACTIONS, FAUST)])
 def test_a_second_engine_on_one_application_id_is_rejected_at_its_start_or_else_by_the_broker(
     world: KafkaWorld, first: str, second: str
 ) -> None:
@@ -355,7 +357,7 @@ def test_a_changelog_that_another_program_wrote_to_is_refused_with_what_to_do(se
     assert "--refold" in words
 
 
-@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+@pytest.mark.parametrize("engine", [TRANSACTIONS, repeated(FAUST)])
 def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(
     world: KafkaWorld, engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -376,7 +378,7 @@ def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(
     assert world.state() == ledger.expected
 
 
-@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+@pytest.mark.parametrize("engine", [TRANSACTIONS, repeated(FAUST)])
 def test_a_health_port_that_is_in_use_is_rejected_with_a_message(settings: KafkaSettings, engine: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         code, words = refused(settings, [*AMENDS, "--health-port", str(taken.getsockname()[1])], engine)

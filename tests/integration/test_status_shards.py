@@ -13,6 +13,7 @@ import pytest
 from confluent_kafka.admin import NewPartitions
 from tests.integration.processor_helpers import environment, processor_thread, read
 from tests.support.kafka_helpers import eventually, settings_of
+from tests.support.repetitions import repeated
 from tests.upgrades.history import release
 from tests.upgrades.previous import path_of
 
@@ -110,7 +111,7 @@ def phase_of(wf):
 
 
 @pytest.mark.usefixtures("only_shards")
-@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+@pytest.mark.parametrize("engine", [TRANSACTIONS, repeated(FAUST)])
 def test_agents_get_status_through_their_own_shards_and_lookups_are_current(
     settings, processor, agent, engine, monkeypatch
 ):
@@ -230,6 +231,7 @@ def test_an_agent_works_after_the_topic_is_deleted(settings, stack, agent, monke
     succeed("w", runtime)
 
 
+@pytest.mark.exhaustive
 def test_agents_work_beside_a_processor_of_the_last_release(settings, processor, agent, caplog, tmp_path):
     create_topics(settings.model_copy(update={"records_of": "0.3.0"}))  # earlier releases refuse a tuned changelog
     processor(release("0.2.0", tmp_path))
@@ -245,6 +247,7 @@ def test_agents_work_beside_a_processor_of_the_last_release(settings, processor,
 
 
 @pytest.mark.usefixtures("only_shards")
+@pytest.mark.exhaustive
 def test_an_agent_of_the_last_release_finishes_a_routed_workflow(settings, processor, agent, tmp_path):
     create_topics(settings)
     processor(AMENDS_KAFKA__RECORDS_OF="0.3.0")

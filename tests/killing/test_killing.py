@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import random
 from itertools import count, islice
 from pathlib import Path
 
@@ -11,6 +9,7 @@ import pytest
 from tests.killing.__main__ import play_all
 from tests.killing.kill_plans import Act, Plan, plan_of
 from tests.killing.runner import kill_runner
+from tests.support.seeds import TEST_SEED
 
 from amends.local.servers.kafka import KafkaServer
 from amends.local.servers.provision import Servers
@@ -29,9 +28,7 @@ def hits_processor(plan: Plan) -> bool:
 def test_no_effect_is_left_or_repeated_when_faust_processors_are_killed_or_frozen_during_calls(
     kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:
-    seed = int(os.environ.get("KILLING_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
-    print(f"seed {seed}: KILLING_SEED={seed} plays these runs again")
-    plans = list(islice(filter(hits_processor, map(plan_of, count(seed))), RUNS))
+    plans = list(islice(filter(hits_processor, map(plan_of, count(TEST_SEED))), RUNS))
     with kill_runner(Servers(kafka, own_redis), tmp_path, FAUST) as played:
         failed = play_all(played, plans, RUNS, tmp_path)
         assert [f"{run.order}, {run.plan}: {problem}" for run in failed for problem in run.problems] == []

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.mcp_proxy.deployment import Deployment
+from tests.services.npm_packages import PINNED
 from tests.support.kafka_helpers import eventually, settings_of
 
 from amends.kafka.admin.topics import check_topics, create_topics
@@ -27,7 +28,7 @@ def official_servers():
         folder.mkdir(parents=True, exist_ok=True)
         packages = [f"@modelcontextprotocol/server-{name}@{VERSION}" for name in ("filesystem", "memory")]
         options = ["--prefix", str(folder), "--no-audit", "--no-fund", "--ignore-scripts", "--no-update-notifier"]
-        subprocess.run(["npm", "install", *options, *packages], check=True)
+        subprocess.run(["npm", "install", PINNED, *options, *packages], check=True)
         (folder / "installed").touch()
     return folder / "node_modules" / "@modelcontextprotocol"
 

@@ -47,6 +47,7 @@ def test_a_processor_whose_password_is_changed_says_so_and_goes_on_once_it_is_ri
     assert secret_of("processor") not in caplog.text
 
 
+@pytest.mark.exhaustive
 def test_undos_continue_on_the_faust_engine_when_reauthentication_closes_its_connections(
     secured: SecuredBroker, topic_prefix: str, tmp_path: Path
 ) -> None:

@@ -12,6 +12,7 @@ from tests.security.acls import grant_all
 from tests.security.components import await_undone, compensator, fail_a_workflow, faust_worker, processor, variables_of
 from tests.security.secured_broker import SecuredBroker, secret_of
 from tests.support.kafka_helpers import eventually
+from tests.support.repetitions import chosen_in_ci
 
 from amends.console.cli.app import run
 from amends.kafka.admin.topics import create_topics
@@ -23,7 +24,7 @@ pytestmark = [pytest.mark.kafka]
 WAYS = ["tls", "mtls", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"]
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", chosen_in_ci(WAYS, ["mtls", "PLAIN", "SCRAM-SHA-512", "OAUTHBEARER"]))
 def test_a_workflow_that_fails_is_undone_through_listeners_that_are_secured(
     secured: SecuredBroker, way: str, topic_prefix: str, amends: Callable[..., str]
 ) -> None:

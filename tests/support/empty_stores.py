@@ -14,7 +14,8 @@ from amends.console.store import Store
 from amends.schemas.topics import Topics
 
 POSTGRES = pytest.param("postgres", marks=pytest.mark.slow)
-DATABASES = ["sqlite", POSTGRES]
+DATABASES = ["sqlite", pytest.param("postgres", marks=[pytest.mark.slow, pytest.mark.exhaustive])]
+"""For a case that PostgreSQL only repeats, which CI runs on SQLite alone. Use `POSTGRES` where the two differ."""
 
 _RELATIONS = """
     SELECT relkind = 'r', nspname || '.' || relname, relnatts, relchecks, relhastriggers

@@ -1,4 +1,7 @@
-"""A pytest plugin that divides the tests between `make test` and `make test-slow`, so that each runs in exactly one."""
+"""A pytest plugin that divides the tests between `make test` and `make test-slow`, so that each runs in exactly one.
+
+It also fixes their order and seeds.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from tests.support.seeds import TEST_SEED
 
 TESTS = Path(__file__).parents[1]
 EVERYDAY = {
@@ -20,6 +24,7 @@ EVERYDAY = {
 """What `make test` runs, except for the tests marked `slow`. It needs nothing but Python."""
 SEPARATE = (TESTS / "frameworks", TESTS / "engines")
 """What `make test-frameworks` runs, each with its own environment or server."""
+SIGNS_OF_SLOW_TESTS = ("mark.slow", "tiered(", "empty_stores")
 
 
 @cache
@@ -27,8 +32,26 @@ def describe_everyday(path: Path) -> str | None:
     return next((title for place, title in EVERYDAY.items() if path.is_relative_to(place)), None)
 
 
+@cache
+def has_only_everyday_tests(path: Path) -> bool:
+    """Judge a file by its text and that of its fixtures, so that the slow suite's workers need not import it."""
+    if not (describe_everyday(path) and path.match("test_*.py")):
+        return False
+    text = "".join(each.read_text("utf-8") for each in (path, path.with_name("conftest.py")) if each.exists())
+    return not any(sign in text for sign in SIGNS_OF_SLOW_TESTS)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=["everyday", "slow"], help="run what `make test` or `make test-slow` runs")
+
+
+@pytest.hookimpl(tryfirst=True)  # before those plugins read their options
+def pytest_configure(config: pytest.Config) -> None:
+    """Seed pytest-randomly, which shuffles the tests and seeds `random`, and Hypothesis."""
+    if config.getoption("randomly_seed", None) == "default":
+        config.option.randomly_seed = TEST_SEED
+    if config.getoption("hypothesis_seed", None) is None:
+        config.option.hypothesis_seed = str(TEST_SEED)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -36,7 +59,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if config.option.suite == "everyday":
         leads_there = any(place.is_relative_to(collection_path) for place in EVERYDAY)
         return None if leads_there or describe_everyday(collection_path) else True
-    return True if config.option.suite == "slow" and collection_path in SEPARATE else None
+    if config.option.suite == "slow":
+        return True if collection_path in SEPARATE or has_only_everyday_tests(collection_path) else None
+    return None
 
 
 @pytest.hookimpl(trylast=True)  # after the shuffle
@@ -44,6 +69,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     def suite_of(item: pytest.Item) -> str:
         return "everyday" if describe_everyday(item.path) and not item.get_closest_marker("slow") else "slow"
 
+    missed = [item.nodeid for item in items if suite_of(item) == "slow" and has_only_everyday_tests(item.path)]
+    if missed:
+        raise pytest.UsageError(f"`make test-slow` would miss {missed[0]}. Extend SIGNS_OF_SLOW_TESTS in {__file__}.")
     if config.option.suite:
         items[:] = [item for item in items if suite_of(item) == config.option.suite]
         # Files without servers are short, so all workers stay busy until the end if those come last.
@@ -59,6 +87,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if terminalreporter.stats.keys() & {"failed", "error"}:
+        terminalreporter.write_line(f"TEST_SEED={TEST_SEED} repeats this order and these seeds.")
     if config.option.suite == "everyday":
         paths = Counter(report.fspath for report in terminalreporter.stats.get("passed", []))
         terminalreporter.write_sep("-", "passed")

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from tests.upgrades.history import release
 from tests.upgrades.previous import path_of
 
@@ -22,6 +23,7 @@ print([output.topic for output in partition.outputs(1)])
 """
 
 
+@pytest.mark.exhaustive
 def test_the_previous_release_opens_no_incident_for_a_lookup(tmp_path):
     value = encode(Lookup("w", 0, "name").as_event(1))
     ended = subprocess.run(

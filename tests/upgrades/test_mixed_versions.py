@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from tests.support.repetitions import last_in_ci
 from tests.upgrades.history import release, turns_of
 from tests.upgrades.turns import IMAGE, new_world, take_turn
 
@@ -22,7 +23,7 @@ def old(tmp_path_factory):
         yield turn
 
 
-@pytest.fixture(scope="module", params=["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+@pytest.fixture(scope="module", params=last_in_ci(["0.3.0", "0.4.0", "0.5.0", "0.6.0"]))
 def version(request):
     return request.param
 

@@ -7,6 +7,7 @@ import pytest
 from tests.postgres.databases import Database, column
 from tests.postgres.replication import catch_up, logical_server, new_pair, subscribe
 from tests.support.console_databases import new_postgres_database
+from tests.support.repetitions import last_in_ci
 from tests.upgrades.history import release, turns_of
 from tests.upgrades.previous import path_of
 from tests.upgrades.turns import new_world, take_turn
@@ -32,7 +33,7 @@ TRANSACTIONS = [
 ]
 
 
-@pytest.fixture(scope="module", params=["0.4.0", "0.5.0", "0.6.0"])
+@pytest.fixture(scope="module", params=last_in_ci(["0.4.0", "0.5.0", "0.6.0"]))
 def checkout(request, tmp_path_factory):
     return release(request.param, tmp_path_factory.mktemp("releases"))
 

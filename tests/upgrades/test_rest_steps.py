@@ -1,6 +1,7 @@
 """Calls on a declared resource that the real code of a release recorded can still be undone."""
 
 import pytest
+from tests.support.repetitions import last_in_ci
 from tests.support.rest_service import TOKEN, Crm
 from tests.upgrades.history import release, turns_of
 from tests.upgrades.turns import new_world, take_turn
@@ -13,7 +14,7 @@ REQUESTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=["0.5.0", "0.6.0"])
+@pytest.fixture(scope="module", params=last_in_ci(["0.5.0", "0.6.0"]))
 def turn(request, tmp_path_factory):
     with turns_of(release(request.param, tmp_path_factory.mktemp("releases"))) as turn:
         yield turn

@@ -6,11 +6,12 @@ compensators in one direction, and old processors with new compensators in the o
 
 from __future__ import annotations
 
-import os
 import random
 from pathlib import Path
 
 import pytest
+from tests.support.repetitions import last_in_ci
+from tests.support.seeds import TEST_SEED
 from tests.upgrades.__main__ import ORDERS, play
 from tests.upgrades.history import release
 from tests.upgrades.rolling import REFOLD, rolling
@@ -26,17 +27,12 @@ ROLLBACK_ARGUMENTS = {"0.1.0": (REFOLD,), "0.2.0": (), "0.3.0": (), "0.4.0": (),
 
 @pytest.mark.kafka
 @pytest.mark.redis
-@pytest.mark.parametrize(
-    "version",
-    [*(pytest.param(each, marks=pytest.mark.exhaustive) for each in released_versions()[:-1]), released_versions()[-1]],
-)
+@pytest.mark.parametrize("version", last_in_ci(released_versions()))
 def test_no_promise_is_broken_while_a_release_is_rolled_out_over_another_and_back(
     version: str, kafka: KafkaServer, own_redis: RedisServer, tmp_path: Path
 ) -> None:
     previous = release(version, tmp_path)
-    seed = int(os.environ.get("UPGRADE_SEED", "0")) or random.SystemRandom().randrange(1, 1_000_000)
-    first = random.Random(seed).choice(sorted(ORDERS))
-    print(f"seed {seed}, {first} first: UPGRADE_SEED={seed} plays these orders again")
+    first = random.Random(TEST_SEED).choice(sorted(ORDERS))
     with rolling(
         Servers(kafka, own_redis),
         previous,
@@ -44,7 +40,7 @@ def test_no_promise_is_broken_while_a_release_is_rolled_out_over_another_and_bac
         new_settings={"AMENDS_KAFKA__RECORDS_OF": version},
         old_arguments=ROLLBACK_ARGUMENTS[version],
     ) as played:
-        runs = play(played, ORDERS[first], seed, at_once=3, between_s=1.0)
+        runs = play(played, ORDERS[first], TEST_SEED, at_once=3, between_s=1.0)
         orphans = played.orphan_effects()
     told = [f"{run.order}, {run.plan}: {problem}" for run in runs for problem in run.problems]
     assert told == []

@@ -13,6 +13,7 @@ import httpx
 import pytest
 from tests.services.rest.races import SEEDS
 from tests.services.rest.servers import FaultyProxy, Gitea, JsonServer, running
+from tests.support.repetitions import fewer_in_ci
 
 from amends.integrations import intercept, resource
 from amends.testing import Sandbox, check_resource
@@ -162,10 +163,11 @@ class Story:
 
 @pytest.mark.parametrize("disturbed", [False, True], ids=["alone", "with a colleague and faults"])
 @pytest.mark.parametrize("name", KINDS)
-def test_nobodys_work_is_lost_and_nothing_remains_unreported(request, name, disturbed):
+@pytest.mark.parametrize("seeds", fewer_in_ci(SEEDS, 6))
+def test_nobodys_work_is_lost_and_nothing_remains_unreported(request, name, disturbed, seeds):
     kind, unaided = KINDS[name], 0
     server = request.getfixturevalue(kind.server)
-    for seed in SEEDS if disturbed else SEEDS[:6]:
+    for seed in seeds if disturbed else seeds[:6]:
         story = Story(
             kind, server, seed, has_colleague=disturbed and seed % 4 > 0, has_faults=disturbed and seed % 2 == 0
         )

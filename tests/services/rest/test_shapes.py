@@ -4,6 +4,7 @@ import pytest
 from tests.services.rest.races import SEEDS, Race, connect, protect
 from tests.services.rest.servers import Kinto, running
 from tests.services.rest.shapes import JSON, JSON_PATCH, MERGE_PATCH, KintoContacts, Shape, serve_contacts
+from tests.support.repetitions import fewer_in_ci
 
 from amends.integrations.catalog.leaves import is_same, value_at
 from amends.integrations.catalog.rest import attribution, client
@@ -44,14 +45,16 @@ def play_on_kinto(kinto, update, seeds):
 @pytest.mark.parametrize("stale_reads", [0, 1], ids=["fresh", "lagging"])
 @pytest.mark.parametrize("answer", ["object", "receipt", "204"])
 @pytest.mark.parametrize("update", UPDATES)
-def test_a_rollback_leaves_only_the_colleagues_edits(update, answer, stale_reads):
+@pytest.mark.parametrize("seeds", fewer_in_ci(SEEDS, 4))
+def test_a_rollback_leaves_only_the_colleagues_edits(update, answer, stale_reads, seeds):
     shape = Shape(*UPDATES[update], answer, stale_reads, TENANTS)
-    assert not list(play_locally(shape, SEEDS))
+    assert not list(play_locally(shape, seeds))
 
 
 @pytest.mark.parametrize("update", KINTO_UPDATES)
-def test_a_rollback_on_kinto_leaves_only_the_colleagues_edits(kinto, update):
-    assert not list(play_on_kinto(kinto, update, SEEDS[: len(SEEDS) // 2 + 1]))  # its stories are slower
+@pytest.mark.parametrize("seeds", fewer_in_ci(SEEDS[: len(SEEDS) // 2 + 1], 4))  # its stories are slower
+def test_a_rollback_on_kinto_leaves_only_the_colleagues_edits(kinto, update, seeds):
+    assert not list(play_on_kinto(kinto, update, seeds))
 
 
 def test_the_races_show_an_undo_of_the_difference_of_two_reads(monkeypatch):
