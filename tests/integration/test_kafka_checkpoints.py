@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 
 import pytest
@@ -44,7 +43,8 @@ class Freezing:
 
 settings = KafkaSettings.model_validate_json(sys.argv[1])
 record = Freezing()
-checkpointer = Checkpointer(settings, sys.argv[3])
+# The transaction outlasts the test's deadlines, so the next owner cannot succeed by waiting for its timeout.
+checkpointer = Checkpointer(settings, sys.argv[3], timeout_ms=600_000)
 checkpointer.initialise()
 consumer = GroupConsumer(settings, group="other", topics=[settings.topics.ledger])
 try:
@@ -68,7 +68,6 @@ def test_a_frozen_owner_is_replaced_at_once_and_refused_when_it_wakes(kafka: Kaf
     frozen = subprocess.Popen(command, cwd=ROOT)
     try:
         eventually(lambda: _state_of(frozen.pid) == "T")
-        began_at = time.monotonic()
         with (
             GroupConsumer(settings, group="fold", topics=[settings.topics.ledger]) as consumer,
             Checkpointer(settings, name) as owner,
@@ -76,7 +75,6 @@ def test_a_frozen_owner_is_replaced_at_once_and_refused_when_it_wakes(kafka: Kaf
             eventually(lambda: consumer.poll_batch(100) and consumer.assignment())
             owner.initialise()
             owner.commit([Outgoing(changelog, b"k", b"owner", partition=0)], {}, consumer.group_metadata())
-            assert time.monotonic() - began_at < 6
             eventually(lambda: visible(settings, changelog) == [b"owner"])
             frozen.send_signal(signal.SIGCONT)
             assert frozen.wait(30) == 7

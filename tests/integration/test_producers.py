@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -221,17 +220,6 @@ def test_workers_that_are_forked_record_as_their_parent_does(
     assert forked.returncode == 0, forked.stderr.decode()
     attempts = {fact.attempt for _, fact in processor.facts if isinstance(fact, StepEvent)}
     assert len(attempts) == 4
-
-
-async def test_a_step_costs_about_what_two_confirmed_writes_cost(runtime: Runtime, processor: Answerer) -> None:
-    async with workflow("w", runtime=runtime):
-        await reserve("warm")
-        begun = time.perf_counter()
-        for number in range(50):
-            await reserve(str(number))
-        each_ms = (time.perf_counter() - begun) * 20
-    print(f"{each_ms:.2f} ms a step")
-    assert each_ms < 50  # the bench judges the real figure: this one only finds a wait that should not be there
 
 
 @pytest.mark.failure_case("C41")

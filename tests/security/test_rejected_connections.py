@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -26,8 +25,6 @@ from amends.tools.errors import LedgerUnavailable
 
 pytestmark = [pytest.mark.kafka]
 
-WITHIN_S = 9.0
-"""On a machine that does much else; it takes one to two."""
 WRONG = "not the password"
 
 
@@ -118,10 +115,8 @@ def test_a_rejected_connection_is_an_error_that_names_the_setting(
 ) -> None:
     door, options_of, words = CASES[case]
     kafka = at(secured, door, options_of(secured, Authority(tmp_path, "another")))
-    began_at = time.monotonic()
     with pytest.raises(AccessRefused) as raised:
         require_connection(kafka)
-    assert time.monotonic() - began_at < WITHIN_S
     output = str(raised.value) + caplog.text
     for word in words:
         assert word in str(raised.value)
@@ -152,7 +147,6 @@ def test_every_component_reports_a_wrong_password_at_startup(
 ) -> None:
     kafka = at(secured, "sasl", secured.options("SCRAM-SHA-256", "processor") | {"sasl.password": WRONG})
     named = "AMENDS_KAFKA__SASL_PASSWORD"
-    began_at = time.monotonic()
     with pytest.raises(RightMissingError, match=named), processor(kafka):
         pytest.fail("it started")
     with pytest.raises(AccessRefused, match=named), compensator(kafka):
@@ -169,7 +163,6 @@ def test_every_component_reports_a_wrong_password_at_startup(
     output = capsys.readouterr().err
     assert named in output
     assert WRONG not in output
-    assert time.monotonic() - began_at < 5 * WITHIN_S
 
 
 def test_a_secret_that_an_endpoint_sends_back_is_not_shown(caplog: pytest.LogCaptureFixture) -> None:

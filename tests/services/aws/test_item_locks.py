@@ -3,7 +3,6 @@
 import asyncio
 import multiprocessing
 import threading
-import time
 
 import pytest
 
@@ -13,18 +12,18 @@ from amends.testing import Sandbox
 UPDATE = "aws.dynamodb.update_item", {"TableName": "stock", "Key": {"id": {"S": "a"}}}
 
 
-def test_a_blocking_client_does_not_wait_for_a_task_of_its_own_event_loop():
+def test_a_blocking_client_does_not_wait_for_a_task_of_its_own_event_loop(monkeypatch):
+    monkeypatch.setattr(item_locks._released, "wait", lambda timeout: pytest.fail("the blocking client waited"))
+
     async def update_with_both_clients():
         with Sandbox() as sandbox:
             async with sandbox.failing_workflow(), item_locks.locking_items_async(*UPDATE):
-                started = time.monotonic()
                 with item_locks.locking_items(*UPDATE):
-                    waited_s = time.monotonic() - started
+                    pass
                 is_still_held = bool(item_locks._held)
-        return waited_s, is_still_held
+        return is_still_held
 
-    waited_s, is_still_held = asyncio.run(update_with_both_clients())
-    assert waited_s < item_locks._WAIT_MAX_S / 2
+    is_still_held = asyncio.run(update_with_both_clients())
     assert (is_still_held, bool(item_locks._held)) == (True, False)
 
 
