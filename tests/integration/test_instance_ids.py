@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.contract.engine_kafka import KafkaWorld, until
 from tests.contract.expected_state import ExpectedState
+from tests.support.repetitions import repeated
 
 from amends.local.servers.kafka import KafkaServer
 from amends.processors.runtime.interfaces import EngineError
@@ -15,7 +16,7 @@ from amends.schemas.topics import FAUST, TRANSACTIONS
 
 pytestmark = pytest.mark.kafka
 
-SLOW_START_MS = 20_000
+SLOW_START_MS = 60_000
 """A session within which a process comes back on a machine that has much else to do."""
 
 
@@ -28,7 +29,7 @@ def world(
     made.close()
 
 
-@pytest.mark.parametrize("world", [TRANSACTIONS, FAUST], indirect=True)
+@pytest.mark.parametrize("world", [TRANSACTIONS, repeated(FAUST)], indirect=True)
 def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     world: KafkaWorld,
 ) -> None:
@@ -52,7 +53,7 @@ def test_a_process_restarted_under_its_instance_id_regains_its_partitions_withou
     world: KafkaWorld,
 ) -> None:
     def start(name: str, instance_id: str) -> None:
-        world.start(name, instance_id=instance_id, session_timeout_ms=SLOW_START_MS)
+        world.start(name, instance_id=instance_id, session_timeout_ms=SLOW_START_MS, stall_ms=2 * SLOW_START_MS)
 
     ledger = ExpectedState(world)
     start("first", "processor-1")

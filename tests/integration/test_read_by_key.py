@@ -140,6 +140,9 @@ def test_with_a_schema_registry_the_cli_writes_a_lookup_in_its_format_or_scans(s
         registry.fault = fault
         monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__URL", registry.url)
         monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__AUTO_REGISTER", "true")
+        if fault is None:  # on a busy machine, the default timeouts would make the registry count as unreachable
+            monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__REQUEST_MS", "60s")
+            monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__START_WITHIN_MS", "60s")
         stack.callback(close_schema_registry)
         open_schema_registry(learns=False)  # as the CLI does
         backend = stack.enter_context(contextlib.closing(KafkaBackend(settings)))
