@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from amends.producers import current_run_id
 from bench.fleet.delivery import DELIVERY
 from bench.fleet.scenario import Action, Mishap
 from bench.fleet.world import World
@@ -17,8 +18,11 @@ MAILS = "http://mail.test/mails"
 
 
 def make_key(job: str, action: Action) -> str:
-    """Return the application's own idempotency key for an effect that a rollback can undo."""
-    return f"{job}-{action}"
+    """Return the application's own idempotency key for an effect that a rollback can undo.
+
+    Without amends, the run's id is a constant, so all deliveries of the job share the key.
+    """
+    return f"{job}-{action}-{current_run_id()}"
 
 
 def send(method: str, url: str, key: str = "", **body: object) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 import httpx
@@ -11,7 +12,7 @@ import httpx
 from amends.integrations import answering
 from amends.integrations.tool_loop import Task, protect
 from amends.producers import workflow
-from amends.tools import AmendsError
+from amends.tools import AlreadyEnded, AmendsError
 from bench.fleet.application import Tools
 from bench.fleet.delivery import Delivery, RunError
 from bench.fleet.scenario import Action, Job, Mishap
@@ -49,7 +50,7 @@ class ProtectedWorker(Worker):
                 _perform(delivery, partial(self._call_as_model, task))
                 task.finish("It is done.")
         else:
-            with workflow(job.id):
+            with suppress(AlreadyEnded), workflow(job.id, on_existing="retry"):
                 super().run(delivery)
 
     def _call_as_model(self, task: Task, job: Job, action: Action) -> bool:

@@ -17,7 +17,6 @@ from amends.tools import (
     Undone,
     compensable,
     contract,
-    irreversible,
 )
 from bench.fleet import application
 from bench.fleet.application import BOOKINGS, CHARGES, MAILS, send
@@ -72,9 +71,14 @@ def check_cancellation(job: str, id: str) -> Undone | StillThere:
     return _check_cancelled(f"{BOOKINGS}/{job}/{id}")
 
 
-@irreversible("mail.send", key_ttl="24h", refused_by=(HttpRefusal,), destroys_data=False)
+@compensable("mail.send", key_ttl="24h", refused_by=(HttpRefusal,))
 def send_mail(job: str, *, key: str = KEY) -> Any:
     return application.send_mail(job, reference=key)
+
+
+@send_mail.undo(idempotency="natural", residue="the customer has the mail")
+def keep_mail() -> None:
+    """Leave the mail. Its key is the job's, so a retry sends no second one."""
 
 
 @send_mail.probe
