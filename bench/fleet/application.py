@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from amends.producers import current_run_id
+from amends.tools import OutsideWorkflow
 from bench.fleet.delivery import DELIVERY
 from bench.fleet.scenario import Action, Mishap
 from bench.fleet.world import World
@@ -18,11 +19,11 @@ MAILS = "http://mail.test/mails"
 
 
 def make_key(job: str, action: Action) -> str:
-    """Return the application's own idempotency key for an effect that a rollback can undo.
-
-    Without amends, the run's id is a constant, so all deliveries of the job share the key.
-    """
-    return f"{job}-{action}-{current_run_id()}"
+    """Return the application's own idempotency key for an effect that a rollback can undo."""
+    try:
+        return f"{job}-{action}-{current_run_id()}"
+    except OutsideWorkflow:  # without amends, all deliveries of a job share the key
+        return f"{job}-{action}"
 
 
 def send(method: str, url: str, key: str = "", **body: object) -> Any:

@@ -47,7 +47,7 @@ def test_the_error_names_the_block_until_it_is_lifted(shop, on_existing):
         shop.run("w", on_existing=on_existing)
     assert shop.pipeline.partition.workflow("w").header.phase == "COMPENSATED"
     shop.decide(Action.UNBLOCK, "bot")
-    with pytest.raises(WorkflowTurned, match="under a new id"):
+    with pytest.raises(WorkflowTurned, match="on_existing='retry'"):
         shop.run("w", on_existing=on_existing)
     shop.run("next")
     assert shop.sent == ["next"]

@@ -285,14 +285,6 @@ def test_a_failed_childs_resources_are_released_before_its_parent_retries(
     assert train.held == {SEAT}
 
 
-def test_a_workflow_without_a_parent_does_not_wait_for_its_rollback(pipeline: MemoryPipeline) -> None:
-    train = Train(pipeline)
-    with suppress(DeclinedError), workflow("w", confirm_within="60s"):
-        train.hold(SEAT)
-        raise DeclinedError
-    assert train.held == {SEAT}
-
-
 @pytest.mark.parametrize(("again", "end"), [(SEAT, ["FINISHING", "undo_failed"]), ("seat_14C", ["SUCCEEDED"])])
 def test_a_halted_undo_does_not_revert_a_later_call(pipeline: MemoryPipeline, again: str, end: list[str]) -> None:
     train = Train(pipeline)

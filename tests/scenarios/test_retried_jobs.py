@@ -18,6 +18,7 @@ from amends.tools import (
     AlreadyEnded,
     AlreadyRunning,
     LedgerUnavailable,
+    OutsideWorkflow,
     Present,
     Step,
     compensable,
@@ -167,6 +168,16 @@ def test_a_child_is_retried_alone_and_with_its_parent(sandbox, shop):
     assert_done_once(sandbox, shop)
 
 
+def test_a_resumed_job_keeps_its_finished_child(sandbox, shop):
+    with job() as parent:
+        with job("child"):
+            shop.upgrade()
+        parent.pause("it waits for the customer")
+    with workflow("job", on_existing="resume_only"), job("child"):
+        shop.upgrade()
+    assert_done_once(sandbox, shop)
+
+
 def test_a_first_attempt_writes_no_more_events_than_any_workflow(sandbox, shop):
     with job():
         shop.book("ada")
@@ -202,6 +213,14 @@ def test_a_duplicate_is_refused_while_the_job_runs_and_after_its_success(sandbox
     assert_done_once(sandbox, shop)
 
 
+def test_a_childs_success_ends_its_job_only_when_its_ancestors_have_succeeded(sandbox):
+    with workflow("batch"):
+        with workflow("part"), job():
+            pass
+        assert type(refusal()) is AlreadyRunning
+    assert refusal().has_succeeded
+
+
 def test_a_paused_job_is_refused(sandbox):
     with job() as paused:
         paused.pause("it waits for the customer")
@@ -219,7 +238,7 @@ def test_a_failed_job_runs_again_after_the_rollback_that_its_policy_left_to_an_o
     began_ms = sandbox.now_ms
     fail(shop.upgrade, policy=Policy(failed_by=frozenset({FailedBy.DEADLINE})), confirm_within="1h")
     assert sandbox.now_ms - began_ms < 3_600_000, "there is no rollback to wait for"
-    assert refusal().retry_safe
+    assert "operator" in str(refusal())
     sandbox.roll_back("job")
     with job():
         shop.upgrade()
@@ -335,6 +354,11 @@ def test_a_spent_key_is_logged_with_its_cure(sandbox, shop, caplog):
     with job():
         shop.book("ada", "order")
     assert "Add current_run_id() to the key" in caplog.text
+
+
+def test_a_key_that_is_made_before_the_block_is_an_error(sandbox):
+    with pytest.raises(OutsideWorkflow, match="current_run_id"):
+        current_run_id()
 
 
 def test_a_runs_id_survives_a_resume(sandbox):

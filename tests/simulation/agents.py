@@ -53,6 +53,7 @@ _BLOCKING_REQUESTS = frozenset(
         effects.AwaitReport,
         effects.Follow,
         effects.ReadHistory,
+        effects.ReadLastStatus,
         effects.ReadOthers,
         effects.Invoke,
         effects.ReadImage,
@@ -179,6 +180,12 @@ class AgentProcess(Process):
                     continue
         return tuple(found)
 
+    def last_status(self, workflow_id: str) -> WorkflowEcho | None:
+        pipeline = self._pipeline
+        records = pipeline.broker.read(pipeline.topics.workflows, pipeline.partition_of(workflow_id))
+        value = next((each.value for each in reversed(records) if each.key == workflow_id.encode()), None)
+        return value and decoded(value)
+
     def write(self, event: StepEvent | WorkflowEvent) -> Write:
         raise AssertionError("nothing blocks here")
 
@@ -245,7 +252,7 @@ class AgentProcess(Process):
                 self._waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
                 pipeline.schedule.after(within_ms, self._look, self)
                 self._look()
-            case effects.Follow() | effects.ReadHistory() | effects.ReadOthers():
+            case effects.Follow() | effects.ReadHistory() | effects.ReadLastStatus() | effects.ReadOthers():
                 try:
                     found = scope.perform(effect)
                 except LedgerUnavailable as error:

@@ -76,7 +76,7 @@ def send_mail(job: str, *, key: str = KEY) -> Any:
     return application.send_mail(job, reference=key)
 
 
-@send_mail.undo(idempotency="natural", residue="the customer has the mail")
+@send_mail.undo(idempotency="natural", commutes=True, residue="the customer has the mail")
 def keep_mail() -> None:
     """Leave the mail. Its key is the job's, so a retry sends no second one."""
 

@@ -26,14 +26,14 @@ from amends.producers.flows.verdict import FailFlow
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
-from amends.producers.model.error_messages import diverged
+from amends.producers.model.error_messages import diverged, inner_job_ended
 from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
 from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import DEFAULT_PAUSE, Duration
-from amends.tools.errors import GateRejected
+from amends.tools.errors import AlreadyEnded, GateRejected
 from amends.tools.runner import Runner
 
 logger = logging.getLogger(__name__)
@@ -552,6 +552,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             session.end_span(cause)
         if error is None and cause is not None:
             raise cause
+        if isinstance(error, AlreadyEnded):
+            raise inner_job_ended(self.id, error) from error
 
     async def __aenter__(self) -> Self:
         session = self._session
@@ -586,6 +588,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             session.end_span(cause)
         if error is None and cause is not None:
             raise cause
+        if isinstance(error, AlreadyEnded):
+            raise inner_job_ended(self.id, error) from error
 
     def _begin(self, parent: ParentReference | None, outer: Scope | None) -> OpenFlow | None:
         flow = self._session.begin(parent, outer)

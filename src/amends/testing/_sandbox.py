@@ -242,9 +242,9 @@ class Sandbox:
         return self.status(id).phase
 
     def undone(self, id: str = "test") -> list[str]:
-        """Return the tool names of a workflow's steps whose undo succeeded, in that order."""
-        self.status(id)
-        undos = (event for event in self.events(id) if isinstance(event, UndoEvent))
+        """Return the tool names of the steps whose undo succeeded in a workflow's latest run, in that order."""
+        run = self.status(id).workflow_offset
+        undos = (event for event in self.events(id) if isinstance(event, UndoEvent) and event.workflow_offset == run)
         return list({undo.step_id: undo.tool_name for undo in undos if undo.status is UndoStatus.UNDONE}.values())
 
     def used_lanes(self) -> dict[str, list[str]]:

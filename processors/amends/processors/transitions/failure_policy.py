@@ -52,9 +52,13 @@ def _report(workflow: Workflow, by: FailedBy, reason: str, offset: int, at_ms: i
 
 
 def has_failed(workflow: Workflow) -> bool:
-    """Whether the workflow is rolled back, or would be if its policy had not left a failure to an operator."""
-    is_reported = any(find_open_incident(workflow.header.incidents, kind) for kind in _INCIDENTS.values())
-    return workflow.is_rolled_back or workflow.header.is_vacant or is_reported
+    """Whether it is rolled back, its policy has left a failure to an operator, or its agent was interrupted."""
+    header = workflow.header
+    if workflow.is_rolled_back or header.is_vacant:
+        return True
+    if any(find_open_incident(header.incidents, kind) for kind in _INCIDENTS.values()):
+        return True
+    return header.current_stop is not None and header.pause is None
 
 
 def is_past_pivot(workflow: Workflow) -> bool:

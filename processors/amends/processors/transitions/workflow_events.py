@@ -304,7 +304,7 @@ def roll_back_late_child(
         return  # the STARTED was rejected, or the workflow is closed
     if header.started_offset != offset and not child_side.is_same_parent(parent_link, event):
         return
-    why = f"started too late after {event.parent_workflow_id} announced it: start it again from there, under another id"
+    why = f"started too late after {event.parent_workflow_id} announced it: start it again from there"
     rollback.start_rollback(workflow, truncate_text(why), offset, at_ms)
     completion.close(workflow, offset, at_ms)
 

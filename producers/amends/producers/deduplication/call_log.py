@@ -226,7 +226,7 @@ class CallLog:
                 step.key = call.own_key
                 step.kept = True
         self._own_keys.record(call, step)
-        if call.contract.effect is not Effect.NONE:
+        if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
@@ -414,7 +414,7 @@ class CallLog:
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
             self._newest.pop(step.call_id, None)
-            if step.may_stand():
+            if step.present or step.unknown():
                 self._tools_of_dropped.add(step.tool_name)
 
     def _step_ids(self, after: tuple[str, ...]) -> tuple[str, ...]:

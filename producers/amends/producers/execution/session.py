@@ -62,7 +62,7 @@ from amends.schemas.rules.retention import RETENTION, longest_wait_ms, why_wait_
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.durations import DefaultDuration, Duration, duration_ms
-from amends.tools.errors import AlreadyEnded, AlreadyRunning, AmendsError, NotConfirmed
+from amends.tools.errors import AmendsError, NotConfirmed
 from amends.tools.runner import Runner, mode, secrets_here
 
 logger = logging.getLogger(__name__)
@@ -230,6 +230,8 @@ class Session:
             must_be_open=options.must_be_open,
             retries=options.retries and not observe,
         )
+        if opening.retries and parent is not None and parent.finished:  # a resumed parent has reached it again
+            opening = replace(opening, on_existing=OnExisting.RESUME, retries=False)
         if (joining := self.joining) is not None:
             opening = replace(opening, call_id_prefix=joining.call_id_prefix, skips_history=joining.skips_history)
             opening = replace(opening, attributes=joining.attributes)
@@ -495,8 +497,9 @@ class Session:
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
             )
         else:
-            waits_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
-            replies_within_ms = waits_ms if scope.events.call_log.unanswered else None
+            replies_within_ms = None
+            if scope.events.call_log.unanswered:
+                replies_within_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
             ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
         return self._with_rollback(ending)
 
@@ -600,8 +603,6 @@ class Session:
             logger.warning("%s. It has begun all the same.", why)
         if error is None and not self.live.observe:
             self._report_outcome()
-        if isinstance(error, AlreadyEnded):  # it concerns an inner job, and must not pass for this one's end
-            raise AlreadyRunning(error.message) from error
 
     def _report_outcome(self) -> None:
         """Raise or log if the processor did not confirm the reported success."""

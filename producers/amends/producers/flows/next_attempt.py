@@ -25,6 +25,7 @@ from amends.producers.model.effects import (
     Instant,
     ReadClock,
     ReadHistory,
+    ReadLastStatus,
     ReadStatus,
     StatusView,
     Write,
@@ -32,6 +33,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.ledger import History
 from amends.schemas._record import replace
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
 from amends.schemas.rules.jobs import AFTER_RUN, Attempt, judge_attempt
 from amends.schemas.rules.ownership import ANSWER_MS
@@ -65,6 +67,8 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
             history: History = yield ReadHistory(asked_offset, offset)
             if _has_agent_written(history, status.workflow_offset):
                 raise error_messages.job_refused(config.workflow_id, attempt)
+            if status.incidents_open:  # its agent is gone, but its policy or an approval prevents the rollback
+                raise error_messages.job_refused(config.workflow_id, Attempt.NEEDS_OPERATOR)
         if attempt in _WORTH_WAITING:
             now: Instant = yield ReadClock()
             if now.elapsed_ms >= until_ms:
@@ -72,7 +76,10 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
             yield AwaitReport(offset, lambda seen: judge_attempt(seen) not in _WORTH_WAITING, wait_ms)
             wait_ms = config.lease_ms // 3
 
-        started = _build_next_start(config, started, (yield ReadStatus()))
+        latest: StatusView = yield ReadStatus()
+        if latest.phase is Phase.SUCCEEDED and (yield from _is_provisional(latest, started)):
+            raise error_messages.job_refused(config.workflow_id, Attempt.FINISHING)
+        started = _build_next_start(config, started, latest)
         write: Write = yield WriteEvent(started)
         if not isinstance(write, Acknowledged):
             raise error_messages.not_started(config.workflow_id, write)
@@ -93,6 +100,22 @@ def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, status: Statu
     elif attempt not in _WORTH_WAITING:
         raise error_messages.job_refused(config.workflow_id, attempt)
     return replace(refused, attributes=attributes)
+
+
+def _is_provisional(success: StatusView, started: WorkflowEvent) -> Generator[Effect, Any, bool]:
+    """Whether a child's success may yet be undone with an ancestor, other than the parent of the refused scope."""
+    own_parent = (started.parent_workflow_id, started.parent_workflow_offset)
+    id = success.parent_id
+    run = success.parent_offset
+    while id and (id, run) != own_parent:
+        ancestor: WorkflowEcho | None = yield ReadLastStatus(id)
+        if ancestor is None:  # it succeeded long ago
+            return False
+        if ancestor.phase is not Phase.SUCCEEDED or ancestor.workflow_offset != run:
+            return True
+        id = ancestor.parent_workflow_id
+        run = ancestor.parent_workflow_offset
+    return False
 
 
 def _has_agent_written(history: History, run: int) -> bool:

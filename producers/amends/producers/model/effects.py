@@ -216,6 +216,8 @@ class ListAbandoned(Record):
 class ReadLastStatus(Record):
     """Read the workflow's latest status record, however old. Result: `WorkflowEcho` or None."""
 
+    workflow_id: str = ""  # by default, the scope's own
+
 
 class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""

@@ -196,10 +196,9 @@ def exists(workflow_id: str, status: StatusView) -> AmendsError:
     state = f"has ended as {status.phase}" if status.phase in ENDED else f"is {status.phase}"
     error = AlreadyRunning(f"workflow {workflow_id!r} already exists and {state}. Nothing was called or changed.")
     if status.phase not in (Phase.SUCCEEDED, Phase.CLOSED_WITH_LOSS):
-        error.what_to_do = (
-            "To run a job again after it has failed or died, pass on_existing='retry'. To continue an open workflow, "
-            "pass on_existing='resume'."
-        )
+        error.what_to_do = "To run a job again after it has failed or died, pass on_existing='retry'."
+    if status.phase not in ENDED:
+        error.what_to_do += " To continue an open workflow, pass on_existing='resume'."
     return error
 
 
@@ -209,6 +208,13 @@ def job_refused(workflow_id: str, attempt: Attempt) -> AmendsError:
         return AlreadyEnded(message, has_succeeded=attempt is Attempt.SUCCEEDED)
     error = AlreadyRunning(message)
     error.what_to_do = "Try again later: the job runs again if that attempt ends up undone."
+    return error
+
+
+def inner_job_ended(workflow_id: str, inner: AlreadyEnded) -> AmendsError:
+    """Return the error that replaces `inner` when it leaves an outer block, whose job a queue would otherwise drop."""
+    error = AlreadyRunning(f"workflow {workflow_id!r} was ended by a refusal inside it: {inner.message}")
+    error.what_to_do = "If that is expected, catch AlreadyEnded around the inner block."
     return error
 
 

@@ -47,7 +47,7 @@ class Attempt(Enum):
     RUNNING = "is running"  # or its agent has died, and the lease has yet to expire
     ROLLING_BACK = "is still being rolled back"
     PAUSED = "is paused"
-    FINISHING = "has reported success"
+    FINISHING = "has reported a success that is not final yet"
     NEEDS_OPERATOR = "was not entirely undone, and waits for an operator's decision"
     SUCCEEDED = "has succeeded"
     REVOKED = "was rolled back by an operator"

@@ -66,6 +66,11 @@ def set_testing(enabled: bool = True) -> None:
     _testing = enabled
 
 
+def is_testing() -> bool:
+    """Return whether `set_testing` is in effect."""
+    return _testing
+
+
 def set_outside_runner(runner: AnyRunner | None) -> None:
     """Set the runner for calls outside a workflow. With None, such calls are rejected."""
     global _outside_runner

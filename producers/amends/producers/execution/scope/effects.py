@@ -186,7 +186,7 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
         assert isinstance(effect, ReadLastStatus), effect
-        return self._ledger.last_status(self.terms.workflow_id)
+        return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
 
     async def perform_async(self, effect: Effect) -> Any:
         """Perform an effect for which `at_once_or_later` returned LATER."""
@@ -209,7 +209,7 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect.check)
         if isinstance(effect, ReadLastStatus):
-            return await asyncio.to_thread(self._ledger.last_status, self.terms.workflow_id)
+            return await asyncio.to_thread(self._ledger.last_status, effect.workflow_id or self.terms.workflow_id)
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
 

@@ -22,7 +22,7 @@ from amends.integrations.agents.run.children import Children
 from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Kind, Request, State
 from amends.integrations.agents.toolbox import Toolbox
-from amends.producers import Runtime, Story, look_up, workflow
+from amends.producers import Runtime, Story, current_run_id, look_up, workflow
 from amends.producers.extension import Exclusive, configure, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
@@ -109,6 +109,8 @@ class RunContext:
         elif outer is not None and is_named_by_parent:  # a resumed parent derives the same id, and finds its child
             if call is not None and call.call.id:
                 own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
+            if outer.settings.of_workflow.get("on_existing") == "retry":  # its earlier run may have used the name
+                own = f"{own}.{current_run_id()}"
             own = join_id(outer.workflow.id, own)
             self.options["on_existing"] = "resume"
             self.previous = None  # the parent decides whether it can be resumed
