@@ -106,7 +106,8 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
         NotConfirmed: The rollback was requested but has not finished.
     """
     status = yield from require_running(config, or_has_finished=True)
-    replayed: StatusView | bool = status.known and (yield ReplayRollback(name, reason, status))
+    may_be_replay = status.known and bool(status.turns)
+    replayed: StatusView | bool = may_be_replay and (yield ReplayRollback(name, reason, status))
     if isinstance(replayed, StatusView):
         return build_rollback_report(name, replayed)
     if replayed:
