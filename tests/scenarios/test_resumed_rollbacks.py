@@ -115,7 +115,7 @@ def avoids_failures(trip, book):
     return None
 
 
-PLANS = [changes_to_train, books_nothing_more, undoes_nothing, books_the_same_again, builds_on_results]
+PLANS = [changes_to_train, undoes_nothing, books_the_same_again, builds_on_results]
 
 
 @pytest.mark.parametrize("plan", [*PLANS, nests, nests_twice, avoids_failures])
@@ -125,6 +125,13 @@ def test_a_resume_books_and_cancels_nothing(agency, plan):
     assert agency.run(plan, pauses=True) == result
     assert agency.run(plan) == result
     assert agency.log == before
+
+
+def test_an_agent_that_did_nothing_after_going_back_decides_again(agency):
+    agency.run(books_nothing_more, pauses=True)
+    agency.run(books_nothing_more, pauses=True)
+    assert agency.held == []
+    assert [agency.run(lambda _, book: book("flight"))] == agency.held
 
 
 def test_a_workflow_that_has_succeeded_is_replayed_too(agency):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 BUDGETS = {
     "agent, job H": 2_372,
-    "agent, job S": 1_070,
+    "agent, job S": 1_090,
     "state machine, job H": 1_314,
     "state machine, job S": 1_611,
 }

@@ -360,7 +360,7 @@ class CallLog:
             status = self.replay.as_replayed(status)
         return self._savepoints.meet(name, status.turns, self._counts)
 
-    def replay_rollback(self, asked: ReplayRollback) -> StatusView | bool:
+    def replay_rollback(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
         answer = self.replay.replay(asked)
         if isinstance(answer, StatusView):

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep
-from amends.producers.model.effects import Admit, ReplayRollback, StatusView
+from amends.producers.model.effects import Admit, Diverged, ReplayRollback, StatusView
 from amends.schemas._record import replace
 from amends.schemas.commands import ToldStep
 from amends.schemas.facts import WorkflowEvent
@@ -82,7 +82,7 @@ class RollbackReplay:
         for steps in self._since.values():
             steps.append(step)
 
-    def replay(self, asked: ReplayRollback) -> StatusView | bool:
+    def replay(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Answer an `undo_to`, as `ReplayRollback` describes."""
         since = self._since.get(asked.name, [])
         steps = list(filter(None, since))
@@ -90,12 +90,12 @@ class RollbackReplay:
             if rollback.request.savepoint == asked.name and _is_repeated(rollback, steps, asked.reason):
                 del self._expected[epoch], self.requests[epoch]
                 if any(each is None or (each.here and each.may_stand()) for each in since):
-                    return rollback.is_followed
+                    return Diverged() if rollback.is_followed else None
                 self.misleading |= {each.step_id for each in steps if each.present and not each.marked(asked.status)}
                 self.misleading -= {each.step_id for each in rollback.undone}
                 since.clear()
                 return _status_after(rollback, asked.status)
-        return False
+        return None
 
     def end(self, status: StatusView) -> None:
         """End the replay, because the agent has been told of a new rollback."""
@@ -110,8 +110,8 @@ def _list_replayed(undone: list[KnownStep], kept: set[str]) -> list[KnownStep]:
     answered = [each for each in undone if SUCCEEDED in each.attempts.values()]
     digests = {each.call_digest for each in answered}
     failed = [each for each in undone if each.call_digest not in digests]
-    if failed and not kept:
-        return []  # the agent stopped after a failed try, so the resume is its next one
+    if not kept:
+        return []  # the agent stopped after going back, so the resume is its next try, and may keep these calls
     if failed or digests <= kept:
         return [each for each in answered + failed if each.call_digest not in kept]
     return answered

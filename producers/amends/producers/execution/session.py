@@ -501,12 +501,11 @@ class Session:
             if scope.events.call_log.unanswered:
                 replies_within_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
             ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
-        return self._with_rollback(ending)
+        return self._with_rollback(scope, ending)
 
-    def _with_rollback(self, ending: EndFlow) -> EndFlow:
+    def _with_rollback(self, scope: Scope, ending: EndFlow) -> EndFlow:
         """Run `ending` and, if the workflow has failed with something to undo, wait for its rollback."""
         outcome = yield from ending
-        scope = self.scope
         if isinstance(outcome, Failed | Turned) and scope.may_need_undo():
             self.outcome = outcome  # it holds even if the wait is interrupted
             yield from await_rollback_flow(scope.terms, outcome)

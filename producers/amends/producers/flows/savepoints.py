@@ -20,6 +20,7 @@ from amends.producers.model.effects import (
     AwaitRollback,
     AwaitStatus,
     ContinueInEpoch,
+    Diverged,
     DoubtSavepoint,
     Effect,
     Instant,
@@ -107,10 +108,10 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     """
     status = yield from require_running(config, or_has_finished=True)
     may_be_replay = status.known and bool(status.turns)
-    replayed: StatusView | bool = may_be_replay and (yield ReplayRollback(name, reason, status))
+    replayed = (yield ReplayRollback(name, reason, status)) if may_be_replay else None
     if isinstance(replayed, StatusView):
         return build_rollback_report(name, replayed)
-    if replayed:
+    if isinstance(replayed, Diverged):
         raise error_messages.diverged(config.workflow_id)
     if status.phase is not Phase.RUNNING:
         raise error_messages.finished(config.workflow_id, status)

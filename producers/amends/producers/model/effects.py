@@ -151,7 +151,7 @@ class IdTaken(Record):
 
 
 class Diverged(Record):
-    """The call is new, but the resumed agent is midway through the replay of a rollback."""
+    """The request is new, but the resumed agent is midway through the replay of a rollback."""
 
 
 NotMade = Diverged | Recorded | Pending | Repeated | Closed | IdTaken
@@ -249,7 +249,7 @@ class ListSavepoints(Record):
 class ReplayRollback(Record):
     """Match an `undo_to` with a rollback that an earlier scope has finished.
 
-    Result: the `StatusView` to report if it is replayed, or else whether it must be rejected.
+    Result: the `StatusView` to report if it is replayed, `Diverged` if it must be rejected, or None if it is new.
     """
 
     name: str

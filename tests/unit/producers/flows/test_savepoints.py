@@ -311,15 +311,13 @@ def test_an_agent_resumed_after_a_rollback_finds_the_kept_calls_and_not_the_undo
     assert isinstance(wf.outcome, Succeeded)
 
 
-def test_a_resumed_agent_can_make_an_undone_call_again_after_the_rollback(processed: ProcessedRuntime) -> None:
+def test_a_call_that_was_undone_is_made_again_by_a_resumed_agent(processed: ProcessedRuntime) -> None:
     with workflow("w") as wf:
         shop(wf, 2)
         wf.undo_to("paid")
         wf.leave_open("1h")
     with workflow("w", on_existing="resume") as wf:
         shop(wf, 2)
-        wf.undo_to("paid")
-        charge("cus_1", 2)
     assert WORLD == ["charge cus_1 1", "charge cus_1 2", "charge cus_1 2"]
     ids = [f.step_id for f in processed.ledger.steps("w") if f.status is StepStatus.STARTED]
     assert len(set(ids)) == 3

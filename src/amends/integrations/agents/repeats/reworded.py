@@ -69,7 +69,7 @@ def reworded_flow(
         output = None
         with suppress(Rejected):  # the ledger may lack the result
             output = unwrap_result((yield from proceed(replace(call, call_id=earlier._call_id, repeatable=False))))
-        message = f"{why} has succeeded. Call it again only if a second effect is wanted. The earlier result:"
+        message = f"{why} has succeeded. If this call was not meant as its retry, make it again. The earlier result:"
         raise EarlierCallDone(message, output, step=step)
     must_know = call.contract.undo is None and (has_probe or not earlier._is_error_text)
     if took_effect is None and must_know:
