@@ -7,7 +7,7 @@ from tests.support.order_service import DROP, Fault, order_service
 from amends.integrations import intercept, resource
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
-from amends.testing import Sandbox
+from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, Absent, Present, Step, compensable, irreversible
 
 
@@ -65,6 +65,21 @@ def test_a_retried_update_sets_its_value(shop, sandbox, between, applies):
     converse(update, close, {"id": between, "state": "held"}, close)
     assert incidents(sandbox) == []
     assert shop.orders["1"] == {"state": "closed"}
+
+
+def test_an_order_that_the_model_has_deleted_is_made_again(shop, sandbox):
+    def order() -> dict:
+        return requests.post(f"{shop.url}/orders", json={"state": "open"}, timeout=30).json()
+
+    def delete() -> None:
+        requests.delete(f"{shop.url}/orders/{next(iter(shop.orders))}", timeout=30)
+
+    shop.faults = [Fault(DROP, applies=True)]
+    with protect([order, delete], unclassified="allow").task() as task:
+        for number, name in enumerate(["order", "delete", "order"]):
+            task.call_tools([(name, {}, f"call_{number}")])
+        task.finish("Done.")
+    assert len(shop.orders) == 1
 
 
 RENT = {"invoice": "INV-7", "memo": "March rent"}
@@ -146,3 +161,41 @@ def test_a_retry_keeps_its_key_across_resumes(sandbox):
             pay.options(tool_call_id="retry")(**RENT)
             job.leave_open("1h")
     assert len(paid) == 1
+
+
+def test_a_call_with_an_undo_and_no_probe_is_held_once(sandbox):
+    pay, paid = open_bank(has_probe=False, declare=compensable)
+    texts = converse(pay, RENT, REWORDED, RENT)
+    assert "Retry only with that call's arguments" in texts[1]
+    assert (list(paid.values()), incidents(sandbox)) == (["March rent"], [])
+
+    pay, paid = open_bank(has_probe=False, declare=compensable)
+    assert converse(pay, RENT, REWORDED, REWORDED)[2] == "Paid Rent for March."
+
+
+def test_a_replayed_response_does_not_make_the_retry_that_was_skipped(sandbox):
+    pay, paid = open_bank()
+    tools = protect([pay])
+    with tools.task() as task:
+        task.call_tools([("pay", RENT, "first")])
+        task.call_tools([("pay", REWORDED, "retry")])
+        task.pause("it asks the user")
+    assert task.run.not_repeated == ("bank.pay",)
+    with tools.task(resume=task.state) as task:
+        task.call_tools([("pay", REWORDED, "retry")])
+        task.finish("Done.")
+    assert list(paid.values()) == ["March rent"]
+
+
+def test_a_transfer_whose_worker_was_killed_is_not_paid_again_in_other_words(sandbox):
+    pay, paid = open_bank(in_words=True)
+    tools = protect([pay])
+    with tools.task() as task:
+        task.pause("it asks the user")
+    sandbox.kill_in(pay)
+    with pytest.raises(AgentKilled), tools.task(resume=task.state) as killed:
+        killed.call_tools([("pay", RENT, "first")])
+    with tools.task(resume=task.state) as resumed:
+        resumed.call_tools([("pay", REWORDED, "retry")])
+        resumed.finish("Done.")
+    assert list(paid.values()) == ["March rent"]

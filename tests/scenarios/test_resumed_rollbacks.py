@@ -1,10 +1,12 @@
 """An agent goes back to a savepoint and pauses. Its resume runs the code from the top."""
 
+from uuid import uuid4
+
 import pytest
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import Absent, Step, compensable
+from amends.tools import Absent, Step, compensable, irreversible
 from amends.tools.errors import OutcomeUnknown, Rejected
 
 
@@ -115,10 +117,23 @@ def avoids_failures(trip, book):
     return None
 
 
-PLANS = [changes_to_train, undoes_nothing, books_the_same_again, builds_on_results]
+def books_in_a_child(trip, book):
+    book("flight")
+    trip.undo_to("start")
+    with workflow("leg", on_existing="resume"):
+        return book("train")
 
 
-@pytest.mark.parametrize("plan", [*PLANS, nests, nests_twice, avoids_failures])
+def names_a_call_whose_arguments_change(trip, book):
+    book.options(call_id="flight")("flight", on=str(uuid4()))
+    trip.undo_to("start")
+    return book("train")
+
+
+PLANS = [changes_to_train, undoes_nothing, books_the_same_again, builds_on_results, books_in_a_child]
+
+
+@pytest.mark.parametrize("plan", [*PLANS, nests, nests_twice, avoids_failures, names_a_call_whose_arguments_change])
 def test_a_resume_books_and_cancels_nothing(agency, plan):
     result = agency.run(plan, pauses=True)
     before = list(agency.log)
@@ -190,3 +205,22 @@ def test_the_rollback_of_a_child_is_not_repeated_in_silence(agency, sandbox):
         agency.run(plan)
     sandbox.settle()
     assert agency.held == []
+
+
+def test_an_undone_call_with_other_arguments_does_not_repeat_the_rollback_in_silence(agency):
+    def plan(trip, book):
+        book("flight", on=str(uuid4()))
+        trip.undo_to("start")
+        book("train")
+
+    agency.run(plan, pauses=True)
+    with pytest.raises(Rejected, match="another path"):
+        agency.run(plan)
+
+
+def test_an_agent_that_went_back_to_ask_for_approval_can_then_keep_its_booking(agency):
+    @irreversible("mail.ask")
+    def ask() -> None: ...
+
+    agency.run(lambda trip, book: (book("flight"), trip.undo_to("start"), ask()), pauses=True)
+    assert [agency.run(lambda _, book: book("flight"))] == agency.held

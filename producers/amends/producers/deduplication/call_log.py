@@ -344,6 +344,7 @@ class CallLog:
                 step.uses = event.uses
                 step.touches = event.touches
                 step.is_irreversible = event.side_effect_classification is Effect.IRREVERSIBLE
+                step.may_destroy = step.is_irreversible if event.destroys is None else event.destroys
 
     def name_savepoints(self, status: StatusView) -> dict[str, SavepointRef]:
         """Return the savepoints available for a rollback, by name and oldest first."""
@@ -355,7 +356,7 @@ class CallLog:
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""
-        self.replay.pass_savepoint(name, status)
+        self.replay.pass_savepoint(name, status, self.children.announced)
         if name not in self._savepoints.names(status.turns, ()):
             status = self.replay.as_replayed(status)
         return self._savepoints.meet(name, status.turns, self._counts)

@@ -51,6 +51,7 @@ class KnownStep(Struct):
     is_unanswered: bool = False  # an attempt has ended that may have taken effect, and no caller has got a result
     undo_arguments: bytes | None = None
     is_irreversible: bool = False
+    may_destroy: bool = False  # it is declared to destroy data, or is irreversible and does not say
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     requested: bool = False  # approval was requested
     attempts: dict[str, StepStatus] = field(default_factory=dict)

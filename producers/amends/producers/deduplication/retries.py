@@ -19,7 +19,7 @@ from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep, is_key_expired
 from amends.producers.model.effects import Admit
 from amends.schemas.commands import Phase
-from amends.schemas.contract import ALLOW, Effect, Idempotency
+from amends.schemas.contract import ALLOW, Contract, Effect, Idempotency
 from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus
 from amends.tools.runner import Unrecorded
 
@@ -158,17 +158,24 @@ def find_retried_step(call: Admit, steps: Reversible[KnownStep]) -> KnownStep | 
     if contract.call.idempotency is Idempotency.NEITHER:
         return None
     sets_value = contract.call.idempotency is Idempotency.NATURAL or contract.effect is Effect.REVERSIBLE
-    written_later = set()
+    later: list[KnownStep] = []
     for step in reversed(steps):
-        if contract.undo is not None and step.tool_name == contract.undo.agent_tool:
-            break  # the agent may have taken the earlier calls back
         is_equal = step.call_digest == call.call_digest and call.unrecorded.is_like(step.unrecorded)
         if is_equal and step.is_unanswered and not step.marked(call.status):
-            must_set_again = sets_value and (step.present or step.touches in written_later)
-            return None if must_set_again or step.open() else step
-        if step.tool_name == contract.tool_name:
-            written_later.add(step.touches)
+            is_outdated = any(_may_take_back(each, step, contract, sets_value=sets_value) for each in later)
+            return None if is_outdated or step.open() or (sets_value and step.present) else step
+        later.append(step)
     return None
+
+
+def _may_take_back(later: KnownStep, step: KnownStep, contract: Contract, *, sets_value: bool) -> bool:
+    """Return whether a later call may have removed a step's effect. A retry must not get a replay of it then."""
+    if later.tool_name == step.tool_name:
+        return sets_value and later.touches == step.touches
+    if contract.undo is not None and later.tool_name == contract.undo.agent_tool:
+        return True
+    is_elsewhere = later.touches and step.touches and set(later.touches).isdisjoint(step.touches)
+    return later.may_destroy and not is_elsewhere
 
 
 def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:

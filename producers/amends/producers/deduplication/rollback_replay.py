@@ -7,7 +7,8 @@ continues from a checkpoint of its own does not pass the savepoint, so its calls
 Between the flight and `undo_to`, the agent is misled about what is in effect. If it leaves its earlier path there, it
 can neither make a new call nor succeed.
 
-A failure may not recur. So if the agent went back only to try again, it gets the results of its last try at once.
+A failure may not recur. So if the agent went back only to make equal calls again, it gets the results of its last try
+at once. If nothing that can be undone has followed the rollback, nothing is replayed: the resume is the next try.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from dataclasses import dataclass
 
 from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep
 from amends.producers.model.effects import Admit, Diverged, ReplayRollback, StatusView
+from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas._record import replace
 from amends.schemas.commands import ToldStep
 from amends.schemas.facts import WorkflowEvent
 
 _EARLIER = "dealt with before the resume"
+_CHILD = "child"  # stands for a child workflow among the digests of calls
 
 
 @dataclass(slots=True)
@@ -28,7 +31,7 @@ class _Rollback:
     request: WorkflowEvent
     undone: list[KnownStep]
     unplayed: list[KnownStep]  # those with which an equal call is still to be answered
-    is_followed: bool  # repeating it would undo later calls
+    is_followed: bool  # repeating it would undo later work
 
 
 class RollbackReplay:
@@ -46,8 +49,8 @@ class RollbackReplay:
         self._expected: dict[int, _Rollback] = {}  # by epoch
         self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; None is a child
 
-    def pass_savepoint(self, name: str, status: StatusView) -> None:
-        """Expect the agent's earlier rollbacks to this savepoint."""
+    def pass_savepoint(self, name: str, status: StatusView, children: list[LedgerPosition]) -> None:
+        """Expect the agent's earlier rollbacks to this savepoint. `children` are the workflow's announcements."""
         for number, turn in enumerate(status.turns):
             request = self.requests.get(turn.epoch)
             if request is None or request.savepoint != name:
@@ -55,7 +58,10 @@ class RollbackReplay:
             before = replace(status, turns=status.turns[:number])
             steps = [each for each in self._steps.values() if each.sent_at() > turn.offset and not each.marked(before)]
             undone = [each for each in steps if each.epoch <= turn.epoch and each.marked(status)]
-            kept = {each.call_digest for each in steps if each.may_stand() and not each.marked(status)}
+            in_effect = [each for each in steps if each.may_stand() and not each.marked(status)]
+            kept = {each.call_digest for each in in_effect if not each.is_irreversible}
+            if any(each.offset > turn.offset and not is_rolled_back((each,), status.turns) for each in children):
+                kept.add(_CHILD)
             self._expected.setdefault(turn.epoch, _Rollback(request, undone, _list_replayed(undone, kept), bool(kept)))
             self._since[name] = []
 
@@ -69,7 +75,7 @@ class RollbackReplay:
         """Return the undone step that `call` replays, if there is one."""
         for _, rollback in sorted(self._expected.items()):
             for step in rollback.unplayed:
-                if step.call_digest == call.call_digest:
+                if step.call_digest == call.call_digest or step.call_id == call.call_id:
                     if SUCCEEDED in step.attempts.values():  # the agent may retry a failure any number of times
                         rollback.unplayed.remove(step)
                     self.note(step)
@@ -87,7 +93,11 @@ class RollbackReplay:
         since = self._since.get(asked.name, [])
         steps = list(filter(None, since))
         for epoch, rollback in self._expected.items():
-            if rollback.request.savepoint == asked.name and _is_repeated(rollback, steps, asked.reason):
+            if rollback.request.savepoint != asked.name:
+                continue
+            if rollback.unplayed and steps and all(each.here for each in steps):
+                return Diverged()  # it has made the undone calls with other arguments, and would undo the later work
+            if _is_repeated(rollback, steps, asked.reason):
                 del self._expected[epoch], self.requests[epoch]
                 if any(each is None or (each.here and each.may_stand()) for each in since):
                     return Diverged() if rollback.is_followed else None

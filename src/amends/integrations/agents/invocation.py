@@ -300,11 +300,12 @@ class ToolInvocation(CallInterceptor):
             return proceed(checked)
 
         handle = self._handle
-        is_checked = call.contract.resources and call.tool_call_id and self.journal.has_failed_call()
+        journal = self.journal
+        is_checked = call.contract.resources and call.tool_call_id and (journal.inherited or journal.has_failed_call())
         if is_checked and handle is not None and handle.is_enforced:
             digest = handle.digest(call)
-            others = [each for each in self.journal.calls() if each not in self.records]  # a body knows its own calls
-            if earlier := self._reworded.get(digest) or find_reworded(call, others, digest):
+            others = [each for each in journal.calls() if each not in self.records]  # a body knows its own calls
+            if earlier := self._reworded.get(digest) or find_reworded(call, others, digest, journal.inherited):
                 self._reworded[digest] = earlier
                 return reworded_flow(call, earlier, handle, proceed)
         return self.index.check_effect(call, make)
@@ -406,6 +407,7 @@ class ToolInvocation(CallInterceptor):
             return
         if isinstance(error, EarlierCallDone):
             digest = self._reworded[digest]._digest
+            self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
         self.doubt = self._doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)
         is_repeat = is_done and call.tool_call_id and self.journal.is_repeat(digest, self.call.id or call.tool_call_id)

@@ -5,13 +5,14 @@ and a declared resource are. So amends first asks the probe what became of the e
 
 - If it had no effect, the new call runs.
 - If it took effect, the model gets its result instead. A further call runs, because the model then knows of the first.
-- If that stays unknown, a call that cannot be undone does not run. An error in words without a probe is an exception:
-  the model may be correcting its arguments, and nothing would ever release the call.
+- If that stays unknown, a call that cannot be undone does not run. One that can is held once if it takes a key, so that
+  the model can repeat the first call instead. An error in words without a probe holds nothing: the model may be
+  correcting its arguments.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -24,6 +25,7 @@ from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.errors import AlreadyDone, OutcomeUnknown, Rejected
 
 _PROBE_WAIT_MS = 20_000
+_IF_MEANT = "If this call was not meant as its retry, make it again."
 
 
 class EarlierCallDone(AlreadyDone):
@@ -34,15 +36,18 @@ class EarlierCallUnknown(OutcomeUnknown):
     """An unanswered call for the same resource may have taken effect."""
 
 
-def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str) -> CallRecord | None:
-    """Return the unanswered call that `call` may be a retry of."""
+def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str, inherited: Container[str]) -> CallRecord | None:
+    """Return the unanswered call that `call` may be a retry of. `inherited` has the steps of earlier processes.
+
+    A resumed run hears of such a call again, because it may be replaying the retry that was not made.
+    """
     contract = call.contract
     # Setting a value twice does no harm. The resources of a request with an undo can stand for a whole service.
     is_undoable_request = call.own_key is not None and contract.undo is not None
     if contract.call.idempotency is Idempotency.NATURAL or contract.captures or is_undoable_request:
         return None
     touches = set(resource_digests(contract, call.arguments))
-    answered = {each._step_id for each in calls if each.succeeded}
+    answered = {each._step_id for each in calls if each.succeeded and not each.error}
     is_deduplicated = contract.duplicates != ALLOW or contract.call.idempotency is Idempotency.KEY
     found = None
     for each in calls:
@@ -51,7 +56,8 @@ def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str) -> CallR
             continue
         if each._digest == digest and (is_deduplicated or each._call_id == call.tool_call_id):
             return None  # the call log recognises it
-        if each.error and each._step_id not in answered:
+        has_failed = each.error or each._step_id in inherited  # a process that was killed has recorded no error
+        if has_failed and each._step_id not in answered:
             found = each
     return found
 
@@ -69,9 +75,13 @@ def reworded_flow(
         output = None
         with suppress(Rejected):  # the ledger may lack the result
             output = unwrap_result((yield from proceed(replace(call, call_id=earlier._call_id, repeatable=False))))
-        message = f"{why} has succeeded. If this call was not meant as its retry, make it again. The earlier result:"
+        message = f"{why} has succeeded. {_IF_MEANT} The earlier result:"
         raise EarlierCallDone(message, output, step=step)
-    must_know = call.contract.undo is None and (has_probe or not earlier._is_error_text)
-    if took_effect is None and must_know:
-        raise EarlierCallUnknown(f"{why} may have taken effect. Retry only with that call's arguments.", step=step)
+    if took_effect is None and (has_probe or not earlier._is_error_text):
+        message = f"{why} may have taken effect. Retry only with that call's arguments."
+        if call.contract.undo is None:
+            raise EarlierCallUnknown(message, step=step)
+        if call.contract.call.idempotency is Idempotency.KEY and not earlier._is_doubt_reported:
+            earlier._is_doubt_reported = True
+            raise EarlierCallUnknown(f"{message} {_IF_MEANT}", step=step)
     return (yield from proceed(call))

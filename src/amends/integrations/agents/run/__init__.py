@@ -100,7 +100,7 @@ class Run:
 
     @property
     def not_repeated(self) -> tuple[str, ...]:
-        """The tool of each call that was skipped, because an equal call had already succeeded."""
+        """The tool of each call that was skipped, because it seemed to repeat one that had already succeeded."""
         return tuple(self._context.notice.not_repeated)
 
     @property
