@@ -269,6 +269,17 @@ def test_the_end_of_an_inner_job_does_not_pass_for_that_of_the_outer_one(sandbox
         pass
 
 
+def test_the_end_of_an_inner_job_in_a_task_group_does_not_either(sandbox):
+    with pytest.raises(AlreadyRunning, match="refusal inside it"), job():
+        raise ExceptionGroup("a task group", [AlreadyEnded("the inner job has succeeded")])
+
+
+def test_a_job_that_was_left_open_is_told_to_resume(sandbox):
+    with job() as first:
+        first.leave_open("1h")
+    assert "on_existing='resume'" in str(refusal())
+
+
 def test_no_run_begins_that_an_older_processor_would_replay_differently(sandbox, shop):
     sandbox.runtime.is_beside_0_6 = True
     fail(shop.upgrade)
@@ -326,6 +337,30 @@ def test_a_request_that_really_lands_after_the_retry_is_noticed(sandbox, shop, s
         assert (shop.bookings, sandbox.incidents()) == (kept, [])
     else:
         assert [each.kind for each in sandbox.incidents()] == ["undo_withheld"]
+
+
+@pytest.mark.parametrize(("lands_late", "kinds"), [(False, []), (True, ["irreversible"])])
+def test_a_retry_with_other_arguments_explains_only_its_own_effect(sandbox, lands_late, kinds):
+    transfers = []
+
+    @irreversible("bank.transfer")
+    def transfer(reference: str) -> dict:
+        transfers.append({"id": str(uuid.uuid4())})
+        return transfers[-1]
+
+    @transfer.probe
+    def find(step: Step):
+        return Present(transfers[-1]) if transfers else Absent()
+
+    sandbox.kill_in(transfer, after_effect=False)
+    with pytest.raises(AgentKilled), job():
+        transfer(current_run_id())
+    with job():
+        transfer(current_run_id())
+    if lands_late:
+        transfers.append({"id": str(uuid.uuid4())})
+    sandbox.advance("12m")
+    assert [each.kind for each in sandbox.incidents()] == kinds
 
 
 def test_a_retry_that_was_undone_explains_no_late_write(sandbox, shop):

@@ -56,6 +56,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     instead.
 
     A new workflow first waits for the processor at its first tool call, so a model's first response hides that latency.
+    With `on_existing="retry"`, it waits on entry instead.
+
     Workflows can stay open for longer than the ledger's retention, because the processor writes snapshots of them, but
     they can then no longer be resumed. The processor evicts a closed workflow from its state after an hour by default,
     which frees the id for reuse. It replays the workflow from the ledger if a later event refers to it.
@@ -206,8 +208,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         - A call with a `timeout` runs in another thread, and therefore outside the transaction.
         - Handler processes are long-lived. Call `django.db.close_old_connections()` at the start of an undo.
 
-        In a notebook, each run of a cell needs a new workflow id. A compensator cannot import an undo that is defined
-        in a cell, so amends logs a warning; write the tools to a module, for example with `%%writefile`.
+        In a notebook, a cell that has succeeded cannot run again under the same id. A compensator cannot import an undo
+        that is defined in a cell, so amends logs a warning; write the tools to a module, for example with
+        `%%writefile`.
 
         Args:
             id: A format string filled in from the function's arguments, such as `"order-{order_id}"`, or a function
@@ -550,10 +553,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = drive(flow, session.scope.perform)
         finally:
             session.end_span(cause)
-        if error is None and cause is not None:
-            raise cause
-        if isinstance(error, AlreadyEnded):
-            raise inner_job_ended(self.id, error) from error
+        self._raise_on_exit(error, cause)
 
     async def __aenter__(self) -> Self:
         session = self._session
@@ -586,10 +586,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = await drive_async(flow, scope.perform_async, scope.at_once_or_later)
         finally:
             session.end_span(cause)
-        if error is None and cause is not None:
-            raise cause
-        if isinstance(error, AlreadyEnded):
-            raise inner_job_ended(self.id, error) from error
+        self._raise_on_exit(error, cause)
 
     def _begin(self, parent: ParentReference | None, outer: Scope | None) -> OpenFlow | None:
         flow = self._session.begin(parent, outer)
@@ -598,6 +595,14 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             return flow
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)
         return flow if self._gate is None else self._gate.opening(flow)
+
+    def _raise_on_exit(self, error: BaseException | None, cause: BaseException | None) -> None:
+        """Raise if the block would otherwise seem to have succeeded, or its job to have ended."""
+        if error is None and cause is not None:
+            raise cause
+        errors = error.exceptions if isinstance(error, BaseExceptionGroup) else (error,)
+        if all(isinstance(each, AlreadyEnded) for each in errors):  # `suppress` also catches a group of them
+            raise inner_job_ended(self.id, errors[0]) from error
 
     def _find_divergence(self) -> Exception | None:
         """Return the error for a block that ends midway through the replay of a rollback."""

@@ -362,8 +362,8 @@ def options(
         call_id: Your own id for the call. Calls with the same id are one call, and calls with different ids are
             separate calls even if their arguments are equal.
         repeatable: Overrides the tool's `repeatable` option for this call.
-        after: The call ids or step ids of the calls that this one depends on. It is undone before them. This matters
-            only between tools that declare `resources`.
+        after: The call ids or step ids of the calls that this one depends on. This call is undone first. That
+            matters only between tools that declare `resources`.
         tool_call_id: The id that a model or its framework gave the call. A model that plans again gives the same call a
             new id, so an equal call that is running, unknown or done is not repeated (see the `duplicates` option).
         approval_within: How long to wait for an operator's approval, if the call needs one.

@@ -22,7 +22,7 @@ own step. A step's dependencies are called its *bases*.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from enum import StrEnum
 from typing import Final
 
@@ -192,13 +192,6 @@ class DependencyGraph:
 
     def rank_of(self, number: int) -> Rank:
         return self._nodes[number].rank
-
-    def claim(self, name: str) -> Iterator[int]:
-        """Yield the steps that claim a name."""
-        found = self._names.get(name)
-        if found is not None:
-            for positions in (found.writers, found.readers, found.makers):
-                yield from (number for _, number in positions)
 
     # --- updates ----------------------------------------------------------------------------------------------------
 

@@ -50,7 +50,11 @@ def _explains(finding: Resolution, step: Step, contract: Contract, other: Step, 
     may_undo_both = contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
     if has_own_key and not may_undo_both:
         return False
+    if other.tool_name != step.tool_name:
+        return False
     target = finding.undo_arguments or step.undo_arguments
     if target and other.undo_arguments:
-        return other.tool_name == step.tool_name and other.undo_arguments == target
-    return is_equal_call
+        return other.undo_arguments == target
+    # The retry's arguments may differ, for example in a key or a timestamp.
+    their_ids = () if other.flow is None else other.flow.makes
+    return is_equal_call or set(finding.makes) <= set(their_ids or ())

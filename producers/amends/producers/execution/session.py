@@ -68,7 +68,7 @@ from amends.tools.runner import Runner, mode, secrets_here
 logger = logging.getLogger(__name__)
 
 FAILING_WAITS_MS = 2_000
-"""The longest that an agent's own exception is delayed while waiting for an unavailable processor's status."""
+"""The longest that an agent's own exception waits for the workflow's first status record."""
 
 OBSERVING_WAITS_MS = 1_000
 

@@ -211,17 +211,20 @@ def job_refused(workflow_id: str, attempt: Attempt) -> AmendsError:
     return error
 
 
-def inner_job_ended(workflow_id: str, inner: AlreadyEnded) -> AmendsError:
+def inner_job_ended(workflow_id: str, inner: object) -> AmendsError:
     """Return the error that replaces `inner` when it leaves an outer block, whose job a queue would otherwise drop."""
-    error = AlreadyRunning(f"workflow {workflow_id!r} was ended by a refusal inside it: {inner.message}")
+    error = AlreadyRunning(f"workflow {workflow_id!r} was ended by a refusal inside it: {inner}")
     error.what_to_do = "If that is expected, catch AlreadyEnded around the inner block."
     return error
 
 
 def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> AmendsError:
+    why = f"has {status.open_undos} undos in progress and {status.incidents_open} open incidents"
+    if status.phase is Phase.RUNNING:
+        why = "is still open. If it was left open or has passed its pivot, continue it with on_existing='resume'"
     return still_waiting(
         f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone after {waited_ms} ms. "
-        f"That attempt has {status.open_undos} undos in progress and {status.incidents_open} open incidents."
+        f"That attempt {why}."
     )
 
 
