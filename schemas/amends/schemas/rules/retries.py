@@ -16,6 +16,13 @@ RETRY_AFTER_MAX_MS = 3_600_000
 NO_EFFECT = "no_effect"
 """Attribute of an undo's outcome or an operator's `retry`: no request with the current key took effect."""
 
+UNAVAILABLE = "unavailable"
+"""Attribute of a failed undo attempt or probe: the service could not be reached, timed out, or said to come back later.
+
+Such a failure is not counted against the default retry limit. Processors of 0.6.0 and older would count it, and a later
+replay would then forget their dead letter, so it is not written while `RECORDS_OF` names them.
+"""
+
 
 def doubled_ms(first_ms: float, doublings: int, cap_ms: float) -> int:
     """Return an exponential backoff: `first_ms`, doubled `doublings` times but at most 30, and at most `cap_ms`."""
