@@ -16,6 +16,7 @@ from types import MethodType
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from amends.schemas.contract import Effect
+from amends.schemas.rules.retries import with_fixed_attempts
 from amends.tools.answers import ProbeAnswer, VerifyAnswer
 from amends.tools.calling.call import NO_OPTIONS, CallOptions
 from amends.tools.calling.outer_options import ToolAttributes, holding, pending, through
@@ -261,6 +262,7 @@ def _undo(tool: Tool, *misplaced: object, **options: Unpack[UndoOptions]) -> Cal
         handler = _handler(tool, Role.UNDO, function, options)
         terms = build_undo_terms(tool.name, handler.shape, options)
         tool.add_undo(handler, terms, parse_restores(tool.name, handler.shape, options))
+        tool.terms = with_fixed_attempts(tool.terms, Role.UNDO, options)
         tool._undo_declares_settles_in = options.get("settles_in") is not None
         return function
 
@@ -292,6 +294,7 @@ def _probe(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack
     def declare(function: F) -> F:
         handler = _handler(tool, Role.PROBE, function)
         tool.add_probe(handler, *build_probe_terms(tool.name, handler.shape, options))
+        tool.terms = with_fixed_attempts(tool.terms, Role.PROBE, options)
         return function
 
     return declare if function is None else declare(function)

@@ -27,12 +27,17 @@ from amends.processors.model.step_queries import call_status, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
 from amends.schemas.contract import PYTHON, Idempotency, is_restorable
 from amends.schemas.facts import CHANGED_SINCE, Decision, Origin, Resolution
-from amends.schemas.rules.late_requests import GATEWAY_SETTLE_MS, HAS_KEY, LANDS_WITHIN_MS, PROVISIONAL
+from amends.schemas.rules.late_requests import (
+    GATEWAY_SETTLE_MS,
+    HAS_KEY,
+    LANDS_WITHIN_MS,
+    PROVISIONAL,
+    UNANSWERED_MAX_MS,
+)
+from amends.schemas.rules.retries import OUTAGE_MAX_MS, UNAVAILABLE
 
 RECHECKS_MS = (60_000, LANDS_WITHIN_MS)
 """When to probe again, counted from the end of the call."""
-UNANSWERED_MAX_MS = 3_600_000
-"""How long after the call an inconclusive recheck is repeated, before an operator is asked."""
 
 
 def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
@@ -103,7 +108,8 @@ def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) ->
     waited_ms = at_ms - ended_ms
     if answer is not None and answer.decision is Decision.UNKNOWN:
         retry_at_ms = step.probed_at_ms + waited_ms // 2  # this includes a Retry-After
-        return retry_at_ms if waited_ms < UNANSWERED_MAX_MS else 0
+        limit_ms = OUTAGE_MAX_MS if UNAVAILABLE in answer.attributes else UNANSWERED_MAX_MS
+        return retry_at_ms if waited_ms < limit_ms else 0
     if answer is not None and answer.decision is Decision.ABSENT and PROVISIONAL not in answer.attributes:
         return 0
     return next((ended_ms + delay_ms for delay_ms in RECHECKS_MS if waited_ms < delay_ms), 0)

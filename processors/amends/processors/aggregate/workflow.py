@@ -69,6 +69,7 @@ _SETS = (
     "timer_driven",
     "spared",
     "abandoned",
+    "interrupted",
 )
 (
     _LIVE,
@@ -82,6 +83,7 @@ _SETS = (
     _TIMER_DRIVEN,
     _SPARED,
     _ABANDONED,
+    _INTERRUPTED,
 ) = (1 << bit for bit in range(len(_SETS)))
 _LEASED = _LIVE | _UNDOING
 _IN_FLIGHT = _LIVE | _UNSURE
@@ -113,6 +115,7 @@ class Workflow(Struct):
     outstanding: set[int] = field(default_factory=set)  # marked steps with an effect that may remain to be undone
     undoing: set[int] = field(default_factory=set)  # steps whose undo is OPEN
     abandoned: set[int] = field(default_factory=set)  # outstanding steps whose undo is DEAD
+    interrupted: set[int] = field(default_factory=set)  # steps whose service was last found unavailable
     timer_driven: set[int] = field(default_factory=set)  # outstanding steps that a timer can advance
     spared: set[int] = field(default_factory=set)  # steps that only look marked: see `is_spared`
     with_incidents: set[int] = field(default_factory=set)  # steps that have or had an incident
@@ -257,6 +260,8 @@ class Workflow(Struct):
             marks |= _WITH_NOTES
         if step.approval is not None:
             marks |= _ASKED
+        if step.overdue_at_ms:
+            marks |= _INTERRUPTED
         if rollbacks:
             marks |= self._index_marked(step, contract, marks, remaining)
         if marks and marks != _IN_FLIGHT:

@@ -170,6 +170,7 @@ class Undo(Record, array_like=True, gc=False):
     warnings: UndoWarnings = NO_WARNINGS  # those in `evidence`, with which they are replaced
     partial_warnings: UndoWarnings = NO_WARNINGS  # those in `partial`
     yields_to_repeat: bool = False  # `last_error` is the report about `made_again_by`
+    excused: int = 0  # how many of the `spent` attempts have failed because of an outage (`steps.outages`)
 
 
 class StoredIncident(Record, array_like=True, gc=False):
@@ -273,6 +274,8 @@ class Step(Record, array_like=True, gc=False):
     # These two describe incidents, but older releases cannot read a `StoredIncident` with more fields.
     is_report_withdrawn: bool = False  # its `abandoned_call` incident closed because the call had no effect
     edit_rejections: tuple[EditRejection, ...] = ()  # for the incidents that were open at the last rejected edit
+    overdue_at_ms: int = 0  # when to report that its service is unavailable; 0 if it is not (`steps.outages`)
+    excused: int = 0  # how many probes and re-sends in a row have failed because of that
 
     @property
     def awaits_review(self) -> bool:

@@ -58,6 +58,8 @@ from amends.schemas.rules.retention import RETENTION
 from amends.schemas.serialization.codec import Record, encode, encode_value
 from amends.schemas.serialization.headers import headers_of
 
+REQUEST_BACKOFF_MAX_MS = 300_000
+
 
 class IncidentSignature(NamedTuple):
     """The properties of an incident that cause it to be published again when they change."""
@@ -344,7 +346,9 @@ class Outbox:
         until_ms = sent.commands.get(name, 0)
         if until_ms > now_ms:
             return until_ms
-        again_ms = sent.commands[name] = now_ms + self.config.command_repeat_ms
+        # A child may wait for hours during an outage, and answers by itself when it is done.
+        backoff_ms = min(REQUEST_BACKOFF_MAX_MS, (now_ms - child.undo.not_before_ms) // 20)
+        again_ms = sent.commands[name] = now_ms + max(self.config.command_repeat_ms, backoff_ms)
         self._send_request(workflow, sent, child, now_ms)
         return again_ms
 

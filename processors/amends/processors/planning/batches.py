@@ -11,7 +11,7 @@ those of one lane in sequence.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
@@ -54,15 +54,28 @@ class ReadyWork(Record):
     children: list[Step]  # to be sent a rollback request
 
 
-def ready(workflow: Workflow, bounds: WorkflowUndoLimits, now_ms: int, wake: Callable[[int], None]) -> ReadyWork:
-    """Return the work that is ready now, and call `wake` with each time at which more will be."""
+def ready(
+    workflow: Workflow,
+    bounds: WorkflowUndoLimits,
+    now_ms: int,
+    wake: Callable[[int], None],
+    overtaking: Sequence[Step] = (),
+) -> ReadyWork:
+    """Return the work that is ready now, and call `wake` with each time at which more will be.
+
+    Args:
+        overtaking: The steps that are ready although stalled steps hold them.
+    """
     dependencies = workflow.undo_order()
     kept_back = workflow.kept_back()
     postponed = workflow.postponed()
     made = ReadyWork(dependencies, [], [], [])
     under_way: dict[str, int] = {}  # by lane
     heads: list[tuple[Rank, Step, Contract]] = []
-    for queue in dependencies.ready.values():
+    queues: Iterable[list[Rank]] = dependencies.ready.values()
+    if overtaking:
+        queues = [*queues, [dependencies.rank_of(step.number) for step in overtaking]]
+    for queue in queues:
         free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
         free = (rank for rank in free if rank[2] not in postponed) if postponed else free
         heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), bounds, now_ms, wake, under_way, made))

@@ -48,6 +48,7 @@ from amends.schemas.rules.lane_reports import (
     parse_check_report,
 )
 from amends.schemas.rules.operator_actions import AGENT, INCIDENT_ID, SWITCHES, Action, action_of, target_of
+from amends.schemas.rules.retries import UNAVAILABLE
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.signing.decisions import deciding_operator
 
@@ -64,6 +65,7 @@ class LaneControl:
         self._lanes = config.lanes
         self._slots = slots
         self._outbox = outbox
+        self._outages = admission.outages
         self.incidents = SharedIncidents()
         self.pauses = Pauses(config, partition, self.incidents)
         self.unserved = UnservedLanes(
@@ -163,6 +165,8 @@ class LaneControl:
         is_callback = CALLBACK in event.attributes if type(event) is not Resolution else event.probe_number is None
         if step is None or contract is None or is_callback:
             return
+        if UNAVAILABLE in event.attributes and event.error is not None:
+            self._outages.errors[step.tool_name] = truncate_text(f"{event.error.type}: {event.error.message}")
         lane = lane_of(contract)
         at_ms = record.appended_at_ms
         self.unserved.served(lane, record.offset, at_ms)

@@ -267,6 +267,9 @@ class Partition:
                 self._update_output(slot, now_ms)
         for incident in self._admission.incidents(now_ms):
             self._lanes.put_breaker_incident(incident)
+        while self._admission.replanned:
+            if (slot := self._admission.replanned.pop()).parked is None:
+                self._update_output(slot, now_ms)
         self._lanes.publish(now_ms)
         self._looked_at_ms = now_ms
         self._evict_due_runs()
@@ -313,7 +316,7 @@ class Partition:
         admission = self._admission
         may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
-            made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands)
+            made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands, down_tools=admission.down_tools)
         admission.look(slot, workflow)
         if made is not None and made.is_held_up:
             admission.give_up_waiting(slot, workflow)

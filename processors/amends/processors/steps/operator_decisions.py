@@ -24,6 +24,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
+from amends.processors.steps.outages import end_outage
 from amends.processors.steps.undo_attempts import (
     close_by_operator,
     close_undo_incidents,
@@ -133,6 +134,7 @@ def regrant_undo(
         started=() if fresh else undo.started,
         first_opened_at_ms=0 if first_use else undo.first_opened_at_ms,
         spent=0,
+        excused=0,
         retry_until_ms=0,
         version=undo.version + 1,
         not_before_ms=settled_ms if may_be_at_it else at_ms,
@@ -142,4 +144,4 @@ def regrant_undo(
         accepted_until_ms=0,
         forced=forced,
     )
-    return close_undo_incidents(replace(step, undo=granted), at_ms, by)
+    return close_undo_incidents(replace(end_outage(step), undo=granted), at_ms, by)

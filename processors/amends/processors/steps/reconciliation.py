@@ -17,6 +17,8 @@ A request that the service accepted for later (HTTP 202) is probed with backoff 
 the probe limit. If such a service takes a key, a call whose response was lost is re-sent without waiting for that
 deadline. If the re-send gets no response either, stages 3 and 4 do wait for it.
 
+While the service is unavailable, probes and re-sends do not count against their limits (see `outages`).
+
 These calls are never re-sent:
 
 - An irreversible call.
@@ -52,6 +54,8 @@ RESENDS_MAX = 3
 """How many unanswered re-sends are made before the next stage."""
 ATTEMPTS_MAX = 24
 """The limit on a step's attempts, including those abandoned before the call, so that reconciliation always ends."""
+RESEND_BACKOFF_MAX_MS = 3_600_000
+"""Each re-send is stored as an attempt, so they outlast an outage only by becoming rare."""
 
 _PERMANENT_REFUSALS = frozenset({"CannotResend", "ArgumentsDoNotFit", "StepGone", "UnreadablePayload"})
 """The errors that the same record would cause again. A missing handler is not one: a deployment may add it."""
@@ -148,7 +152,7 @@ def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
         return False
     if NO_RESEND in contract.attributes or contract.restores == COMPARE:
         return False
-    if step.resends >= RESENDS_MAX or len(step.attempts) >= ATTEMPTS_MAX:
+    if step.resends - step.excused >= RESENDS_MAX or len(step.attempts) >= ATTEMPTS_MAX:
         return False
     until_ms = resent_until_ms(step, contract)
     return contract.call.idempotency is not Idempotency.NEITHER and (until_ms is None or now_ms < until_ms)
@@ -170,18 +174,21 @@ def resent_until_ms(step: Step, contract: Contract) -> int | None:
 
 
 def _resend_again_ms(step: Step, contract: Contract) -> int:
-    """Return the earliest time for a re-send after one was abandoned before its call.
+    """Return the earliest time for a re-send during an outage, or after one was abandoned before its call.
 
-    Its STARTED invalidates the commands still queued in the lane. Without a pause, each of those would in turn
-    invalidate the next re-send.
+    An abandoned one's STARTED invalidates the commands still queued in the lane. Without a pause, each of those would
+    in turn invalidate the next re-send.
     """
+    if step.excused:
+        last_ms = max(attempt.ended_at_ms for attempt in step.attempts)
+        return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.excused, RESEND_BACKOFF_MAX_MS)
     given_up = (a.ended_at_ms for a in step.attempts if a.state is AttemptState.NOT_EXECUTED)
     last = max(given_up, default=None)
     return 0 if last is None else last + contract.call.settle_ms
 
 
 def _probe_again_ms(step: Step, contract: Contract) -> int:
-    spent = step.probes - step.probes_before
+    spent = step.probes - step.probes_before + step.excused
     if spent == 0 or contract.probe is None:
         return step.probed_at_ms if step.reply_at_ms else 0  # the probe before a reply may have got a Retry-After
     return step.probed_at_ms + doubled_ms(contract.probe.backoff_ms, spent - 1, contract.probe.backoff_cap_ms)

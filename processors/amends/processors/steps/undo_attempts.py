@@ -18,7 +18,7 @@ Retries:
   that (see `operator_decisions`).
 - `retry_within` runs from the first counted attempt. A retry that would fall after it is abandoned at once, and one
   that is still waiting when it ends is abandoned by a Timeout. A running attempt may finish.
-- RELEASED and DEFERRED sent nothing and do not count.
+- RELEASED and DEFERRED sent nothing and do not count. Nor do the attempts that an outage excuses (see `outages`).
 - An UNKNOWN attempt may have taken effect, so the next attempt checks first (`doubt`). If the service can neither be
   queried nor safely receive the request again, the undo is abandoned at once.
 - A permanent failure because the value has changed since the call opens a `changed_since` incident rather than
@@ -68,6 +68,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import find_open_incident, is_key_remembered
 from amends.processors.model.undo_window import warning
+from amends.processors.steps import outages
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms
 from amends.schemas.facts import (
@@ -306,7 +307,8 @@ def _apply_closing_outcome(
         pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
     )
-    return close_undo_incidents(replace(step, undo=closed), at_ms, "the undo succeeded")
+    step = replace(step, undo=closed, overdue_at_ms=0, excused=0)
+    return close_undo_incidents(step, at_ms, "the undo succeeded")
 
 
 def _apply_failure_callback(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms: int) -> Step:
@@ -343,7 +345,9 @@ def first_attempt_offset(undo: Undo, at_latest: int) -> int:
 def _apply_failure(
     step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int
 ) -> Step:
-    undo = _count_attempt(replace(undo, last_error=_error_text(event), yields_to_repeat=False), contract, at_ms)
+    step, is_excused = outages.after_undo_failure(step, event.attributes, contract, at_ms)
+    undo = replace(undo, last_error=_error_text(event), yields_to_repeat=False)
+    undo = _count_attempt(undo, contract, at_ms, is_excused=is_excused)
     # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
     warnings = read_warnings(_stored_message(event), event.attributes)
     if warnings != NO_WARNINGS:
@@ -353,7 +357,7 @@ def _apply_failure(
         undo = replace(undo, current_digest=truncate_text(event.current_digest))
         why = _error_text(event) if changed else f"rejected permanently: {_error_text(event)}"
         return _abandon(step, undo, why, offset, at_ms, "changed_since" if changed else UNDO_FAILED)
-    if undo.spent >= _attempts_max(contract):
+    if undo.spent - undo.excused >= _attempts_max(contract):
         return _abandon(step, undo, f"{_all_used(undo)}; last error: {_error_text(event)}", offset, at_ms)
     not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.spent), requested_delay_ms(event.attributes))
     # A new key makes the service act again, so no request with the old key may have taken effect.
@@ -395,13 +399,16 @@ def _apply_unknown_outcome(
         not_before_ms=settled_ms,
         done_from_attempt=done_from,
     )
+    is_excused = False
+    if event is not None:
+        step, is_excused = outages.after_undo_failure(step, event.attributes, contract, at_ms)
     if not awaited:
-        undo = _count_attempt(undo, contract, at_ms)
+        undo = _count_attempt(undo, contract, at_ms, is_excused=is_excused)
     if not awaited and _may_land_late(contract, event):
         undo = replace(undo, accepted_attempt=undo.attempt, accepted_until_ms=at_ms + LANDS_WITHIN_MS)
     if not awaited and undo.accepted_attempt != NOWHERE:  # sent again, so reports on older attempts do not apply
         undo = replace(undo, accepted_attempt=undo.attempt)
-    may_poll = awaited and undo.spent <= _attempts_max(contract)  # a service might answer 202 forever
+    may_poll = awaited and undo.spent - undo.excused <= _attempts_max(contract)  # a service might answer 202 forever
     if may_poll and contract is not None:
         polled_ms = max(asked_ms, _polled_at_ms(undo, contract, at_ms))
         return _after_end(step, _grant_next_attempt(undo, polled_ms), offset, at_ms)
@@ -412,7 +419,7 @@ def _apply_unknown_outcome(
     if not is_safe_to_repeat:  # another attempt could pay a refund twice
         reason = "the undo may have taken effect, and the service can neither be queried nor safely called again"
         return _abandon(step, undo, f"{reason} ({message})", offset, at_ms)
-    if undo.spent >= _attempts_max(contract):
+    if undo.spent - undo.excused >= _attempts_max(contract):
         which = "it" if undo.spent == 1 else "the last"
         return _abandon(step, undo, f"{_all_used(undo)}; {which} may have taken effect: {message}", offset, at_ms)
     not_before_ms = max(settled_ms, asked_ms, at_ms + retry_backoff_ms(contract, undo.spent))
@@ -507,11 +514,11 @@ def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind:
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms)
 
 
-def _count_attempt(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
-    """Count one attempt against the retry limit. The first counted attempt starts `retry_within`."""
+def _count_attempt(undo: Undo, contract: Contract | None, at_ms: int, *, is_excused: bool) -> Undo:
+    """Count one attempt that has not succeeded. The first starts `retry_within`."""
     within_ms = contract.undo.retry_within_ms if contract is not None and contract.undo is not None else None
     until_ms = undo.retry_until_ms or (0 if within_ms is None else at_ms + within_ms)
-    return replace(undo, spent=undo.spent + 1, retry_until_ms=until_ms)
+    return replace(undo, spent=undo.spent + 1, excused=undo.excused + is_excused, retry_until_ms=until_ms)
 
 
 def _is_out_of_time(undo: Undo, at_ms: int) -> bool:

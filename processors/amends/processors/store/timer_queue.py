@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import count
 
@@ -27,6 +28,12 @@ class TimerQueue:
         self._entered: dict[Slot, tuple[int, int]] = {}  # the slot's valid heap entry; any others are stale
         self._heap: list[tuple[int, int, Slot]] = []  # a valid entry is never later than its due time
         self._numbers = count()
+
+    def __len__(self) -> int:
+        return len(self._set)
+
+    def __iter__(self) -> Iterator[Slot]:
+        return iter(self._set)
 
     def set(self, slot: Slot, at_ms: int | None) -> None:
         """Replace the slot's due time. None cancels the timer."""

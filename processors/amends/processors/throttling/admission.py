@@ -14,17 +14,20 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Step, Undo, UndoState
 from amends.processors.store import changelog
+from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot
 from amends.processors.throttling import circuit_breaker
 from amends.processors.throttling.circuit_breaker import Breaker
-from amends.processors.throttling.limits import Limiter, QueuePriority
+from amends.processors.throttling.limits import Limiter, QueuePriority, WaitQueue
 from amends.processors.throttling.reconciliation_limits import ReconciliationLimits
+from amends.processors.throttling.tool_outages import ToolOutages
 from amends.schemas._record import Record
 from amends.schemas.commands import Command, Incident, UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, UndoTerms, lane_of
@@ -64,6 +67,11 @@ class Admission:
         """Tools whose breaker may need its incident published."""
         self._counted: dict[Limiter, tuple[int, int]] = {}
         """The number of waiting runs in each breaker's last incident, and when that was published."""
+        self.outages = ToolOutages()
+        self.down_tools: set[str] = set()
+        """The tools with an open breaker and an open incident. A rollback goes on around their steps."""
+        self.replanned: list[Slot] = []
+        """The runs that wait for a tool that has just been added to `down_tools`. The caller drains this list."""
         self.inquiries = ReconciliationLimits(terms, partial(self._passes, mine=None, has_permit=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
@@ -102,6 +110,8 @@ class Admission:
         limiter = self._tools.get(tool)
         if limiter is not None:
             self._set_breaker(limiter, circuit_breaker.after_operator_retry(limiter.breaker, by, at_ms))
+        for limiter in self.inquiries.of_tool(tool):
+            limiter.set_breaker(circuit_breaker.after_operator_retry(limiter.breaker, by, at_ms))
 
     def breaker(self, tool: str) -> Breaker:
         """Return a tool's breaker, for tests and inspection."""
@@ -117,40 +127,71 @@ class Admission:
         """Return the breaker incidents that are due, and mark them as published."""
         made: list[Incident] = []
         for limiter in list(self._watched) if self._watched else ():
+            self._review_outage(limiter, now_ms)
             at_ms = self._incident_due_ms(limiter)
-            if at_ms is None:
-                if not limiter.breaker.announced:
-                    del self._watched[limiter]
-            elif at_ms <= now_ms:
-                waiting = len(limiter.queue)
-                lane = limiter.lane
-                self._counted[limiter] = (waiting, now_ms)
-                made.append(
-                    circuit_breaker.build_breaker_incident(
-                        limiter.name, lane, limiter.breaker, waiting, self._partition, now_ms
-                    )
-                )
-                self._with_breaker(limiter, circuit_breaker.after_incident_published(limiter.breaker))
-                self._changed[limiter] = None
+            if at_ms is None and not limiter.breaker.announced:
+                del self._watched[limiter]
+            elif at_ms is not None and at_ms <= now_ms:
+                made.append(self._publish(limiter, now_ms))
+            self._review_down_tool(limiter)
         return made
 
+    def _review_outage(self, limiter: Limiter, now_ms: int) -> None:
+        """Tell a tool's breaker whether any of its steps is overdue."""
+        overdue_ms = self.outages.runs[limiter.name].next_ms()
+        breaker = limiter.breaker
+        has_no_trial_left = overdue_ms is None and not limiter.queue and not limiter.taken
+        if breaker.overdue_at_ms and has_no_trial_left:  # operators have repaired the calls, or a day has passed
+            breaker = circuit_breaker.after_success(breaker, now_ms)
+        is_overdue = overdue_ms is not None and overdue_ms <= now_ms
+        self._set_breaker(limiter, circuit_breaker.with_overdue(breaker, now_ms, is_overdue=is_overdue))
+
+    def _review_down_tool(self, limiter: Limiter) -> None:
+        limiters = (limiter, *self.inquiries.of_tool(limiter.name))
+        if not (limiter.breaker.announced and any(each.breaker.is_open for each in limiters)):
+            self.down_tools.discard(limiter.name)
+        elif limiter.name not in self.down_tools:
+            self.down_tools.add(limiter.name)
+            self.replanned += self._list_waiting(limiter)
+
+    def _publish(self, limiter: Limiter, now_ms: int) -> Incident:
+        breaker = limiter.breaker
+        self._set_breaker(limiter, circuit_breaker.after_incident_published(breaker))
+        waiting = len(self._list_waiting(limiter))
+        self._counted[limiter] = (self._sum_queues(limiter), now_ms)
+        breaker = dataclasses.replace(breaker, error=breaker.error or self.outages.errors.get(limiter.name, ""))
+        name = limiter.name
+        return circuit_breaker.build_breaker_incident(name, limiter.lane, breaker, waiting, self._partition, now_ms)
+
+    def _list_queues(self, limiter: Limiter) -> list[WaitQueue | TimerQueue]:
+        probes = (each.queue for each in self.inquiries.of_tool(limiter.name))
+        return [limiter.queue, self.outages.runs[limiter.name], *probes]
+
+    def _list_waiting(self, limiter: Limiter) -> list[Slot]:
+        return list(dict.fromkeys(chain(*self._list_queues(limiter))))
+
+    def _sum_queues(self, limiter: Limiter) -> int:
+        """Return a number that changes with the count of waiting runs, and is cheaper to compute."""
+        return sum(map(len, self._list_queues(limiter)))
+
     def _incident_due_ms(self, limiter: Limiter) -> int | None:
-        at_ms = circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker)
-        if at_ms is not None or not limiter.breaker.announced or limiter not in self._counted:
-            return at_ms
-        waiting, counted_at_ms = self._counted[limiter]
-        return None if waiting == len(limiter.queue) else counted_at_ms + RECOUNT_MS
+        breaker = limiter.breaker
+        due = [circuit_breaker.incident_due_ms(breaker, self._terms.breaker)]
+        if not breaker.overdue_at_ms:
+            due.append(self.outages.runs[limiter.name].next_ms())
+        if breaker.announced and limiter in self._counted:
+            waiting, counted_at_ms = self._counted[limiter]
+            due.append(None if waiting == self._sum_queues(limiter) else counted_at_ms + RECOUNT_MS)
+        return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
     def _set_breaker(self, limiter: Limiter, breaker: Breaker) -> None:
         if breaker is limiter.breaker:
             return
-        if limiter.breaker.is_open and not breaker.is_open:
-            limiter.repaired()
         self._with_breaker(limiter, breaker)
         self._changed[limiter] = None
 
     def _with_breaker(self, limiter: Limiter, breaker: Breaker) -> None:
-        limiter.breaker = breaker
+        limiter.set_breaker(breaker)
         if breaker.is_open or breaker.announced:
             self._watched[limiter] = None
 
@@ -158,10 +199,14 @@ class Admission:
 
     def concerns(self, slot: Slot, workflow: Workflow) -> bool:
         """Whether the run holds a permit, or has an open undo or an unknown outcome that may need one."""
-        return slot in self._held or bool(workflow.undoing) or self.inquiries.concern(slot, workflow)
+        is_known = slot in self._held or slot in self.outages.tools
+        return is_known or bool(workflow.undoing) or self.inquiries.concern(slot, workflow)
 
     def look(self, slot: Slot, workflow: Workflow) -> None:
-        """Bring a workflow's permits up to date with its state."""
+        """Bring a workflow's permits, and the outages that it waits for, up to date with its state."""
+        if workflow.interrupted or slot in self.outages.tools:
+            for step in self.outages.update(slot, workflow):
+                self._watched[self._tool(step.tool_name, workflow.contract_of(step))] = None
         held = self._held.get(slot)
         if held is None:
             if workflow.undoing:
@@ -214,6 +259,7 @@ class Admission:
     def drop(self, slot: Slot) -> None:
         """Release a run's permits and remove it from all queues."""
         self.inquiries.drop(slot)
+        self.outages.drop(slot)
         for batch in self._held.pop(slot, ()):
             for permit in batch:
                 self._release(slot, permit, took=False)
@@ -428,6 +474,8 @@ class Admission:
             self._bound(limiter, None if contract is None else contract.undo)
         elif contract is not None and contract.undo is not limiter.terms:
             self._bound(limiter, contract.undo)
+        if contract is not None and contract.undo is None:
+            limiter.lane = lane_of(contract)  # of its probe
         return limiter
 
     def _bound(self, limiter: Limiter, undo: UndoTerms | None) -> None:

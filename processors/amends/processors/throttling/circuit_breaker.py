@@ -16,7 +16,10 @@
   is an open breaker whose pause has ended.
 
 Permanent failures count, because wrong credentials cause them. Trials rotate among workflows, so that none uses up its
-retries. All partitions share one `breaker_open` incident per tool.
+retries. A tool's probes have a breaker of their own, which only outages open (see `reconciliation_limits`).
+
+All partitions share one `breaker_open` incident per tool. It opens when the breaker has been open for a while, or when
+one of the tool's steps is overdue because of an outage (see `tool_outages`).
 """
 
 from __future__ import annotations
@@ -46,6 +49,7 @@ class Breaker:
     error: str = ""  # message of the last failure, kept only for an incident to quote
     announced: int = 0  # value of `pauses` when the incident was last published; 0 if no incident is open
     mended_by: str = ""  # the operator who requested a retry; cleared by the next failure
+    overdue_at_ms: int = 0  # when the incident opened, if overdue steps keep it open; 0 otherwise
 
     @property
     def is_open(self) -> bool:
@@ -72,7 +76,7 @@ def after_failure(
 def after_success(breaker: Breaker, at_ms: int) -> Breaker:
     """Return the breaker after a successful undo. If nothing changes, this is the same object."""
     if breaker.is_open:
-        return Breaker(since_ms=at_ms, announced=breaker.announced)
+        return Breaker(since_ms=at_ms, announced=breaker.announced, overdue_at_ms=breaker.overdue_at_ms)
     return dataclasses.replace(breaker, failed=(), error="") if breaker.failed else breaker
 
 
@@ -111,48 +115,67 @@ def _open_breaker(breaker: Breaker, at_ms: int, error: str, config: BreakerConfi
 # --- incidents --------------------------------------------------------------------------------------------------------
 
 
+def with_overdue(breaker: Breaker, now_ms: int, *, is_overdue: bool) -> Breaker:
+    """Return the breaker with its incident opened, or kept open, for as long as a step is overdue.
+
+    One outage must send one page, so the incident keeps its opening time while the breaker opens and closes.
+    """
+    if is_overdue and not breaker.overdue_at_ms:
+        is_announced = breaker.announced and breaker.is_open
+        return dataclasses.replace(breaker, overdue_at_ms=breaker.opened_at_ms if is_announced else now_ms)
+    has_ended = breaker.overdue_at_ms and not is_overdue and not breaker.is_open
+    return dataclasses.replace(breaker, overdue_at_ms=0) if has_ended else breaker
+
+
+def is_failing(breaker: Breaker) -> bool:
+    """Whether the tool needs an incident, now or once the breaker has been open for long enough."""
+    return breaker.overdue_at_ms > 0 or (breaker.is_open and not breaker.mended_by)
+
+
 def incident_due_ms(breaker: Breaker, config: BreakerConfig) -> int | None:
     """Return when the breaker's incident must next be published, or None if it is up to date."""
-    if not breaker.is_open or breaker.mended_by:
+    if not is_failing(breaker):
         return 0 if breaker.announced else None
-    return breaker.opened_at_ms + config.incident_ms if breaker.announced != breaker.pauses else None
+    if breaker.announced >= max(1, breaker.pauses):
+        return None
+    return breaker.overdue_at_ms or breaker.opened_at_ms + config.incident_ms
 
 
 def after_incident_published(breaker: Breaker) -> Breaker:
     """Return the breaker after its incident has been published."""
-    is_failing = breaker.is_open and not breaker.mended_by
-    return dataclasses.replace(breaker, announced=breaker.pauses if is_failing else 0)
+    return dataclasses.replace(
+        breaker, announced=max(1, breaker.pauses, breaker.announced) if is_failing(breaker) else 0
+    )
 
 
 def build_breaker_incident(
     tool: str, lane: str, breaker: Breaker, waiting: int, partition: int, now_ms: int
 ) -> Incident:
     """Return the open or closed `breaker_open` incident. Its id depends only on the tool, so partitions share it."""
-    is_failing = breaker.is_open and not breaker.mended_by
+    is_open = is_failing(breaker)
     name = incident_id("", -1, BREAKER_OPEN, tool)
-    error = escape_line(breaker.error)
-    what = f"Undos of {tool} failed repeatedly, with no success in between. The last error was: {error}."
+    error = f" The last error was: {escape_line(breaker.error)}." if breaker.error else ""
     return Incident(
         incident_id=name,
         kind=BREAKER_OPEN,
-        state=IncidentState.OPEN if is_failing else IncidentState.CLOSED,
+        state=IncidentState.OPEN if is_open else IncidentState.CLOSED,
         version=max(1, breaker.pauses, breaker.announced),
         summary=f"undos of {tool} keep failing: {waiting} workflow(s) in partition {partition} are waiting"
-        if is_failing
+        if is_open
         else f"undos of {tool} have resumed",
-        detail=f"{what} The circuit breaker has paused this tool's undos, and waiting undos do not use up attempts. "
-        "One trial undo runs after each pause, and the others resume when a trial succeeds.\n"
+        detail=f"Undos or probes of {tool} failed repeatedly.{error} amends keeps trying. While many workflows wait, "
+        "it sends one trial after each pause, and the others resume when a trial succeeds.\n"
         f"To do: {what_to_do(BREAKER_OPEN)}\n"
         f"amends incidents resolve {name[:8]} --decision retry --reason TEXT"
-        if is_failing
+        if is_open
         else f"An undo of {tool} succeeded, or an operator requested a retry. The waiting undos are resuming.",
         tool_name=tool,
         lane=lane,
         partition=partition,
-        opened_at_ms=breaker.opened_at_ms,
-        closed_at_ms=None if is_failing else now_ms,
-        closed_by="" if is_failing else breaker.mended_by or "a successful undo",
-        attributes={BREAKER_WAITING: str(waiting)} if is_failing else {},
+        opened_at_ms=breaker.overdue_at_ms or breaker.opened_at_ms,
+        closed_at_ms=None if is_open else now_ms,
+        closed_by="" if is_open else breaker.mended_by or "a successful undo",
+        attributes={BREAKER_WAITING: str(waiting)} if is_open else {},
     )
 
 
@@ -161,7 +184,8 @@ def build_breaker_incident(
 
 def encode_breaker(breaker: Breaker) -> bytes:
     """Encode a breaker for the changelog as a positional JSON array. Only ever append fields."""
-    return json.dumps(astuple(breaker), separators=(",", ":"), ensure_ascii=False).encode()
+    fields = astuple(breaker) if breaker.overdue_at_ms else astuple(breaker)[:-1]  # 0.6.0 rejects the last one
+    return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def decode_breaker(data: bytes) -> Breaker:

@@ -11,6 +11,7 @@ than the limit. A batch can exceed a concurrency limit.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
@@ -40,6 +41,9 @@ class WaitQueue:
 
     def __len__(self) -> int:
         return len(self._turns)
+
+    def __iter__(self) -> Iterator[Slot]:
+        return iter(self._turns)
 
     def add(self, slot: Slot, turn: QueuePriority) -> None:
         if self._turns.get(slot) != turn:
@@ -207,6 +211,8 @@ class Limiter:
         if not self.taken and not self.queue:
             self._grown = 0
 
-    def repaired(self) -> None:
-        """Restart the slow start with one permit, after the circuit breaker has closed."""
-        self._grown = 1 - SLOW_START_PERMITS
+    def set_breaker(self, breaker: Breaker) -> None:
+        """Replace the circuit breaker. If that closes it, restart the slow start with one permit."""
+        if self.breaker.is_open and not breaker.is_open:
+            self._grown = 1 - SLOW_START_PERMITS
+        self.breaker = breaker

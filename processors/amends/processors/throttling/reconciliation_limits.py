@@ -4,7 +4,9 @@ An outage of a service leaves an unknown outcome in every workflow that called i
 query the service as it recovers.
 
 - Probes and re-sends have the same limits as the undos of their tool and lane, but are counted separately. Undos wait
-  for unknown outcomes, so neither kind may use up the other's permits. Circuit breakers do not apply.
+  for unknown outcomes, so neither kind may use up the other's permits.
+- They also have their own slow start and circuit breaker, because a service may answer reads while its writes fail.
+  Only an outage opens that breaker (`steps.outages`).
 - A permit is held from the command until the answer, or until the command is no longer repeated.
 - The run that has waited longest goes first. In rollback order, runs that poll a service would starve the others.
 - Versions of a tool with different limits get separate limiters. If the limits changed between dequeuing a run and
@@ -13,7 +15,7 @@ query the service as it recovers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from amends.processors.aggregate.workflow import Workflow
@@ -21,6 +23,7 @@ from amends.processors.model.config import LimitShare, PartitionConfig
 from amends.processors.model.state import Step
 from amends.processors.output.outbox import command_name
 from amends.processors.store.workflow_store import Slot
+from amends.processors.throttling.circuit_breaker import after_failure, after_success
 from amends.processors.throttling.limits import Limiter, QueuePriority
 from amends.schemas.commands import Command, UndoCommand
 from amends.schemas.contract import lane_of
@@ -31,8 +34,9 @@ EXAMINED_MAX = 8
 
 class _Permit(NamedTuple):
     known: tuple[int, int]  # the step's probe and attempt counts when the command was sent
+    sent_at_ms: int
     until_ms: int  # when the command is due to be repeated
-    gates: tuple[Limiter, ...]
+    gates: tuple[Limiter, Limiter]  # the lane's and the tool's
 
 
 class ReconciliationLimits:
@@ -45,13 +49,17 @@ class ReconciliationLimits:
     def __init__(self, config: PartitionConfig, passes: Callable[[Limiter, Slot, QueuePriority, int], bool]) -> None:
         self._terms = config
         self._passes = passes
-        self._limiters: dict[tuple[object, ...], Limiter] = {}
+        self._limiters: dict[str, dict[tuple[str, LimitShare], Limiter]] = {}  # by tool; "" has those of lanes
         self._held: dict[Slot, dict[int, _Permit]] = {}  # by step number, earliest expiry first
         self._waits_since_ms: dict[Slot, dict[Limiter, int]] = {}
 
     def concern(self, slot: Slot, workflow: Workflow) -> bool:
         """Whether the workflow may need, hold or await a permit. Most never do."""
         return bool(workflow.reconciliations.known) or slot in self._held or slot in self._waits_since_ms
+
+    def of_tool(self, tool: str) -> Iterable[Limiter]:
+        """Return the limiters of a tool's probes and re-sends."""
+        return self._limiters.get(tool, {}).values()
 
     def admit(
         self,
@@ -73,9 +81,9 @@ class ReconciliationLimits:
             if isinstance(command, UndoCommand) or command.lane not in self._terms.lanes:
                 continue
             step = workflow.steps[workflow.by_id[command.step_id]]
-            if fresh.get(command_name(command), 0) <= now_ms and not _repeat(held, step, until_ms):
+            if fresh.get(command_name(command), 0) <= now_ms and not _repeat(slot, held, step, now_ms, until_ms):
                 new[index] = step
-        _release_ended(held, workflow, now_ms, until_ms)
+        _release_ended(slot, held, workflow, now_ms, until_ms)
         waiting = self._take_permits(slot, workflow, new, now_ms)
         if not held:
             del self._held[slot]
@@ -89,11 +97,12 @@ class ReconciliationLimits:
         for index, step in sorted(new.items(), key=lambda each: each[1].probed_at_ms):
             gates = self._limiters_for(workflow, step)
             if all(self._passes(limiter, slot, (since_ms.get(limiter, now_ms), started), now_ms) for limiter in gates):
-                self._held[slot][step.number] = _Permit(
-                    _answer_counts(step), now_ms + self._terms.command_repeat_ms, gates
-                )
+                until_ms = now_ms + self._terms.command_repeat_ms
+                self._held[slot][step.number] = _Permit(_answer_counts(step), now_ms, until_ms, gates)
                 for limiter in gates:
                     limiter.take()
+                    if limiter.breaker.is_open:
+                        limiter.probe = (slot, step.number)
                     since_ms.pop(limiter, None)
             else:
                 waiting[index] = gates
@@ -109,8 +118,8 @@ class ReconciliationLimits:
     def drop(self, slot: Slot) -> None:
         """Release a run's permits."""
         self._waits_since_ms.pop(slot, None)
-        for permit in self._held.pop(slot, {}).values():
-            _release(permit)
+        for number, permit in self._held.pop(slot, {}).items():
+            _release(slot, number, permit, took=False)
 
     def _limiters_for(self, workflow: Workflow, step: Step) -> tuple[Limiter, Limiter]:
         contract = workflow.contract_of(step)
@@ -122,11 +131,13 @@ class ReconciliationLimits:
         )
 
     def _limiter(self, lane: str, tool: str, share: LimitShare) -> Limiter:
-        limiter = self._limiters.get((lane, tool, share))
-        if limiter is None:
-            limiter = self._limiters[lane, tool, share] = Limiter(tool or lane, 0)
-            limiter.bound(share)
-        return limiter
+        limiters = self._limiters.setdefault(tool, {})
+        if (lane, share) not in limiters:
+            breaker = self._terms.breaker
+            grows = bool(tool) and breaker.failures > 0
+            limiters[lane, share] = Limiter(tool or lane, 0, grows, breaker_terms=breaker)
+            limiters[lane, share].bound(share)
+        return limiters[lane, share]
 
 
 def _answer_counts(step: Step) -> tuple[int, int]:
@@ -134,17 +145,17 @@ def _answer_counts(step: Step) -> tuple[int, int]:
     return step.probes, len(step.attempts)
 
 
-def _repeat(held: dict[int, _Permit], step: Step, until_ms: int) -> bool:
+def _repeat(slot: Slot, held: dict[int, _Permit], step: Step, now_ms: int, until_ms: int) -> bool:
     """Renew the step's permit if its command is a repeat, and return whether it is."""
     permit = held.pop(step.number, None)
     if permit is not None and permit.known == _answer_counts(step):
         held[step.number] = permit._replace(until_ms=until_ms)
     elif permit is not None:
-        _release(permit)
+        _end(slot, step, permit, now_ms)
     return step.number in held
 
 
-def _release_ended(held: dict[int, _Permit], workflow: Workflow, now_ms: int, until_ms: int) -> None:
+def _release_ended(slot: Slot, held: dict[int, _Permit], workflow: Workflow, now_ms: int, until_ms: int) -> None:
     """Release the permits of answered or expired commands. A re-sent call keeps its permit while it is open."""
     ended: list[int] = []
     for examined, (number, permit) in enumerate(held.items()):
@@ -159,9 +170,23 @@ def _release_ended(held: dict[int, _Permit], workflow: Workflow, now_ms: int, un
         if number in workflow.live:
             held[number] = permit._replace(until_ms=until_ms)
         else:
-            _release(permit)
+            _end(slot, workflow.steps[number], permit, now_ms)
 
 
-def _release(permit: _Permit) -> None:
+def _end(slot: Slot, step: Step, permit: _Permit, now_ms: int) -> None:
+    """Release a permit and, if its command was answered, tell the tool's circuit breaker how."""
+    limiter = permit.gates[1]
+    is_answered = permit.known != _answer_counts(step)
+    _release(slot, step.number, permit, took=is_answered and not step.overdue_at_ms)
+    if is_answered and step.overdue_at_ms:
+        run = slot.key.decode()
+        limiter.set_breaker(after_failure(limiter.breaker, run, permit.sent_at_ms, now_ms, "", limiter.breaker_terms))
+    elif is_answered:
+        limiter.set_breaker(after_success(limiter.breaker, now_ms))
+
+
+def _release(slot: Slot, number: int, permit: _Permit, *, took: bool) -> None:
     for limiter in permit.gates:
-        limiter.give_back(took=False)
+        limiter.give_back(took=took)
+        if limiter.probe == (slot, number):
+            limiter.probe = None

@@ -32,7 +32,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_notes import with_amount, with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident
-from amends.processors.steps import call_attempts, operator_decisions, undo_attempts, undo_edits
+from amends.processors.steps import call_attempts, operator_decisions, outages, undo_attempts, undo_edits
 from amends.processors.steps.reconciliation import is_permanent_refusal
 from amends.processors.transitions import (
     acknowledgements,
@@ -55,6 +55,7 @@ from amends.schemas.facts import (
     Carry,
     Decision,
     Fact,
+    Party,
     Resolution,
     StepEvent,
     StepStatus,
@@ -74,6 +75,8 @@ _STARTED: Final = StepStatus.STARTED
 _HEARTBEAT: Final = StepStatus.HEARTBEAT
 _FAILED: Final = StepStatus.FAILED
 _STEP_SUCCEEDED: Final = StepStatus.SUCCEEDED
+_ANSWERS: Final = (_STEP_SUCCEEDED, _FAILED, StepStatus.UNKNOWN)
+_COMPENSATOR: Final = Party.COMPENSATOR
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _WORKFLOW_STARTED: Final = WorkflowStatus.STARTED
 _OF_AGENTS: Final = (StepEvent, WorkflowEvent)
@@ -251,6 +254,8 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = with_amount(after, event.attributes)
     if UNCHANGED in event.attributes:
         after = late_findings.apply_unchanged(after, event.attributes[UNCHANGED], offset)
+    if event.writer is _COMPENSATOR and status in _ANSWERS and after.attempts != step.attempts:
+        after = outages.after_resend(after, event.attributes, at_ms)
     is_kept = workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after)
     if is_kept and not event.call_id.endswith(UNDONE_BY_RELATIVE):
         after = _after_success(step, after, offset, at_ms)
@@ -371,6 +376,8 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         return  # there is nothing to undo, or a send is in flight that the operator has not seen
     else:
         after = operator_decisions.apply_undo_decision(step, event, workflow.contract_of(step), offset, at_ms)
+    if after.probes > step.probes:
+        after = outages.after_probe(after, event.attributes, workflow.contract_of(step), at_ms)
     put(workflow, after, offset, at_ms)
     if event.decision is Decision.PRESENT:
         _correct_first_tries(workflow, after, offset, at_ms)

@@ -51,3 +51,6 @@ REPORTED_DONE = "reported_done"
 """Attribute of an undo's UNKNOWN: the handler has reported success, but `verify` does not confirm that yet."""
 
 LATE_REQUEST_ATTRIBUTES = frozenset({PROVISIONAL, HAS_KEY, REPLIES_WITHIN, UNDO_MAY_LAND_LATE, REPORTED_DONE})
+
+UNANSWERED_MAX_MS = 3_600_000
+"""How long after the call an inconclusive recheck is repeated, before an operator is told."""

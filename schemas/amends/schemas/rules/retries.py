@@ -6,6 +6,9 @@ A processor of release 0.2.0 ignores the attributes: it retries with its own bac
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
+
+from amends.schemas.contract import Contract, ProbeTerms, UndoTerms
 
 RETRY_AFTER = "retry_after_ms"
 """Attribute of an undo's outcome or a probe's answer: how long the service asked to wait before the next request."""
@@ -22,6 +25,25 @@ UNAVAILABLE = "unavailable"
 Such a failure is not counted against the default retry limit. Processors of 0.6.0 and older would count it, and a later
 replay would then forget their dead letter, so it is not written while `RECORDS_OF` names them.
 """
+
+OUTAGE_MAX_MS = 86_400_000
+"""How long amends outlasts an outage."""
+
+UNDO_ATTEMPTS = 10
+PROBE_ATTEMPTS = 5
+
+
+def with_fixed_attempts(contract: Contract, role: str, options: Mapping[str, object]) -> Contract:
+    """Note in a contract that the options of its "undo" or "probe" set `attempts`, even if to the default."""
+    if "attempts" not in options:
+        return contract
+    return replace(contract, attributes={**contract.attributes, f"{role}_attempts": "fixed"})
+
+
+def has_fixed_attempts(contract: Contract, terms: UndoTerms | ProbeTerms) -> bool:
+    """Whether a contract sets the `attempts` of its undo or probe. One of 0.6.0 shows that only by their number."""
+    role, default = ("undo", UNDO_ATTEMPTS) if isinstance(terms, UndoTerms) else ("probe", PROBE_ATTEMPTS)
+    return terms.attempts_max != default or f"{role}_attempts" in contract.attributes
 
 
 def doubled_ms(first_ms: float, doublings: int, cap_ms: float) -> int:

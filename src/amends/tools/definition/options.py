@@ -25,6 +25,7 @@ from amends.schemas.contract import (
     UndoTerms,
 )
 from amends.schemas.policy import SECONDED, Around
+from amends.schemas.rules.retries import PROBE_ATTEMPTS, UNDO_ATTEMPTS
 from amends.tools.answers import Accepted
 from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.definition.agent_rules import AGENT_RULES
@@ -155,8 +156,8 @@ class UndoOptions(TypedDict, total=False):
     """How long after an attempt has ended its effect may still appear. Default: 5s. Unless you set it, an undo that is
     not idempotent is sent again only when `verify` has found nothing for ten minutes."""
     attempts: int
-    """The maximum number of attempts. Default: 10, which take four minutes and so outlast a deploy of the service.
-    An attempt whose request may still land adds the wait that `settles_in` describes."""
+    """The maximum number of attempts. Default: 10, and those that find the service unavailable do not count for a day.
+    If you set it, they do. An attempt whose request may still land adds the wait that `settles_in` describes."""
     backoff: Duration
     """The delay before the first retry. It doubles with each counted attempt. Default: 1s."""
     backoff_cap: Duration
@@ -199,7 +200,7 @@ class ProbeOptions(TypedDict, total=False):
     lease: Duration
     """How long one attempt may run. Default: 30s."""
     attempts: int
-    """The maximum number of attempts. Default: 5."""
+    """The maximum number of attempts. Default: 5, and as for an undo, an outage then uses up none."""
     backoff: Duration
     """The initial delay between attempts. Default: 1s."""
     backoff_cap: Duration
@@ -311,7 +312,7 @@ def build_undo_terms(tool_name: str, shape: Shape | DataShape, given: UndoOption
         key_ttl_ms=_duration(where, given, "key_ttl", None),
         lease_ms=_duration(where, given, "lease", 30_000),
         settle_ms=_duration(where, given, "settles_in", 5_000),
-        attempts_max=_attempts(where, given, 10),
+        attempts_max=_attempts(where, given, UNDO_ATTEMPTS),
         backoff_ms=_duration(where, given, "backoff", 1_000),
         backoff_cap_ms=_duration(where, given, "backoff_cap", 60_000),
         window_ms=_duration(where, given, "window", None),
@@ -364,7 +365,7 @@ def build_probe_terms(tool_name: str, shape: Shape | DataShape, given: ProbeOpti
     terms = ProbeTerms(
         handler=tool_name,
         lease_ms=_duration(where, given, "lease", 30_000),
-        attempts_max=_attempts(where, given, 5),
+        attempts_max=_attempts(where, given, PROBE_ATTEMPTS),
         backoff_ms=_duration(where, given, "backoff", 1_000),
         backoff_cap_ms=_duration(where, given, "backoff_cap", 60_000),
     )

@@ -44,6 +44,7 @@ from amends.schemas.contract import (
     lane_of,
 )
 from amends.schemas.payload.encrypted import ENCRYPTED
+from amends.schemas.rules.retries import with_fixed_attempts
 from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
 from amends.tools.arguments.expressions import WHOLE_STEP, paths_read, with_parsed_reads
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo, with_landing_time
@@ -127,6 +128,8 @@ def contract_from(
     contract = _with_undo(where, contract, spec)
     contract = _with_probe(where, contract, spec)
     contract = with_mcp_options(where, _finished(_with_verify(where, contract, spec)), of_proxy)
+    for role in (Role.UNDO, Role.PROBE):
+        contract = with_fixed_attempts(contract, role, spec.get(role) or {})
     _check_whole(where, contract, spec, shape)
     if contract.undo is not None and contract.undo.kind != PYTHON:
         warn_of_unconfirmed_undo(contract, None)

@@ -34,7 +34,7 @@ _UNDO = {
     "refused_by": [f"{__name__}.api.RefusedError"],
     "refused_for_good_by": ["amends.ChangedSince"],
 }
-_PATIENT = {"attempts": 12, "lease": "60s"}  # about six minutes for a resource to leave a transitional state
+_PATIENT = {"backoff_cap": "2m", "lease": "60s"}  # about six minutes for a resource to leave a transitional state
 _SETTLING = {"settles_in": "90s"}  # botocore waits 60 seconds for a response, and a listing may omit a new resource
 _SLOW = {"settles_in": "15m"}  # S3 goes on copying or assembling a large object after the connection has closed
 _DELETES = {"deletes_data": True}

@@ -113,7 +113,7 @@ def _money(amount: str = "to_number(input.body.amount) || output.amount") -> Jso
 
 def _reversal(handlers: str, residue: str = _STATEMENT) -> Json:
     module, name = handlers.split(":")
-    options = {"idempotency": "key", "key_ttl": KEY_TTL, "done_within": "10d", "attempts": 8, "residue": residue}
+    options = {"idempotency": "key", "key_ttl": KEY_TTL, "done_within": "10d", "residue": residue}
     return python_undo(f"stripe.{module}:undo_{name}", f"stripe.{module}:verify_{name}", **options)
 
 
