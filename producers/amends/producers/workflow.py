@@ -553,7 +553,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = drive(flow, session.scope.perform)
         finally:
             session.end_span(cause)
-        self._raise_on_exit(error, cause)
+        if error is None and cause is not None:
+            raise cause
+        if isinstance(error, (AlreadyEnded, ExceptionGroup)):
+            self._replace_inner_end(error)
 
     async def __aenter__(self) -> Self:
         session = self._session
@@ -586,7 +589,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     session.outcome = await drive_async(flow, scope.perform_async, scope.at_once_or_later)
         finally:
             session.end_span(cause)
-        self._raise_on_exit(error, cause)
+        if error is None and cause is not None:
+            raise cause
+        if isinstance(error, (AlreadyEnded, ExceptionGroup)):
+            self._replace_inner_end(error)
 
     def _begin(self, parent: ParentReference | None, outer: Scope | None) -> OpenFlow | None:
         flow = self._session.begin(parent, outer)
@@ -596,12 +602,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)
         return flow if self._gate is None else self._gate.opening(flow)
 
-    def _raise_on_exit(self, error: BaseException | None, cause: BaseException | None) -> None:
-        """Raise if the block would otherwise seem to have succeeded, or its job to have ended."""
-        if error is None and cause is not None:
-            raise cause
-        errors = error.exceptions if isinstance(error, BaseExceptionGroup) else (error,)
-        if all(isinstance(each, AlreadyEnded) for each in errors):  # `suppress` also catches a group of them
+    def _replace_inner_end(self, error: Exception) -> None:
+        """Raise another error if `suppress(AlreadyEnded)` would take an inner job's end for this one's."""
+        errors = error.exceptions if isinstance(error, ExceptionGroup) else (error,)
+        if all(isinstance(each, AlreadyEnded) for each in errors):
             raise inner_job_ended(self.id, errors[0]) from error
 
     def _find_divergence(self) -> Exception | None:

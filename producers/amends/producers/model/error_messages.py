@@ -211,7 +211,7 @@ def job_refused(workflow_id: str, attempt: Attempt) -> AmendsError:
     return error
 
 
-def inner_job_ended(workflow_id: str, inner: object) -> AmendsError:
+def inner_job_ended(workflow_id: str, inner: Exception) -> AmendsError:
     """Return the error that replaces `inner` when it leaves an outer block, whose job a queue would otherwise drop."""
     error = AlreadyRunning(f"workflow {workflow_id!r} was ended by a refusal inside it: {inner}")
     error.what_to_do = "If that is expected, catch AlreadyEnded around the inner block."
