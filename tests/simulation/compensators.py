@@ -32,7 +32,7 @@ from amends.compensators.core.effects import (
     Written,
 )
 from amends.compensators.core.execute_command import decide
-from amends.compensators.core.handler_results import accepted_failure, probe_answer
+from amends.compensators.core.handler_results import accepted_failure, probe_answer, with_outage
 from amends.compensators.core.idempotency_registry import NO_FENCE, ClaimGranted
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas._record import replace
@@ -47,6 +47,17 @@ from amends.tools.step import step_from_facts
 
 RESET = Failure("ConnectionError", "reset")
 GONE = Failure("amends.StepGone", "the ledger no longer holds the step")
+WHILE_DOWN = {
+    effects.CallUndo: Uncertain(RESET),
+    effects.CallForward: Uncertain(RESET),
+    effects.AskVerify: Inconclusive(RESET),
+    effects.AskProbe: ProbeAnswer(Decision.UNKNOWN, error=RESET),
+}
+
+
+def _mark_as_outage(answer: Callable[[Any], None], result: Any) -> None:
+    """Pass on a result of a run in which every error is the service's, and transient."""
+    answer(with_outage(result, is_unavailable=getattr(result, "error", None) is not None))
 
 
 @dataclass
@@ -179,6 +190,11 @@ class CompensatorProcess(Process):
 
     def _perform(self, command: Any, owner: str, sent: _Sent, effect: Any, answer: Callable[[Any], None]) -> None:
         pipeline, schedule = self.pipeline, self.pipeline.schedule
+        if pipeline.mix.demands_progress and type(effect) in WHILE_DOWN:
+            answer = partial(_mark_as_outage, answer)
+            if pipeline.are_services_down():
+                schedule.after(pipeline.delay_ms(), lambda: answer(WHILE_DOWN[type(effect)]), self)
+                return
         match effect:
             case effects.ReadClock() | effects.ReadWallClock():
                 answer(schedule.now_ms)
@@ -378,7 +394,6 @@ class CompensatorProcess(Process):
     def _probe(self, command: ProbeCommand) -> ProbeAnswer:
         pipeline = self.pipeline
         if pipeline.happens(pipeline.mix.query_fails):
-            pipeline.world.failed_probes[command.step_id] += 1
             return ProbeAnswer(Decision.UNKNOWN, error=RESET)
         if not self._holds(command.started_offset):
             return ProbeAnswer(Decision.UNKNOWN, error=GONE)

@@ -24,6 +24,7 @@ from amends.schemas.contract import (
     UndoTerms,
     VerifyTerms,
 )
+from amends.schemas.rules.retries import PROBE_ATTEMPTS, UNDO_ATTEMPTS
 from amends.schemas.serialization.codec import encode
 from amends.tools.definition.accepted_undos import with_landing_time
 from amends.tools.definition.handlers import qualified_name
@@ -70,6 +71,7 @@ class Kind:
     undo_lands_late: bool = False  # so may an undo, whose contract therefore declares no `settles_in`
     probes_by_arguments: bool = False  # its probe shows no key, and also finds the user's next payment
     settle_ms: int = SETTLE_MS  # of the call
+    has_default_attempts: bool = False  # so its undo and probe outlast an outage
 
     @property
     def name(self) -> str:
@@ -107,7 +109,11 @@ KINDS: tuple[Kind, ...] = (
 )
 """The basic services. A call or undo takes a key, is naturally idempotent, can only be queried, or is none of these."""
 
-COMPLETE_KINDS = tuple(kind for kind in KINDS if kind.probe and (kind.undo is not NEITHER or kind.verify))
+COMPLETE_KINDS = tuple(
+    replace(kind, has_default_attempts=True)
+    for kind in KINDS
+    if kind.probe and (kind.undo is not NEITHER or kind.verify)
+)
 """The basic services at which amends can find out every unknown outcome, of a call and of its undo."""
 
 SPECIAL_KINDS: tuple[Kind, ...] = (
@@ -187,12 +193,13 @@ def _declared(tool: str, kind: Kind, account: str, extras: ToolExtras) -> tuple[
 
 
 def contract_of(tool: str, kind: Kind, account: str = "") -> Contract:
+    probes_max = PROBE_ATTEMPTS if kind.has_default_attempts else 4
     return Contract(
         tool,
         Effect.IRREVERSIBLE if kind.irreversible else Effect.COMPENSABLE,
         call=CallTerms(kind.call, kind.key_ttl_ms, CALL_LEASE_MS, kind.settle_ms, accepted_ms=ACCEPTED_MS),
         undo=None if kind.irreversible else _undo_of(tool, kind),
-        probe=ProbeTerms(tool, lease_ms=2_000, attempts_max=4, backoff_ms=300, backoff_cap_ms=2_000)
+        probe=ProbeTerms(tool, lease_ms=2_000, attempts_max=probes_max, backoff_ms=300, backoff_cap_ms=2_000)
         if kind.probe
         else None,
         verify=VerifyTerms(tool) if kind.verify else None,
@@ -218,7 +225,7 @@ def _undo_of(tool: str, kind: Kind) -> UndoTerms:
         key_ttl_ms=kind.key_ttl_ms,
         lease_ms=UNDO_LEASE_MS,
         settle_ms=SETTLE_MS,
-        attempts_max=4,
+        attempts_max=UNDO_ATTEMPTS if kind.has_default_attempts else 4,
         backoff_ms=200,
         backoff_cap_ms=120_000 if kind.undo_lands_late else 2_000,  # ten minutes of quick polls would slow the run
         window_ms=kind.window_ms,
@@ -335,7 +342,6 @@ class World:
         self.pending: Counter[str] = Counter()  # call key -> accepted requests that are still pending
         self.undoing: dict[int, list[str]] = defaultdict(list)  # effect -> owners of its pending undos
         self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
-        self.failed_probes: Counter[str] = Counter()  # by step
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment

@@ -43,7 +43,7 @@ class JobQueue:
 
     def _deliver(self, script: Script) -> None:
         self.is_waiting = False
-        self._calm_deliveries += self._pipeline.faults_stopped
+        self._calm_deliveries += self._pipeline.faults_stopped and not self._pipeline.are_services_down()
         script = replace(script, fails_at_the_end=self._pipeline.happens(0.3))
         for _ in range(self._pipeline.rng.choice((1, 2))):
             self._start(script)

@@ -248,6 +248,8 @@ def draw_scenario(
         complete = Random(f"{seed} progress")
         scripts = [with_complete_contracts(script, complete) for script in scripts]
         mix.demands_progress = True
+        down_at_ms = complete.randrange(10_000)
+        mix.services_down_ms = range(down_at_ms, down_at_ms + complete.choice((0, 5_000, 30_000, 90_000)))
         mix.operator_acts = 0.0
     if "declared resources" in layers:
         scripts = [with_declared_resources(script) for script in scripts]

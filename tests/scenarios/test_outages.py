@@ -1,0 +1,258 @@
+"""A service is down for longer than the attempts of an undo or a probe last. Afterwards, its books must be right."""
+
+from collections import Counter
+from contextlib import suppress
+
+import pytest
+
+from amends.producers import workflow
+from amends.schemas.policy import Around, Policy
+from amends.testing import Sandbox
+from amends.tools import KEY, Absent, Present, Step, compensable
+
+
+class BrokenError(Exception):
+    pass
+
+
+class Service:
+    """Holds things by their keys. While it is down, requests fail with `error`."""
+
+    def __init__(self, sandbox, name="pay.charge", *, has_probe=True, probe_options=None, **undo_options):
+        self.things = {}
+        self.keys = set()
+        self.undone = []
+        self.requests_ms = []
+        self.error = None
+        self.broken_names = set()
+        self.loses_answer = False
+
+        def reach(name):
+            self.requests_ms.append(sandbox.now_ms)
+            if self.error or name in self.broken_names:
+                raise self.error or TimeoutError
+
+        @compensable(name, key_ttl="48h")
+        def make(name: str, *, key: str = KEY) -> dict:
+            reach("")
+            if key not in self.keys:
+                self.keys.add(key)
+                self.things[key] = name
+            if self.loses_answer:
+                self.loses_answer = False
+                self.error = TimeoutError
+                raise TimeoutError
+            return {"id": key, "name": name}
+
+        @make.undo(arguments={"id": "output.id", "name": "input.name"}, **{"key_ttl": "48h", **undo_options})
+        def remove(id: str, name: str, *, key: str = KEY) -> None:
+            reach(name)
+            if self.things.pop(id, None):
+                self.undone.append(name)
+
+        def find(step: Step) -> Present | Absent:
+            reach("")
+            return Present({"id": step.key}, evidence=step.key) if step.key in self.keys else Absent()
+
+        if has_probe:
+            make.probe(**probe_options or {})(find)
+        self.make = make
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+def fail(work, id="order", **options):
+    with suppress(BrokenError, TimeoutError), workflow(id, confirm_within="1ms", **options):
+        work()
+        raise BrokenError
+
+
+def fail_in_outage(service, id="order", error=TimeoutError):
+    """Fail a workflow whose call has succeeded just before the service went down."""
+
+    def work():
+        service.error = None
+        service.make(id)
+        service.error = error
+
+    fail(work, id)
+
+
+def kinds(sandbox):
+    return sorted(each.kind for each in sandbox.incidents())
+
+
+def assert_recovers(sandbox, *services):
+    for service in services:
+        service.error = None
+    sandbox.advance("2h")
+    assert [service.things for service in services] == [{}] * len(services)
+    assert kinds(sandbox) == []
+
+
+# --- outlasting -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("error", [TimeoutError, ConnectionRefusedError])
+def test_a_lone_refund_outlasts_an_hour_under_one_incident(sandbox, error):
+    pay = Service(sandbox)
+    fail_in_outage(pay, error=error)
+    sandbox.advance("3m")
+    assert kinds(sandbox) == [], "it would not have been abandoned yet"
+    sandbox.advance("70s")
+    [opened] = sandbox.incidents()
+    assert (opened.kind, opened.tool_name) == ("breaker_open", "pay.charge")
+    assert error.__name__ in opened.detail
+    sandbox.advance("1h")
+    assert [each.opened_at_ms for each in sandbox.incidents()] == [opened.opened_at_ms]
+    assert_recovers(sandbox, pay)
+
+
+@pytest.mark.parametrize("has_probe", [True, False])
+def test_a_lost_answer_is_found_after_the_outage(sandbox, has_probe):
+    pay = Service(sandbox, has_probe=has_probe)
+    pay.loses_answer = True
+    fail(lambda: pay.make("order"))
+    sandbox.advance("80s")
+    assert kinds(sandbox) == ["breaker_open"]
+    sandbox.advance("1h")
+    assert kinds(sandbox) == ["breaker_open"]
+    assert_recovers(sandbox, pay)
+    assert pay.undone == ["order"]
+
+
+def test_a_late_request_is_still_looked_for_after_a_long_outage(sandbox):
+    pay = Service(sandbox)
+    sandbox.lose_request(pay.make)
+    fail(lambda: pay.make("order"))
+    sandbox.advance("30s")
+    pay.error = TimeoutError
+    sandbox.advance("50m")
+    assert kinds(sandbox) == []
+    sandbox.advance("1h")
+    assert kinds(sandbox) == ["breaker_open"]
+    assert_recovers(sandbox, pay)
+
+
+@pytest.mark.parametrize("is_answered", [True, False], ids=["undos", "probes"])
+def test_many_waiting_workflows_share_the_trials(sandbox, is_answered):
+    pay = Service(sandbox)
+    pay.error = TimeoutError
+    for number in range(30):
+        if is_answered:
+            fail_in_outage(pay, f"order-{number}")
+        else:
+            fail(lambda: pay.make("order"), f"order-{number}")
+    sandbox.advance("10m")
+    pay.requests_ms.clear()
+    sandbox.advance("30m")
+    assert len(pay.requests_ms) <= 31
+    [incident] = sandbox.incidents()
+    assert "30 workflows" in incident.summary
+    assert_recovers(sandbox, pay)
+    assert max(Counter(pay.undone).values(), default=1) == 1
+
+
+def test_an_undo_that_alone_keeps_timing_out_is_reported_and_holds_up_no_other(sandbox):
+    pay = Service(sandbox)
+    pay.broken_names.add("big")
+    fail(lambda: pay.make("big"), "big")
+    sandbox.advance("5m")
+    [opened] = sandbox.incidents()
+    for number in range(3):
+        fail(lambda: pay.make("small"), f"small-{number}")
+        sandbox.advance("70s")
+        assert [each.opened_at_ms for each in sandbox.incidents()] == [opened.opened_at_ms]
+    assert list(pay.things.values()) == ["big"]
+
+
+# --- limits -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("error", "options", "lasting", "kind"),
+    [
+        (KeyError, {}, "10m", "undo_failed"),
+        (TimeoutError, {"attempts": 3}, "10m", "undo_failed"),
+        (TimeoutError, {"attempts": 10}, "10m", "undo_failed"),
+        (TimeoutError, {"retry_within": "20m"}, "30m", "undo_failed"),
+        (TimeoutError, {"key_ttl": "20m"}, "30m", "undo_failed"),
+        (TimeoutError, {"idempotency": "neither", "key_ttl": None}, "1m", "undo_failed"),
+        (TimeoutError, {"window": "20m"}, "30m", "window_closed"),
+        (TimeoutError, {"backoff_cap": "1h"}, "40h", "undo_failed"),
+    ],
+)
+def test_an_abandoned_undo_is_never_repeated(sandbox, error, options, lasting, kind):
+    pay = Service(sandbox, **options)
+    fail_in_outage(pay, error=error)
+    sandbox.advance(lasting)
+    assert kinds(sandbox) == [kind]
+    pay.error = None
+    sandbox.advance("2h")
+    assert (len(pay.things), kinds(sandbox)) == (1, [kind])
+
+
+def test_a_probe_with_its_own_limit_gives_up(sandbox):
+    pay = Service(sandbox, probe_options={"attempts": 5}, window="10s")
+    pay.loses_answer = True
+    fail(lambda: pay.make("order"))
+    sandbox.advance("10m")
+    assert "unknown" in kinds(sandbox)
+
+
+# --- the order of undos -----------------------------------------------------------------------------------------------
+
+
+def pay_and_ship(pay, ship, id="order", **options):
+    def work():
+        ship.error = None
+        ship.make(pay.make(id)["id"])
+        ship.error = TimeoutError
+
+    fail(work, id, **options)
+
+
+@pytest.mark.parametrize("orders", [1, 12])
+def test_a_refund_does_not_wait_for_another_service(sandbox, orders):
+    pay = Service(sandbox)
+    ship = Service(sandbox, "ship.label")
+    for number in range(orders):
+        pay_and_ship(pay, ship, f"order-{number}")
+    sandbox.advance("10s")
+    assert len(pay.things) == orders, "the order holds until the outage is reported"
+    sandbox.advance("5m")
+    assert (pay.things, len(ship.things)) == ({}, orders)
+    assert_recovers(sandbox, pay, ship)
+
+
+def test_a_refund_goes_on_when_its_own_service_returns_first(sandbox):
+    pay = Service(sandbox)
+    ship = Service(sandbox, "ship.label")
+    pay_and_ship(pay, ship)
+    pay.error = TimeoutError
+    sandbox.advance("30m")
+    pay.error = None
+    sandbox.advance("2m")
+    assert pay.things == {}
+    assert [each.tool_name for each in sandbox.incidents()] == ["ship.label"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "policy"),
+    [
+        ("desk.open", "desk.close", None),
+        ("open_ticket", "close_ticket", None),
+        ("pay.charge", "ship.label", Policy(around_waiting=Around.HALT)),
+    ],
+)
+def test_an_undo_that_could_interfere_keeps_its_place(sandbox, first, second, policy):
+    earlier = Service(sandbox, first)
+    later = Service(sandbox, second)
+    pay_and_ship(earlier, later, policy=policy)
+    sandbox.advance("30m")
+    assert len(earlier.things) == 1
+    assert_recovers(sandbox, earlier, later)
