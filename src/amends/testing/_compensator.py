@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any, cast
 
 from amends.compensators.clock import lease_clock_ms
-from amends.compensators.core.handler_results import Answer, uncertain
+from amends.compensators.core.handler_results import Answer, lease_over
 from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.execution.decryption import Decrypter, NotDecrypted
@@ -25,7 +25,6 @@ from amends.compensators.execution.process_pool import ProcessPool
 from amends.compensators.execution.watchdog import LoopWatchdog
 from amends.schemas.commands import Command
 from amends.schemas.contract import PYTHON
-from amends.schemas.facts import Failure
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.payload.encrypted import EncryptionContext
 from amends.testing._clock import SkippingClock
@@ -80,7 +79,7 @@ class _HandlerThreads:
         try:
             return await asyncio.wait_for(asyncio.wrap_future(answer), (asked.end_by_ms - lease_clock_ms()) / 1000)
         except TimeoutError:
-            return uncertain(asked.role, Failure("amends.LeaseOver", "it was still running when its lease ended"))
+            return lease_over(asked.role)
 
 
 class Compensator:

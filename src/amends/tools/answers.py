@@ -6,6 +6,7 @@ If a handler raises an undeclared exception or returns any other value, its outc
 return a plain value or None, which means that it succeeded.
 
 `retry_after` asks amends to wait at least that long, up to an hour, before it runs a handler for this step again.
+On `NotUndone` and `Unknown`, it also says that the service is unavailable, so the failure counts as an outage.
 """
 
 from __future__ import annotations

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import functools
 import logging
+import re
 import traceback
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any
+
+from amends.tools.definition.retry_after import error_delay_ms
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +30,12 @@ _THEIR_BASES = (
     "httpx.HTTPError",
     "aiohttp.client_exceptions.ClientError",
     "urllib.error.URLError",
+)
+_CAUSES_MAX = 8
+# Clients and SDKs share no base class for a failed connection, but they name theirs alike.
+_NO_ANSWER = re.compile(
+    r"(Connection|ConnectionClosed|Network|RemoteProtocol|\.Protocol|Proxy|Timeout|ChunkedEncoding|ClientPayload)(Error|Exception)$"
+    r"|\.(Timeout|gaierror|IncompleteRead)$|^psycopg2?\.OperationalError$"
 )
 
 
@@ -53,6 +64,36 @@ class HttpRefusal(Exception):  # noqa: N818 - named after the condition
 def is_refusal(status: int) -> bool:
     """Return whether a status means by default that the request had no effect."""
     return status // 100 == 4 and status not in _INCONCLUSIVE
+
+
+def is_unavailable_status(status: int, retry_after_ms: int = 0) -> bool:
+    """Return whether a response says that the service cannot serve requests at present."""
+    return status in (408, *TRY_LATER) or status // 100 == 5 or (status >= 400 and retry_after_ms > 0)
+
+
+def is_unavailable(error: BaseException) -> bool:
+    """Return whether an exception, or one that it wraps, says that a service is unreachable, slow or overloaded."""
+    cause: Any = error
+    with suppress(Exception):  # an attribute may be a property
+        for _ in range(_CAUSES_MAX):
+            if status := find_http_status(cause) or _find_aws_status(cause):
+                return is_unavailable_status(status, error_delay_ms(cause, datetime.now(UTC)))
+            has_no_route = isinstance(cause, OSError) and cause.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
+            if has_no_route or any(map(_NO_ANSWER.search, _class_names(cause))):
+                return True
+            cause = cause.__cause__ or cause.reason  # urllib has the cause in `reason`
+    return False
+
+
+def _class_names(error: object) -> list[str]:
+    return [f"{kind.__module__}.{kind.__qualname__}" for kind in type(error).__mro__]
+
+
+def _find_aws_status(error: Any) -> int | None:
+    if "botocore.exceptions.ClientError" not in _class_names(error):
+        return None
+    is_throttled = re.search("Throttl|ThroughputExceeded", error.response["Error"]["Code"])  # these come with a 400
+    return 429 if is_throttled else int(error.response["ResponseMetadata"]["HTTPStatusCode"])
 
 
 def find_http_status(error: BaseException) -> int | None:

@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from amends.compensators.core.idempotency_registry import ClaimRequest, Closing, State
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import Decision, Fact, Failure, Origin, StepEvent, StepStatus, UndoEvent, UndoStatus
+from amends.schemas.rules.retries import UNAVAILABLE, delay_attributes
 from amends.schemas.rules.truncation import without_output
 
 # --- answers --------------------------------------------------------------------------------------------------------
@@ -71,6 +72,7 @@ class Refused(Struct, frozen=True):
     retry_after_ms: int = 0
     check: str = ""  # see `InUse`
     attributes: Mapping[str, str] = field(default_factory=dict)  # an undo's warnings (`later_updates`)
+    is_unavailable: bool = False
 
 
 class Uncertain(Struct, frozen=True):
@@ -80,6 +82,7 @@ class Uncertain(Struct, frozen=True):
     taken: Succeeded | None = None  # the response to a re-sent call that the service accepted for later
     retry_after_ms: int = 0
     key_refused: bool = False  # the service may have saved this error as its answer to the idempotency key
+    is_unavailable: bool = False
 
 
 class NotBegun(Struct, frozen=True):
@@ -120,6 +123,7 @@ class Inconclusive(Struct, frozen=True):
     error: Failure | None = None
     evidence: str = ""
     retry_after_ms: int = 0
+    is_unavailable: bool = False
 
 
 VerifyAnswer = IsUndone | IsStillThere | Inconclusive
@@ -162,6 +166,17 @@ class ProbeAnswer(Struct, frozen=True):
     origin: Origin = Origin.OWN
     generated_id: str = ""
     attributes: Mapping[str, str] = field(default_factory=dict)  # see `schemas.rules.late_requests`
+    is_unavailable: bool = False
+
+
+Setback = Refused | Uncertain | Inconclusive | ProbeAnswer
+"""The answers that an outage can cause. If one has, `is_unavailable` is set."""
+
+
+def wait_attributes(answer: Setback | IsStillThere) -> dict[str, str]:
+    """Return the attributes that tell the processor how long to wait, and whether the service was unavailable."""
+    outage = {UNAVAILABLE: "true"} if isinstance(answer, Setback) and answer.is_unavailable else {}
+    return delay_attributes(answer.retry_after_ms) | outage
 
 
 # --- effects --------------------------------------------------------------------------------------------------------

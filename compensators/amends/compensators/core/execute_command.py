@@ -21,12 +21,18 @@ acknowledged before the command finishes.
 
 from __future__ import annotations
 
+from contextlib import closing
+from typing import Any
+
+from msgspec.structs import replace
+
 from amends.compensators.core.effects import (
     Claim,
     LedgerEvent,
     ReadClock,
     Report,
     Send,
+    Setback,
     Settle,
     Steps,
     Unreadable,
@@ -66,13 +72,16 @@ _SETTLED_AS = {
 _EVIDENCE_CHARACTERS = 500
 
 
-def decide(command: Command, owner: str, by: str) -> Steps[Report]:
+def decide(command: Command, owner: str, by: str, *, is_beside_0_6: bool = False) -> Steps[Report]:
     """Return the generator of effects that executes `command`.
 
     Args:
         owner: A globally unique id of this delivery. A re-send also uses it as its attempt id.
         by: The compensator's instance name, which is shown to operators.
+        is_beside_0_6: A processor of 0.6.0 or older may read the ledger, so outages are not marked.
     """
+    if is_beside_0_6:
+        return _without_outages(decide(command, owner, by))
     match command:
         case UndoCommand():
             return decide_undo(command, owner)
@@ -80,6 +89,20 @@ def decide(command: Command, owner: str, by: str) -> Steps[Report]:
             return decide_probe(command, by)
         case ResendCommand():
             return decide_resend(command, owner, by)
+
+
+def _without_outages(steps: Steps[Report]) -> Steps[Report]:
+    answer: Any = None
+    with closing(steps):
+        while True:
+            try:
+                effect = steps.send(answer)
+            except StopIteration as stop:
+                report: Report = stop.value
+                return report
+            answer = yield effect
+            if isinstance(answer, Setback):
+                answer = replace(answer, is_unavailable=False)
 
 
 def decide_undo(command: UndoCommand, owner: str) -> Steps[Report]:
@@ -199,10 +222,10 @@ def _record_outcomes(sent: list[tuple[ClaimedAttempt, UndoEvent]], ends: list[tu
 
 
 def _settlement(member: ClaimedAttempt, outcome: UndoEvent) -> Settle:
-    closing = None
+    closed = None
     if outcome.status in CLOSING:
         evidence = outcome.evidence[:_EVIDENCE_CHARACTERS]
-        closing = Closing(outcome.attempt, outcome.status, outcome.owner, outcome.verified, evidence)
+        closed = Closing(outcome.attempt, outcome.status, outcome.owner, outcome.verified, evidence)
     entry = member.entry
     state = _SETTLED_AS[outcome.status]
-    return Settle(entry.key, entry.attempt, member.fence, state, closing, member.command.workflow_id)
+    return Settle(entry.key, entry.attempt, member.fence, state, closed, member.command.workflow_id)

@@ -96,6 +96,17 @@ def _delay_ms(answer: NotUndone | Accepted | StillThere | Unknown) -> int:
     return delay_ms(answer.retry_after, datetime.now(UTC))
 
 
+def with_outage(answer: Answer, is_unavailable: bool) -> Answer:
+    """Record on a failure whether the service was unavailable. An answer that settles anything stays as it is."""
+    match answer:
+        case Refused(retryable=True) | Inconclusive() | ProbeAnswer(decision=Decision.UNKNOWN):
+            return replace(answer, is_unavailable=is_unavailable)
+        case Uncertain() if answer.error.type != ACCEPTED:
+            return replace(answer, is_unavailable=is_unavailable)
+        case _:
+            return answer
+
+
 def with_delay(answer: Answer, delay_ms: int) -> Answer:
     """Return an answer after which the next request, if there is one, waits at least `delay_ms`."""
     if isinstance(answer, Refused | Uncertain | IsStillThere | Inconclusive | ProbeAnswer):
@@ -266,7 +277,8 @@ def recheck_answer(reading: Comparison | VerifyAnswer, *, is_after_undo: bool) -
     changed = ProbeAnswer(Decision.UNKNOWN, error=Failure(CHANGED_SINCE, "the record has changed"))
     match reading:
         case Inconclusive():
-            return ProbeAnswer(Decision.UNKNOWN, error=reading.error, retry_after_ms=reading.retry_after_ms)
+            unread = ProbeAnswer(Decision.UNKNOWN, error=reading.error, retry_after_ms=reading.retry_after_ms)
+            return replace(unread, is_unavailable=reading.is_unavailable)
         case MatchesAfterImage() | IsStillThere() if is_after_undo:
             return changed
         case MatchesNeitherImage() if reading.expected is None or not is_after_undo:
@@ -285,7 +297,8 @@ def call_error(refused: bool, error: BaseException) -> CallAnswer:
     """Classify an exception raised by a re-sent call. `refused` says whether the tool lists it in `refused_by`."""
     if isinstance(error, CannotResend | ArgumentsDoNotFit | NoHandler):
         return NotDeployed(exception_to_failure(error))
-    return Refused(exception_to_failure(error)) if refused else Uncertain(exception_to_failure(error))
+    failure = exception_to_failure(error)
+    return Refused(failure, retryable=True) if refused else Uncertain(failure)
 
 
 def _no_answer(value: object, wanted: str) -> Failure:
@@ -304,6 +317,11 @@ def uncertain(role_asks: str, failure: Failure) -> Answer:
             return ProbeAnswer(Decision.UNKNOWN, error=failure)
         case _:
             return Uncertain(failure)
+
+
+def lease_over(role_asks: str, message: str = "it was still running when its lease ended") -> Answer:
+    """Return the result of a handler that hung, which counts as a timeout of its service."""
+    return with_outage(uncertain(role_asks, Failure("amends.LeaseOver", message)), is_unavailable=True)
 
 
 def not_begun(role_asks: str, reason: str) -> Answer:

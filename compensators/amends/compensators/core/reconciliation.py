@@ -24,6 +24,7 @@ from amends.compensators.core.effects import (
     ReadClock,
     Refused,
     Report,
+    Setback,
     Steps,
     Succeeded,
     Uncertain,
@@ -34,6 +35,7 @@ from amends.compensators.core.effects import (
     half_lease_elapsed,
     is_key_expired,
     read_back,
+    wait_attributes,
     write_until_acked,
 )
 from amends.compensators.core.ownership import find_resend_obstacle
@@ -41,7 +43,7 @@ from amends.schemas.commands import ProbeCommand, ResendCommand
 from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules.data_flow import RULES, ids_recorded
 from amends.schemas.rules.late_requests import AFTER_UNDO
-from amends.schemas.rules.retries import delay_attributes
+from amends.schemas.rules.retries import UNAVAILABLE
 
 
 def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
@@ -66,7 +68,7 @@ def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
         external_resource_ids=answer.external_resource_ids,
         error=answer.error,
         traceparent=command.traceparent,
-        attributes={**answer.attributes, **delay_attributes(answer.retry_after_ms)},
+        attributes={**answer.attributes, **wait_attributes(answer)},
         data_flow=RULES if answer.output_payload is not None else 0,
         makes=_made(answer),
         written=answer.written,
@@ -122,7 +124,10 @@ def _send(command: ResendCommand, started: StepEvent, own_offset: int, started_a
     gone_ms = now_ms - started_at_ms
     begin_within_ms = (command.lease_ms + 1) // 2 - gone_ms
     answer: CallAnswer = yield CallForward(command, begin_within_ms, command.lease_ms - gone_ms, started.attempt)
-    return _as_event(started, answer)
+    outcome = _as_event(started, answer)
+    if isinstance(answer, Setback) and answer.is_unavailable:
+        return replace(outcome, attributes={UNAVAILABLE: "true"})
+    return outcome
 
 
 def _not_executed(started: StepEvent, reason: str) -> StepEvent:

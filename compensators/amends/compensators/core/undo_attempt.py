@@ -54,6 +54,7 @@ from amends.compensators.core.effects import (
     ReadClock,
     Refused,
     Renew,
+    Setback,
     Steps,
     Succeeded,
     Uncertain,
@@ -61,6 +62,7 @@ from amends.compensators.core.effects import (
     Wait,
     half_lease_elapsed,
     is_key_expired,
+    wait_attributes,
 )
 from amends.compensators.core.handler_results import in_use_failure
 from amends.compensators.core.ownership import CLOSING
@@ -69,7 +71,7 @@ from amends.schemas.contract import Idempotency
 from amends.schemas.facts import CHANGED_SINCE, COVERED_BY, Failure, UndoEvent, UndoStatus
 from amends.schemas.later_updates import LATER_UPDATE, RECOUNT
 from amends.schemas.rules.late_requests import PROVISIONAL, REPORTED_DONE
-from amends.schemas.rules.retries import NO_EFFECT, delay_attributes
+from amends.schemas.rules.retries import NO_EFFECT
 
 _DIFFERS_AFTER_RESTORE = Failure(
     CHANGED_SINCE,
@@ -101,12 +103,14 @@ class ClaimedAttempt(Struct, frozen=True):
         output_payload: bytes | None = None,
         retryable: bool = True,
         key_refused: bool = False,
-        retry_after_ms: int = 0,
+        cause: Setback | IsStillThere | None = None,
         warnings: Mapping[str, str] | None = None,
     ) -> UndoEvent:
         """Build a ledger event for this attempt."""
         covered_by = self.entry.covered_by if status is UndoStatus.STARTED else ()
-        attributes = {COVERED_BY: " ".join(covered_by)} if covered_by else delay_attributes(retry_after_ms)
+        attributes = {COVERED_BY: " ".join(covered_by)} if covered_by else {}
+        if cause is not None:
+            attributes = wait_attributes(cause)
         if PROVISIONAL in self.command.attributes and status in CLOSING:
             attributes = {**attributes, PROVISIONAL: "true"}
         if warnings:
@@ -181,7 +185,7 @@ def _outcome_before_handler(member: ClaimedAttempt, answer: VerifyAnswer) -> Und
     entry = member.entry
     if isinstance(answer, IsStillThere):
         if entry.polls:
-            return _not_yet(member, answer.evidence, answer.retry_after_ms)
+            return _not_yet(member, answer.evidence, answer)
         if answer.in_use and not entry.forced:
             return member.event(UndoStatus.FAILED, error=in_use_failure(answer.evidence), retryable=False)
         return None
@@ -189,7 +193,7 @@ def _outcome_before_handler(member: ClaimedAttempt, answer: VerifyAnswer) -> Und
         return _verified(member.event(UndoStatus.UNDONE), answer)
     if isinstance(answer, Inconclusive):  # no attempt has sent anything
         error = answer.error or Failure("amends.NotRead", f"verify could not check the effect: {answer.evidence}")
-        return member.event(UndoStatus.FAILED, error=error, retry_after_ms=answer.retry_after_ms)
+        return member.event(UndoStatus.FAILED, error=error, cause=answer)
     if entry.unsettled:
         return member.event(UndoStatus.DEFERRED, evidence="the call's effect may not be visible yet")
     return _verified(member.event(UndoStatus.NOTHING_TO_UNDO), answer)
@@ -202,7 +206,7 @@ def _confirm_no_effect(member: ClaimedAttempt, outcome: UndoEvent) -> Steps[Undo
         if isinstance(answer, IsUndone):
             return _verified(member.event(UndoStatus.UNDONE), answer)
         if isinstance(answer, Inconclusive):
-            return replace(outcome, attributes={**outcome.attributes, **delay_attributes(answer.retry_after_ms)})
+            return replace(outcome, attributes={**outcome.attributes, **wait_attributes(answer)})
     return replace(outcome, attributes={**outcome.attributes, NO_EFFECT: "true"})
 
 
@@ -225,16 +229,14 @@ def _outcome_without_restore(
             return replace(failed, current=shows.current, expected=shows.expected, current_digest=shows.current_digest)
         case Inconclusive():
             error = shows.error or Failure("amends.NotRead", "the current value could not be read")
-            return member.event(UndoStatus.FAILED, error=error, retryable=True, retry_after_ms=shows.retry_after_ms)
+            return member.event(UndoStatus.FAILED, error=error, retryable=True, cause=shows)
 
 
-def _not_yet(member: ClaimedAttempt, evidence: str, retry_after_ms: int = 0) -> UndoEvent:
+def _not_yet(member: ClaimedAttempt, evidence: str, cause: IsStillThere | None = None) -> UndoEvent:
     message = "the undo was sent earlier, and the service has not finished it yet"
     if evidence:
         message += f": {evidence}"
-    return member.event(
-        UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), retry_after_ms=retry_after_ms
-    )
+    return member.event(UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), cause=cause)
 
 
 def _late(member: ClaimedAttempt) -> UndoEvent:
@@ -254,14 +256,14 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
                 error=result.error,
                 retryable=result.retryable,
                 key_refused=result.key_refused,
-                retry_after_ms=result.retry_after_ms,
+                cause=result,
                 warnings=result.attributes,
             )
             return replace(failed, current_digest=result.check)
         case NotDeployed():  # nothing ran; retry, because a deployment in progress may add the handler
             return member.event(UndoStatus.FAILED, error=result.error, retryable=True)
         case Uncertain():
-            return member.event(UndoStatus.UNKNOWN, error=result.error, retry_after_ms=result.retry_after_ms)
+            return member.event(UndoStatus.UNKNOWN, error=result.error, cause=result)
         case NotBegun():
             return member.event(UndoStatus.RELEASED, evidence=result.reason)
         case Deferred():
@@ -321,5 +323,5 @@ def _verified(claimed: UndoEvent, answer: VerifyAnswer) -> UndoEvent:
     finding = "still there" if isinstance(answer, IsStillThere) else "unknown"
     error = None if isinstance(answer, IsStillThere) else answer.error
     evidence = f"verify says {finding}" + (f": {answer.evidence}" if answer.evidence else "")
-    attributes = delay_attributes(answer.retry_after_ms)
+    attributes = wait_attributes(answer)
     return replace(claimed, status=UndoStatus.UNKNOWN, evidence=evidence, error=error, attributes=attributes)

@@ -22,6 +22,7 @@ from amends.compensators.core.handler_results import (
     call_error,
     check_capture_result,
     exception_to_failure,
+    lease_over,
     not_begun,
     not_deployed,
     probe_answer,
@@ -30,20 +31,23 @@ from amends.compensators.core.handler_results import (
     undo_error,
     verify_answer,
     with_delay,
+    with_outage,
 )
+from amends.compensators.declarative.responses import Exchange
 from amends.compensators.execution.handler_input import Invocation
 from amends.compensators.execution.request_handler import lending_connection, run_request_handler
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Failure, Origin
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
-from amends.tools.answers import Accepted, Present, Unknown
+from amends.tools.answers import Accepted, NotUndone, Present, Unknown
 from amends.tools.arguments.call_conditions import find_origin, find_probed_origin
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.errors import NoHandler
+from amends.tools.http_errors import is_unavailable
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import running
 from amends.tools.step import handled_step
@@ -68,15 +72,15 @@ def invoke(tools: HandlerRegistry, asked: Invocation) -> Answer:
     if lease_clock_ms() >= asked.begin_by_ms:
         return not_begun(asked.role, "its start deadline passed before it could begin")
     outer = handled_step.set(asked.step)
-    delays_ms = [0]
+    exchanges: list[Exchange] = []
     try:
-        with running(asked.step_running), lending_connection(asked, delays_ms):
+        with running(asked.step_running), lending_connection(asked, exchanges):
             value = _call(tools, asked)
             if inspect.isawaitable(value) and _may_defer(tools, asked):
                 value = asyncio.run(_awaited(value))
-        return with_delay(_classify_value(asked, value), max(delays_ms))
+        return _after_exchanges(_answer_for_value(asked, value), exchanges)
     except BaseException as error:  # even sys.exit in a handler must become a result
-        return with_delay(_answer_for_error(tools, asked, error), max(delays_ms))
+        return _after_exchanges(_answer_for_error(tools, asked, error), exchanges)
     finally:
         handled_step.reset(outer)
 
@@ -88,13 +92,21 @@ async def invoke_in_loop(tools: HandlerRegistry, asked: Invocation) -> Answer:
     try:
         with running(asked.step_running):
             value = await _call(tools, asked)
-        return _classify_value(asked, value)
+        return _answer_for_value(asked, value)
     except asyncio.CancelledError as cancelled:
         if asked.step_running.said_accepted is not None:
             return _classify_error(tools, asked, cancelled)
-        return uncertain(asked.role, Failure("amends.LeaseOver", "it was still running when its lease ended"))
+        return lease_over(asked.role)
     except BaseException as error:
         return _answer_for_error(tools, asked, error)
+
+
+def _after_exchanges(answer: Answer, exchanges: list[Exchange]) -> Answer:
+    """Add what amends has seen of the requests that it sent for the handler. The last one explains a failure."""
+    if not exchanges:
+        return answer
+    delay_ms = max(each.retry_after_ms for each in exchanges)
+    return with_outage(with_delay(answer, delay_ms), exchanges[-1].is_unavailable)
 
 
 def _may_defer(tools: HandlerRegistry, asked: Invocation) -> bool:
@@ -116,6 +128,11 @@ def _call(tools: HandlerRegistry, asked: Invocation) -> Any:
             raise NoHandler(f"No loaded module declares the tool {asked.name!r}.")
         return tool.call_again(asked.arguments, asked.key, "" if asked.step is None else asked.step.unset)
     return tools.handler(asked.role, asked.name).call(asked.arguments, key=asked.key, step=asked.step)
+
+
+def _answer_for_value(asked: Invocation, value: object) -> Answer:
+    is_told_to_wait = isinstance(value, NotUndone | Unknown) and value.retry_after is not None
+    return with_outage(_classify_value(asked, value), is_told_to_wait)
 
 
 def _classify_value(asked: Invocation, value: object) -> Answer:
@@ -185,7 +202,7 @@ def _answer_for_error(tools: HandlerRegistry, asked: Invocation, error: BaseExce
         # Log only the frames. The message may contain a secret, and is in the event, redacted and truncated.
         frames = "".join(traceback.format_tb(error.__traceback__, -FRAMES_MAX))
         log.warning("the %s of %s raised the undeclared exception %s:\n%s", asked.role, asked.name, type(error), frames)
-    return answer
+    return with_outage(answer, is_unavailable(error))
 
 
 def _classify_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:

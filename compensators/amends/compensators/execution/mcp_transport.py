@@ -27,6 +27,7 @@ from amends.compensators.execution.transport import (
 )
 from amends.tools.arguments.secrets import redact_secrets, secret_strings
 from amends.tools.definition.retry_after import header_delay_ms
+from amends.tools.http_errors import is_unavailable, is_unavailable_status
 from amends.tools.overrides.request_spec import ERROR, OK
 
 LISTING_BYTES_MAX = 16 * 1024 * 1024
@@ -137,11 +138,17 @@ class _ToolCall:
         code, message = protocol_error(error) or (None, "")
         error_text = "" if code is None else f"MCP error {code}: {self._quote(message)}"
         why = self._unreadable or error_text or type(error).__name__
+        is_down = not self._unreadable and is_unavailable(error)
+        if not self._is_sent and self._status >= 300:
+            is_down |= is_unavailable_status(self._status, self._retry_after_ms)
+            why = f"the service answered {self._status} ({why})"
         if not self._is_sent:
-            return NotSent(f"the service answered {self._status} ({why})" if self._status >= 300 else why)
+            return NotSent(why, is_unavailable=is_down)
         if code == _HEADER_MISMATCH and self._status == 400:
-            return NotSent(why)
-        return Reply(self._status, is_unread=True, error_text=error_text) if self._status >= 400 else NoReply(why)
+            return NotSent(why, is_unavailable=False)
+        if self._status >= 400:
+            return Reply(self._status, is_unread=True, error_text=error_text)
+        return NoReply(why, is_unavailable=is_down)
 
     def _quote(self, text: str) -> str:
         """Return a server's text as one short line, without the token."""

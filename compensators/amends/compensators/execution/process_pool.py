@@ -22,7 +22,7 @@ from typing import Any
 from amends.common.monitoring.logs import is_logging_json
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.handler_inventory import HandlerName
-from amends.compensators.core.handler_results import Answer, not_begun, uncertain
+from amends.compensators.core.handler_results import Answer, lease_over, not_begun, uncertain
 from amends.compensators.execution.handler_input import Invocation, Job
 from amends.compensators.execution.pool_worker import LENGTH
 from amends.schemas.facts import Failure
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 START_MS = 60_000
 START_AGAIN_MS = 1_000
 FRAME_BYTES_MAX = 64 * 1024 * 1024
-_LEASE_OVER = Failure("amends.LeaseOver", "it was killed when its lease ended")
+_KILLED = "it was killed when its lease ended"
 
 
 class ModulesBroken(RuntimeError):  # noqa: N818 - named after the condition
@@ -193,12 +193,12 @@ class ProcessPool:
                 answer: Answer = await child.ask(asked)
         except TimeoutError:
             await self._replace(child)
-            return uncertain(asked.role, _LEASE_OVER)
+            return lease_over(asked.role, _KILLED)
         except (EOFError, OSError):
             is_over = lease_clock_ms() >= asked.end_by_ms  # the process's kill timer fired first
             code = await self._replace(child)
             if is_over:
-                return uncertain(asked.role, _LEASE_OVER)
+                return lease_over(asked.role, _KILLED)
             return uncertain(asked.role, Failure("amends.ProcessEnded", f"its process ended with code {code}"))
         except BaseException:
             await self._replace(child)

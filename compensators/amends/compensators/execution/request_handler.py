@@ -39,18 +39,18 @@ SPARE_MS = 500
 """How long before its lease ends a request times out, to avoid a process kill. At most a tenth of the time left."""
 
 _lender: ContextVar[Invocation | None] = ContextVar("amends_connection_lender", default=None)
-_delays_ms: ContextVar[list[int]] = ContextVar("amends_requested_delays")
+_exchanges: ContextVar[list[Exchange]] = ContextVar("amends_exchanges")
 
 
 @contextlib.contextmanager
-def lending_connection(asked: Invocation, delays_ms: list[int]) -> Iterator[None]:
+def lending_connection(asked: Invocation, exchanges: list[Exchange]) -> Iterator[None]:
     """Let the synchronous Python handler that runs in this block use `send_on_own_connection`.
 
     Args:
-        delays_ms: Receives each response's `Retry-After`, so that no handler has to pass it on.
+        exchanges: Receives how each request ended, so that no handler has to pass on an outage or a `Retry-After`.
     """
     token = _lender.set(asked)
-    _delays_ms.set(delays_ms)
+    _exchanges.set(exchanges)
     try:
         yield
     finally:
@@ -70,8 +70,11 @@ def send_on_own_connection(name: str, message: HttpMessage) -> Exchange:
             "or pass `connections` to the sandbox."
         )
     end_by_ms = _request_deadline_ms(asked)
-    exchange = http_transport.send_http_request(asked.own_connection, message, end_by_ms, end_by_ms)
-    _delays_ms.get().append(exchange.retry_after_ms)
+    return _note(http_transport.send_http_request(asked.own_connection, message, end_by_ms, end_by_ms))
+
+
+def _note(exchange: Exchange) -> Exchange:
+    _exchanges.get([]).append(exchange)
     return exchange
 
 
@@ -121,7 +124,7 @@ def run_request_handler(asked: Invocation, contract: Contract | None, connection
         then_values = {} if then is None else resolve_placeholders(then, known, root)
         if then is not None:
             fill_template(then.template, then_values)  # fail now, while nothing has been sent
-        exchange = send(request, resolve_placeholders(request, known, {} if asked.role is Role.UNDO else root))
+        exchange = _note(send(request, resolve_placeholders(request, known, {} if asked.role is Role.UNDO else root)))
     except Unfit as unfit:
         why = f"nothing was sent: {unfit}"
         return NotUndone(why, retryable=False) if asked.role is Role.UNDO else Unknown(why)
@@ -130,7 +133,7 @@ def run_request_handler(asked: Invocation, contract: Contract | None, connection
     answer = interpret_exchange(asked.role, request, exchange, root)
     if then is None or not isinstance(answer, Undone | AlreadyUndone):
         return answer
-    second = interpret_exchange(asked.role, then, send(then, then_values), root)
+    second = interpret_exchange(asked.role, then, _note(send(then, then_values)), root)
     if isinstance(second, Undone | AlreadyUndone):
         return answer
     why = second.reason if isinstance(second, NotUndone) else second.evidence

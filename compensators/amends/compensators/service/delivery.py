@@ -67,7 +67,8 @@ async def carry_out(parts: CommandContext, delivery: Delivery) -> None:
         spans=parts.spans,
     )
     with continued_trace(command.traceparent) if command.traceparent else _UNTRACED:
-        report = await driver.play(decide(command, os.urandom(16).hex(), parts.instance))
+        steps = decide(command, os.urandom(16).hex(), parts.instance, is_beside_0_6=parts.kafka.is_beside_0_6)
+        report = await driver.play(steps)
         for tool_name, end in report.ends:
             parts.metrics.ends_of(tool_name, end).inc()
             # Closed undos are already in the ledger and the metrics, so only other outcomes are logged at INFO.

@@ -8,6 +8,7 @@ from typing import Any
 
 from amends.integrations._extras import needs_extra
 from amends.tools.calling.exemption import exempt
+from amends.tools.http_errors import is_unavailable
 
 with needs_extra("postgres"):
     import psycopg
@@ -15,13 +16,16 @@ with needs_extra("postgres"):
 
 Database = psycopg.Connection[tuple[Any, ...]]
 
-_CAUSES = (
-    "Connection refused",
+_REJECTIONS = (
     "password authentication failed",
     "no password supplied",
     "no pg_hba.conf entry",
     "does not exist",
     "not permitted to log in",
+)
+_CAUSES = (
+    "Connection refused",
+    *_REJECTIONS,
     "too many",
     "timeout expired",
     "resolve host",
@@ -32,7 +36,15 @@ _CAUSES = (
 
 
 class DatabaseError(Exception):
-    """A database cannot be reached, or has refused a statement."""
+    """A database cannot be reached, or has refused a statement.
+
+    Attributes:
+        retry_after: Set if the database is unavailable. A handler passes it on, which marks its failure as an outage.
+    """
+
+    def __init__(self, message: str, *, is_outage: bool = False) -> None:
+        super().__init__(message)
+        self.retry_after = 0 if is_outage else None
 
 
 @contextmanager
@@ -46,12 +58,13 @@ def connect(url: str) -> Iterator[Database]:
         except psycopg.Error as error:  # a malformed URL makes its message quote a part of the password
             other = "the URL is invalid" if isinstance(error, psycopg.ProgrammingError) else "the connection failed"
             cause = next((f"the error has {each!r}" for each in _CAUSES if each in str(error)), other)
-            raise DatabaseError(f"cannot connect to PostgreSQL: {cause}") from None
+            is_outage = is_unavailable(error) and not any(each in str(error) for each in _REJECTIONS)
+            raise DatabaseError(f"cannot connect to PostgreSQL: {cause}", is_outage=is_outage) from None
         try:
             with database:
                 yield database
         except psycopg.Error as error:
-            raise DatabaseError(describe(error)) from None
+            raise DatabaseError(describe(error), is_outage=is_unavailable(error)) from None
 
 
 def describe(error: psycopg.Error) -> str:

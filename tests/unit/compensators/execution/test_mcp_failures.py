@@ -19,8 +19,8 @@ CALL = {"tool": "cancel", "arguments": {"id": 7}}
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "s", "version": "1"}}
 
 
-def undo(answer, *, at="tools/call"):
-    """Return the undo's answer and the number of calls, if the server gives `answer` to the method `at`."""
+def send(answer, *, at="tools/call"):
+    """Return the exchange and the number of calls, if the server gives `answer` to the method `at`."""
     calls = []
 
     def serve(seen):
@@ -36,7 +36,21 @@ def undo(answer, *, at="tools/call"):
     with http_remote() as remote:
         remote.answer, by_ms = serve, lease_clock_ms() + 120_000
         exchange = call_mcp_tool(Connection(url=remote.url, kind="mcp", token=SecretStr(TOKEN)), CALL, by_ms, by_ms)
-    return interpret_exchange(Role.UNDO, parse_request_spec("undo", Role.UNDO, {"mcp": CALL}), exchange, {}), len(calls)
+    return exchange, len(calls)
+
+
+def undo(answer, *, at="tools/call"):
+    exchange, calls = send(answer, at=at)
+    return interpret_exchange(Role.UNDO, parse_request_spec("undo", Role.UNDO, {"mcp": CALL}), exchange, {}), calls
+
+
+@pytest.mark.parametrize("at", ["initialize", "tools/call"])
+@pytest.mark.parametrize(
+    ("response", "is_outage"),
+    [(reply(503), True), (b"", True), (reply(401), False), ({"error": {"code": -32603, "message": "bug"}}, False)],
+)
+def test_an_outage_is_told_from_other_failures(response, is_outage, at):
+    assert send(response, at=at)[0].is_unavailable == is_outage
 
 
 def result(text, **more):

@@ -70,7 +70,7 @@ def probe(step: Step) -> ProbeAnswer:
                 return Unknown(_PRUNED)
             return Absent("the database has logged nothing under its tag", final=True)  # the transaction has ended
     except DatabaseError as error:
-        return Unknown(str(error))
+        return Unknown(str(error), retry_after=error.retry_after)
 
 
 def undo(
@@ -131,7 +131,8 @@ def undo(
         checks = " ".join(dict.fromkeys([*conflict.checks, *overruled]))
         return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]), check=checks)
     except DatabaseError as error:
-        return Unknown(str(error)) if is_committing else NotUndone(str(error))
+        answer = Unknown if is_committing else NotUndone
+        return answer(str(error), retry_after=error.retry_after)
     if restored.updated or (remainder and restored.recounted):
         logger.warning(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
@@ -170,7 +171,7 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
                 return StillThere()
             return UndoneWithWarnings(log.evidence, attributes=log.warnings) if log.warnings else Undone(log.evidence)
     except DatabaseError as error:
-        return Unknown(str(error))
+        return Unknown(str(error), retry_after=error.retry_after)
 
 
 def _is_lost(step: Step, log: _Log) -> bool:

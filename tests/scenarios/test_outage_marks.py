@@ -1,0 +1,193 @@
+"""The compensator marks a failure exactly when the service was unavailable."""
+
+import asyncio
+import contextlib
+import urllib.request
+
+import aiohttp
+import botocore.config
+import botocore.session
+import httpx
+import psycopg
+import pytest
+import requests
+import stripe
+import urllib3
+from tests.support.remote_services import dead_remote, http_remote, reply
+
+from amends.compensators.core import execute_command
+from amends.compensators.declarative.connections import Connection
+from amends.integrations.postgres.database import DatabaseError, connect
+from amends.producers import recorder
+from amends.schemas.facts import Party, Resolution, StepEvent, StepStatus, UndoEvent, UndoStatus
+from amends.schemas.rules.retries import UNAVAILABLE
+from amends.testing import Sandbox, _executor
+from amends.tools import HttpRefusal, NotUndone, Unknown, compensable
+from amends.tools.http_errors import is_unavailable
+from amends.tools.overrides.precedence import ContractSources
+
+ANSWERS = [
+    *((reply(status), True) for status in (408, 429, 500, 503)),
+    *((reply(status), False) for status in (400, 403, 404)),
+    (b"", True),
+]
+
+
+async def with_aiohttp(url):
+    async with aiohttp.ClientSession() as session:
+        await session.post(url, raise_for_status=True)
+
+
+def with_botocore(url):
+    config = botocore.config.Config(retries={"total_max_attempts": 1})
+    keys = {"aws_access_key_id": "id", "aws_secret_access_key": "key"}
+    botocore.session.get_session().create_client(
+        "sqs", "us-east-1", endpoint_url=url, config=config, **keys
+    ).list_queues()
+
+
+def with_stripe(url):
+    stripe.StripeClient("sk_test", base_addresses={"api": url}, max_network_retries=0).v1.customers.create()
+
+
+CLIENTS = {
+    "httpx": lambda url: httpx.post(url, verify=False).raise_for_status(),
+    "requests": lambda url: requests.post(url, timeout=60).raise_for_status(),
+    "urllib": lambda url: urllib.request.urlopen(url, b""),
+    "aiohttp": lambda url: asyncio.run(with_aiohttp(url)),
+    "botocore": with_botocore,
+    "stripe": with_stripe,
+}
+
+
+def error_of(send, url):
+    try:
+        send(url)
+    except Exception as error:
+        return error
+    raise AssertionError("the request has succeeded")
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_every_client_is_judged_alike(client):
+    with http_remote() as remote, dead_remote() as dead:
+        assert is_unavailable(error_of(CLIENTS[client], dead))
+        for answer, is_outage in ANSWERS:
+            remote.answers(answer)
+            assert is_unavailable(error_of(CLIENTS[client], remote.url)) == is_outage, answer
+
+
+def test_other_unreachable_services_are_unavailable():
+    with dead_remote() as dead:
+        database = dead.replace("http", "postgresql")
+        assert is_unavailable(error_of(psycopg.connect, database))
+        assert is_unavailable(error_of(lambda url: urllib3.request("POST", url, retries=0), dead))
+        with pytest.raises(DatabaseError) as raised, connect(database):
+            pass
+    assert raised.value.retry_after is not None
+
+
+def find_marks(sandbox):
+    """Return whether each failure that a compensator recorded is marked."""
+    events = sandbox.events()
+    undos = [e for e in events if isinstance(e, UndoEvent) and e.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN)]
+    others = [e for e in events if isinstance(e, Resolution | StepEvent) and e.writer is Party.COMPENSATOR]
+    failures = undos + [e for e in others if getattr(e, "status", None) is not StepStatus.STARTED]
+    return {event.attributes.get(UNAVAILABLE) == "true" for event in failures}
+
+
+def roll_back(role, fail, **options):
+    """Roll back a call whose handler for `role` is `fail`, and return the marks of its failures."""
+    is_agent = [True]
+
+    @compensable("shop.order", **({"idempotency": "natural"} if role == "resend" else {}))
+    def order() -> None:
+        if role == "resend" and not is_agent[0]:
+            fail()
+
+    @(order.restore if role == "capture" else order.undo)(**options)
+    def cancel(captured=None):
+        return fail() if role == "undo" else None
+
+    if role in ("probe", "verify"):
+        getattr(order, role)(lambda: fail())
+    if role == "capture":
+        order.capture(writes=lambda: 2)(lambda: 1 if is_agent[0] else fail())
+    with Sandbox() as sandbox:
+        if role in ("probe", "resend"):
+            sandbox.lose_answer(order)
+        with sandbox.failing_workflow():
+            with contextlib.suppress(Exception):
+                order()
+            is_agent[0] = False
+        return find_marks(sandbox)
+
+
+def raising(error, cause=None):
+    def fail():
+        raise error from cause
+
+    return fail
+
+
+ROLES = ["undo", "verify", "capture", "probe", "resend"]
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_a_wrapped_timeout_is_marked(role):
+    assert roll_back(role, raising(RuntimeError("the SDK failed"), TimeoutError())) == {True}
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_a_bug_is_not_marked(role):
+    assert roll_back(role, raising(KeyError("id"))) == {False}
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_nothing_is_marked_beside_an_older_processor(role, monkeypatch):
+    monkeypatch.setattr(_executor, "decide", lambda *given: execute_command.decide(*given, is_beside_0_6=True))
+    assert roll_back(role, raising(ConnectionResetError())) == {False}
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_outage"),
+    [
+        (NotUndone("busy", retry_after=1), True),
+        (Unknown(retry_after=1), True),
+        (NotUndone("locked"), False),
+        (NotUndone("never", retryable=False, retry_after=1), False),
+    ],
+)
+def test_a_handler_can_report_an_outage(answer, is_outage):
+    assert roll_back("undo", lambda: answer) == {is_outage}
+
+
+@pytest.mark.parametrize(("status", "is_outage"), [(429, True), (403, False)])
+def test_a_permanent_refusal_is_not_marked(status, is_outage):
+    with http_remote() as remote:
+        remote.answers(reply(status, retry_after="1"))
+        marks = roll_back("undo", lambda: CLIENTS["requests"](remote.url), refused_for_good_by=(HttpRefusal,))
+    assert marks == {is_outage}
+
+
+def roll_back_request(url):
+    undo = {"http": {"method": "POST", "url": "{base}/cancel/{key}"}, "credentials": "shop"}
+    with Sandbox(connections={"shop": Connection(url=url)}) as sandbox:
+        sandbox.runtime.sources = ContractSources({"tools": {"shop.order": {"effect": "compensable", "undo": undo}}})
+        with sandbox.failing_workflow(), recorder.step("shop.order", {}) as step:
+            step.succeed({})
+        return find_marks(sandbox)
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_outage"), [*ANSWERS, (reply(403, retry_after="1"), True), (reply(202, retry_after="60"), False)]
+)
+def test_a_declared_request_is_judged_alike(answer, is_outage):
+    with http_remote() as remote:
+        remote.answers(answer)
+        assert roll_back_request(remote.url) == {is_outage}
+
+
+def test_a_declared_request_that_cannot_connect_is_marked():
+    with dead_remote() as dead:
+        assert roll_back_request(dead) == {True}
