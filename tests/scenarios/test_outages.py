@@ -26,6 +26,7 @@ class Service:
         self.error = None
         self.broken_names = set()
         self.loses_answer = False
+        self.takes_calls = False  # even while it is down, as if they had come just before
 
         def reach(name):
             self.requests_ms.append(sandbox.now_ms)
@@ -34,7 +35,8 @@ class Service:
 
         @compensable(name, key_ttl="48h")
         def make(name: str, *, key: str = KEY) -> dict:
-            reach("")
+            if not self.takes_calls:
+                reach("")
             if key not in self.keys:
                 self.keys.add(key)
                 self.things[key] = name
@@ -73,13 +75,9 @@ def fail(work, id="order", **options):
 
 def fail_in_outage(service, id="order", error=TimeoutError):
     """Fail a workflow whose call has succeeded just before the service went down."""
-
-    def work():
-        service.error = None
-        service.make(id)
-        service.error = error
-
-    fail(work, id)
+    service.takes_calls = True
+    service.error = error
+    fail(lambda: service.make(id), id)
 
 
 def kinds(sandbox):
@@ -152,7 +150,7 @@ def test_many_waiting_workflows_share_the_trials(sandbox, is_answered):
     sandbox.advance("30m")
     assert len(pay.requests_ms) <= 31
     [incident] = sandbox.incidents()
-    assert "30 workflows" in incident.summary
+    assert incident.attributes["waiting"] == "30"
     assert_recovers(sandbox, pay)
     assert max(Counter(pay.undone).values(), default=1) == 1
 
@@ -208,12 +206,9 @@ def test_a_probe_with_its_own_limit_gives_up(sandbox):
 
 
 def pay_and_ship(pay, ship, id="order", **options):
-    def work():
-        ship.error = None
-        ship.make(pay.make(id)["id"])
-        ship.error = TimeoutError
-
-    fail(work, id, **options)
+    ship.takes_calls = True
+    ship.error = TimeoutError
+    fail(lambda: ship.make(pay.make(id)["id"]), id, **options)
 
 
 @pytest.mark.parametrize("orders", [1, 12])

@@ -110,7 +110,7 @@ KINDS: tuple[Kind, ...] = (
 """The basic services. A call or undo takes a key, is naturally idempotent, can only be queried, or is none of these."""
 
 COMPLETE_KINDS = tuple(
-    replace(kind, has_default_attempts=True)
+    replace(kind, has_default_attempts=True, verify=kind.verify or kind.keeps_refusals)
     for kind in KINDS
     if kind.probe and (kind.undo is not NEITHER or kind.verify)
 )

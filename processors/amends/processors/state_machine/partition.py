@@ -265,7 +265,7 @@ class Partition:
         while (slot := self._admission.next_turn(now_ms)) is not None:
             if slot.parked is None:
                 self._update_output(slot, now_ms)
-        for incident in self._admission.incidents(now_ms):
+        for incident in self._admission.incidents(now_ms, self._idle_gaps.last_at_ms):
             self._lanes.put_breaker_incident(incident)
         while self._admission.replanned:
             if (slot := self._admission.replanned.pop()).parked is None:

@@ -345,7 +345,10 @@ def first_attempt_offset(undo: Undo, at_latest: int) -> int:
 def _apply_failure(
     step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int
 ) -> Step:
-    step, is_excused = outages.after_undo_failure(step, event.attributes, contract, at_ms)
+    # A new key makes the service act again, so no request with the old key may have taken effect.
+    new_key = event.key_refused and (not undo.doubt or _confirms_no_effect(event, undo, contract))
+    is_replayed = event.key_refused and not new_key  # the service will repeat this answer however long amends waits
+    step, is_excused = outages.after_undo_failure(step, {} if is_replayed else event.attributes, contract, at_ms)
     undo = replace(undo, last_error=_error_text(event), yields_to_repeat=False)
     undo = _count_attempt(undo, contract, at_ms, is_excused=is_excused)
     # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
@@ -360,8 +363,6 @@ def _apply_failure(
     if undo.spent - undo.excused >= _attempts_max(contract):
         return _abandon(step, undo, f"{_all_used(undo)}; last error: {_error_text(event)}", offset, at_ms)
     not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.spent), requested_delay_ms(event.attributes))
-    # A new key makes the service act again, so no request with the old key may have taken effect.
-    new_key = event.key_refused and (not undo.doubt or _confirms_no_effect(event, undo, contract))
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
 
 

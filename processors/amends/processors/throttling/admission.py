@@ -102,7 +102,8 @@ class Admission:
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
             limiter = self._tool(after.tool_name, contract)
-            if was.state is UNDO_OPEN or _was_accepted_since(was, contract, limiter.breaker):
+            is_late_answer = was.state is UndoState.DUE and not was.accepted_until_ms
+            if was.state is UNDO_OPEN or is_late_answer or _was_accepted_since(was, contract, limiter.breaker):
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
 
     def repaired(self, tool: str, by: str, at_ms: int) -> None:
@@ -123,13 +124,16 @@ class Admission:
         for limiter in changed:
             yield changelog.BREAKER_PREFIX + limiter.name.encode(), circuit_breaker.encode_breaker(limiter.breaker)
 
-    def incidents(self, now_ms: int) -> list[Incident]:
-        """Return the breaker incidents that are due, and mark them as published."""
+    def incidents(self, now_ms: int, appended_at_ms: int) -> list[Incident]:
+        """Return the breaker incidents that are due, and mark them as published.
+
+        Steps are overdue by the append time of the last record, because a replaced processor does not see them end.
+        """
         made: list[Incident] = []
         for limiter in list(self._watched) if self._watched else ():
-            self._review_outage(limiter, now_ms)
+            self._review_outage(limiter, appended_at_ms)
             at_ms = self._incident_due_ms(limiter)
-            if at_ms is None and not limiter.breaker.announced:
+            if at_ms is None and not limiter.breaker.announced and not self.outages.runs[limiter.name]:
                 del self._watched[limiter]
             elif at_ms is not None and at_ms <= now_ms:
                 made.append(self._publish(limiter, now_ms))
@@ -175,14 +179,11 @@ class Admission:
         return sum(map(len, self._list_queues(limiter)))
 
     def _incident_due_ms(self, limiter: Limiter) -> int | None:
-        breaker = limiter.breaker
-        due = [circuit_breaker.incident_due_ms(breaker, self._terms.breaker)]
-        if not breaker.overdue_at_ms:
-            due.append(self.outages.runs[limiter.name].next_ms())
-        if breaker.announced and limiter in self._counted:
-            waiting, counted_at_ms = self._counted[limiter]
-            due.append(None if waiting == self._sum_queues(limiter) else counted_at_ms + RECOUNT_MS)
-        return min((at_ms for at_ms in due if at_ms is not None), default=None)
+        at_ms = circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker)
+        if at_ms is not None or not limiter.breaker.announced or limiter not in self._counted:
+            return at_ms
+        waiting, counted_at_ms = self._counted[limiter]
+        return None if waiting == self._sum_queues(limiter) else counted_at_ms + RECOUNT_MS
 
     def _set_breaker(self, limiter: Limiter, breaker: Breaker) -> None:
         if breaker is limiter.breaker:
