@@ -20,6 +20,7 @@ from amends.tools import (
     LedgerUnavailable,
     OutsideWorkflow,
     Present,
+    Rejected,
     Step,
     compensable,
     irreversible,
@@ -388,7 +389,26 @@ def test_a_spent_key_is_logged_with_its_cure(sandbox, shop, caplog):
     fail(lambda: shop.book("ada", "order"))
     with job():
         shop.book("ada", "order")
-    assert "Add current_run_id() to the key" in caplog.text
+    assert "current_run_id()" in caplog.text
+
+
+def test_a_spent_key_among_the_arguments_is_an_error_until_it_is_cured(sandbox, shop):
+    @compensable("shop.reserve")
+    def reserve(idempotency_key: str) -> dict:
+        return {"id": shop.receive(idempotency_key)}
+
+    @reserve.undo(arguments={"id": "output.id"})
+    def release(id: str) -> None:
+        del shop.bookings[id]
+
+    fail(lambda: reserve("order"))
+    for _ in range(2):
+        with pytest.raises(Rejected, match=r"current_run_id\(\)"), job():
+            reserve("order")
+    with job():
+        reserve(f"order-{current_run_id()}")
+    sandbox.advance("12m")
+    assert (len(shop.bookings), sandbox.incidents()) == (1, [])
 
 
 def test_a_key_that_is_made_before_the_block_is_an_error(sandbox):

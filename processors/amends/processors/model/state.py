@@ -433,6 +433,7 @@ class Header(Record, array_like=True, gc=False):
     tenant: str = ""  # only for incidents and dead letters
     pause_kind: str = ""  # of its last pause, for its status (`schemas.rules.pauses`); "" from an older agent
     is_revoked: bool = False  # an operator has rolled it back although it had not failed (`schemas.rules.jobs`)
+    undone_ids: str = ""  # the `UNDONE_IDS` of its job's earlier runs
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -12,7 +12,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_MAX
+from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, name_undone_call
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
@@ -41,10 +41,12 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         found[BLOCKED] = header.refusal
     if header.is_revoked:
         found[REVOKED] = "true"
-    if header.phase is Phase.COMPENSATED and header.asked_offset != header.started_offset:
-        ids = [step.generated_id for step in workflow.steps if step.generated_id and has_undone_any(step)]
-        if ids:
-            found[UNDONE_IDS] = " ".join(ids[:UNDONE_IDS_MAX])
+    undone_ids = header.undone_ids
+    if header.phase is Phase.COMPENSATED and header.asked_offset != header.started_offset:  # a retry has asked
+        undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
+        undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
+    if undone_ids:
+        found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
     if header.sharing is not None:
         found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}
     if header.is_reviewing and header.phase is Phase.SUCCEEDED:

@@ -71,7 +71,8 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 LAYOUT_OF_0_6 = 5
 """The layout number that is written while `RECORDS_OF` names 0.6.0.
 
-If 0.6.0 takes over, it drops `Header.is_revoked`, so an operator's rollback then counts as the job's own failure.
+If 0.6.0 takes over, it drops `Header.is_revoked`, so an operator's rollback then counts as the job's own failure. The
+other fields of layout 6 are not set until then.
 """
 
 LAYOUT_OF_0_5 = 4

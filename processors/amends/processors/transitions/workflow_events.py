@@ -57,6 +57,7 @@ from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.jobs import UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
@@ -111,6 +112,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             destroyed_by=truncate_text(event.destroyed_by),
             sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
             shards=status_shards.first_subscription(event),
+            undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX] if UNDONE_IDS in event.attributes else "",
         )
     )
     if (unread := policy_error(workflow.header)) is not None:

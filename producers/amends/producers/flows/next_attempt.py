@@ -35,7 +35,7 @@ from amends.producers.model.ledger import History
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
-from amends.schemas.rules.jobs import AFTER_RUN, Attempt, judge_attempt
+from amends.schemas.rules.jobs import AFTER_RUN, UNDONE_IDS, Attempt, judge_attempt
 from amends.schemas.rules.ownership import ANSWER_MS
 
 LEASES_MAX = 3
@@ -94,6 +94,8 @@ def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, status: Statu
     named_run = attributes.pop(AFTER_RUN, None)
     if attempt is Attempt.UNDONE:
         attributes[AFTER_RUN] = str(status.workflow_offset)
+        if UNDONE_IDS in status.attributes:
+            attributes[UNDONE_IDS] = status.attributes[UNDONE_IDS]
         was_ignored = attributes[AFTER_RUN] == named_run
         if config.is_beside_0_6 or was_ignored:
             raise error_messages.job_beside_older_release(config.workflow_id)

@@ -42,6 +42,7 @@ from amends.producers.flows.intent import (
 )
 from amends.producers.flows.preflight import run_preflight
 from amends.producers.flows.signed_approval import confirm_approval
+from amends.producers.flows.spent_keys import unless_replayed
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
     Acknowledged,
@@ -83,6 +84,7 @@ from amends.schemas._record import replace
 from amends.schemas.facts import FENCE, LATE, ApprovalTerms, StepEvent, StepStatus
 from amends.schemas.keys import digest, forward_key
 from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
+from amends.schemas.rules.jobs import UNDONE_IDS
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AmendsError, Rejected
 
@@ -168,6 +170,9 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         started.workflow_offset,
         cleared,
     )
+    if UNDONE_IDS in status.attributes:
+        outcome = build_outcome(started, call, result, config.limits, asked.wall_ms)
+        result = unless_replayed(result, outcome, call, started.call_digest, status.attributes[UNDONE_IDS])
     yield from _write_outcome(started, call, result, config, asked)
     return result
 

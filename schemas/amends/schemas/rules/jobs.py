@@ -32,12 +32,17 @@ REVOKED = "revoked"
 """Attribute of a status record: an operator has rolled the run back although it had not failed."""
 
 UNDONE_IDS = "undone_ids"
-"""Attribute of an undone run's status, once a retry has asked: digests of the ids that services had generated for it.
+"""Attribute of a status record: the job's undone calls for which a service had generated an id, newest run first.
 
-If the retry gets one of them again, its idempotency key was probably spent. That is only worth a warning, because some
-services reuse the id of a deleted object.
+A retry's STARTED hands the list on to its run. If that run gets one of those ids again, its idempotency key was
+probably spent (`producers.flows.spent_keys`).
 """
-UNDONE_IDS_MAX = 50
+UNDONE_IDS_LENGTH_MAX = 1_500
+
+
+def name_undone_call(generated_id: str, call_digest: str) -> str:
+    """Return an entry of `UNDONE_IDS`. Both parts are digests."""
+    return f"{generated_id}/{call_digest[:8]};"
 
 
 class Attempt(Enum):

@@ -68,11 +68,6 @@ from amends.schemas.rules.abandoned_calls import ABANDONED, KEPT
 logger = logging.getLogger(__name__)
 
 _UPGRADING = "AMENDS_KAFKA__RECORDS_OF names 0.3.0 or older"
-_SPENT_KEY = (
-    "%s in workflow %r has returned an id that was undone after the job's earlier attempt. If the call has an "
-    "idempotency key of yours, the service has only replayed that response and made nothing. Add current_run_id() to "
-    "the key."
-)
 _WITHOUT_NEWS = WITHOUT_EFFECT | {StepStatus.REQUESTED, StepStatus.HEARTBEAT}  # they cannot reveal an effect
 
 
@@ -364,8 +359,6 @@ class EventTracker:
         if event.generated_id:
             attempt = heartbeats.attempts.get(event.attempt)
             event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
-            if event.generated_id in self._status.undone_ids:
-                logger.warning(_SPENT_KEY, event.tool_name, event.workflow_id)
         ended = None
         with self._lock:
             if event.is_request:

@@ -17,7 +17,6 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.approvals import ApprovalState
-from amends.schemas.rules.jobs import UNDONE_IDS
 
 EARLY_STATUSES_MAX = 64
 
@@ -33,10 +32,7 @@ class StatusTracker:
         folded_to: The offset up to which the processor had applied the ledger when it wrote the latest record.
         announced: The position of the workflow's CHILD_STARTED on its parent's partition.
         changed: Wakes the scope's waits. The scope's pending writes announce their progress here too.
-        undone_ids: The `UNDONE_IDS` of the job's earlier run.
     """
-
-    undone_ids = ""
 
     def __init__(self, opening: Opening, lock: threading.RLock) -> None:
         self.latest: StatusView | None = None
@@ -68,8 +64,6 @@ class StatusTracker:
 
     def forget_run(self) -> None:
         """Return to the state before the scope's first STARTED, because the next one may begin another run."""
-        if self.latest is not None:
-            self.undone_ids = self.latest.attributes.get(UNDONE_IDS, "")
         self.latest = None
         self.started_offset = None
         self._known_epoch = None
