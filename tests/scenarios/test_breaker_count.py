@@ -11,7 +11,7 @@ def test_the_count_grows_before_the_next_trial(pipeline, monkeypatch):
     pipeline.tools.add(order)
     admission, published = pipeline.partition._admission, []
     due = admission.incidents
-    monkeypatch.setattr(admission, "incidents", lambda now_ms: published.extend(found := due(now_ms)) or found)
+    monkeypatch.setattr(admission, "incidents", lambda *times: published.extend(found := due(*times)) or found)
 
     def fail(numbers):
         for number in numbers:

@@ -101,7 +101,7 @@ def test_a_lone_refund_outlasts_an_hour_under_one_incident(sandbox, error):
     fail_in_outage(pay, error=error)
     sandbox.advance("3m")
     assert kinds(sandbox) == [], "it would not have been abandoned yet"
-    sandbox.advance("70s")
+    sandbox.advance("80s")
     [opened] = sandbox.incidents()
     assert (opened.kind, opened.tool_name) == ("breaker_open", "pay.charge")
     assert error.__name__ in opened.detail

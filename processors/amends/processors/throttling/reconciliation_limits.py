@@ -126,16 +126,14 @@ class ReconciliationLimits:
         assert contract is not None
         lane = lane_of(contract)
         config = self._terms
-        return self._limiter(lane, "", config.of_lane()), self._limiter(
-            lane, step.tool_name, config.of_tool(contract.undo)
-        )
+        of_tool = self._limiter(lane, step.tool_name, config.of_tool(contract.undo))
+        of_tool.grows |= step.overdue_at_ms > 0  # the slow start begins with the tool's first outage
+        return self._limiter(lane, "", config.of_lane()), of_tool
 
     def _limiter(self, lane: str, tool: str, share: LimitShare) -> Limiter:
         limiters = self._limiters.setdefault(tool, {})
         if (lane, share) not in limiters:
-            breaker = self._terms.breaker
-            grows = bool(tool) and breaker.failures > 0
-            limiters[lane, share] = Limiter(tool or lane, 0, grows, breaker_terms=breaker)
+            limiters[lane, share] = Limiter(tool or lane, 0, breaker_terms=self._terms.breaker)
             limiters[lane, share].bound(share)
         return limiters[lane, share]
 
