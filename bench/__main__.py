@@ -20,6 +20,7 @@ python -m bench rewind [--workflows 10000]: rewinding evicted workflows, as a ra
 python -m bench scale [steps open split foreign traffic footprint]: how costs grow (`bench/scale/`)
 python -m bench sizing [--write]: the sizing guide's tables, from saved results (`bench/scale/sizing.py`)
 python -m bench takeover: processor failover time (`bench/takeover.py`)
+python -m bench waiting [--workflows 10000]: what waiting for an unavailable service costs (`bench/waiting.py`)
 python -m bench compare BEFORE.json AFTER.json
 """
 
@@ -39,7 +40,7 @@ from amends.local.servers.provision import Servers, servers
 from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
-from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover
+from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover, waiting
 from bench.compression import command as compression
 from bench.environment import ENGINE
 from bench.fleet import command as fleet
@@ -70,6 +71,7 @@ COMMANDS = {
     "scale": scale.main,
     "sizing": sizing.main,
     "takeover": takeover.main,
+    "waiting": waiting.main,
 }
 LOADS = "1,32,256,200/s,400/s"
 FAUST_LOADS = "1,32,256"  # the fixed rates overload Faust until agents cannot start their workflows

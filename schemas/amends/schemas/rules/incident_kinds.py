@@ -66,12 +66,12 @@ _KINDS = {
     ),
     "breaker_open": IncidentKind(
         title="A tool's undos keep failing",
-        happened="Undos of one tool failed in several workflows in a row, so its circuit breaker is holding back the "
-        "rest.",
-        at_stake="Nothing is lost yet, and waiting undos use up no attempts. Their undo windows keep running.",
+        happened="The tool's service is unavailable, or its undos have failed in several workflows in a row. If many "
+        "wait, a circuit breaker lets through only trials.",
+        at_stake="Nothing is lost yet, and amends keeps trying for a day. Undo windows and keys keep expiring.",
         check="Read the last error, and check the service behind the tool.",
-        press="Fix the service. amends then resumes by itself after its next trial undo; `retry` starts that trial "
-        "now.",
+        press="Fix the service. amends then resumes by itself within about a minute, and closes this incident. `retry` "
+        "starts a circuit breaker's next trial now.",
         decisions=(Decision.RETRY,),
     ),
     "lane_missing": IncidentKind(
