@@ -30,6 +30,35 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, kind: undo_failed}
       exp_annotations: {summary: An incident of kind undo_failed has been open for 1h 1m 0s, runbook_url: docs/operations/runbook.md#undo_failed}
+- name: One abandoned refund has one alert at a time
+  interval: 1m
+  input_series:
+  - {series: 'amends_incidents_open{kind="undo_failed",tool="charge",lane="pay",job="console"}', values: 1x70}
+  - {series: 'amends_incident_oldest_age_seconds{kind="undo_failed",tool="charge",lane="pay",job="console"}', values: 0+60x70}
+  - {series: 'amends_dead_letters_open{lane="pay",job="console"}', values: 1x70}
+  - {series: 'amends_processor_incidents_open{kind="undo_failed",tool="charge",lane="pay",job="processor",partition="1"}', values: 1x70}
+  - {series: 'amends_processor_incident_oldest_age_seconds{kind="undo_failed",tool="charge",lane="pay",job="processor",partition="1"}', values: 0+60x70}
+  - {series: 'amends_processor_dead_letters_open{lane="pay",job="processor",partition="1"}', values: 1x70}
+  - {series: 'amends_dead_letters_open{lane="crm",job="console"}', values: 1x70}
+  alert_rule_test:
+  - alertname: AmendsIncidentsOpen
+    eval_time: 60m
+    exp_alerts:
+    - exp_labels: {severity: warning, kind: undo_failed, tool: charge, lane: pay}
+      exp_annotations: {summary: 1 open undo_failed incidents of charge, runbook_url: docs/operations/runbook.md#undo_failed}
+  - alertname: AmendsIncidentsOpen
+    eval_time: 61m
+    exp_alerts: []
+  - alertname: AmendsIncidentOld
+    eval_time: 61m
+    exp_alerts:
+    - exp_labels: {severity: critical, kind: undo_failed, tool: charge, lane: pay}
+      exp_annotations: {summary: An incident of kind undo_failed has been open for 1h 1m 0s, runbook_url: docs/operations/runbook.md#undo_failed}
+  - alertname: AmendsDeadLettersOpen
+    eval_time: 61m
+    exp_alerts:
+    - exp_labels: {severity: warning, lane: crm}
+      exp_annotations: {summary: 1 dead letters of lane crm are not settled, runbook_url: docs/operations/runbook.md#dead-letters}
 - name: AmendsParentStalled
   interval: 1m
   input_series:

@@ -6,6 +6,9 @@
 #
 # A rule that both the consoles and the processors can trigger drops the labels that tell them apart, including `job`,
 # so it fires once. `last_over_time` keeps a partition's series while the partition moves to another processor.
+#
+# One cause has one alert at a time. AmendsIncidentOld replaces AmendsIncidentsOpen after an hour, and
+# AmendsDeadLettersOpen is silent while either of them covers its lane.
 groups:
   - name: amends-incidents
     rules:
@@ -17,6 +20,10 @@ groups:
               last_over_time(amends_processor_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}[3m])
             ))
           ) > 0
+          unless max without (instance, pod, job, container, endpoint, app_kubernetes_io_component) (
+            amends_incident_oldest_age_seconds
+            or max without (partition) (last_over_time(amends_processor_incident_oldest_age_seconds[3m]))
+          ) > 3600
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -61,6 +68,10 @@ groups:
             or sum without (partition) (max without (instance, pod) (
               last_over_time(amends_processor_dead_letters_open[3m])
             ))
+          ) > 0
+          unless max without (instance, pod, job, container, endpoint, app_kubernetes_io_component, partition, kind, tool) (
+            amends_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}
+            or last_over_time(amends_processor_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}[3m])
           ) > 0
         for: 15m
         labels: {severity: warning}
