@@ -51,6 +51,7 @@ _templates.globals.update(
     folding=folding,
     workflow_parts=workflows,
     split_cause=text.split_cause,
+    describe_cause=text.describe_cause,
     rewind_words=rewinds,
     element_id=_element_id,
     runbook_section=runbook_section,

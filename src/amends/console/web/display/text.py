@@ -33,6 +33,12 @@ def split_cause(detail: str, error: str) -> tuple[str, str]:
     return (why[:start].removesuffix("; last error: ") if start > 0 else why).rstrip(".:; (") + ".", error
 
 
+def describe_cause(detail: str, error: str) -> str:
+    """Return an incident's last error, or else why it opened, on one line."""
+    text = error or split_cause(detail, "")[0]
+    return " ".join(text.split())
+
+
 def format_payload(payload: bytes | str | None) -> str:
     """Return a payload as indented JSON, or as it was recorded if it is not JSON."""
     text = payload.decode(errors="backslashreplace") if isinstance(payload, bytes) else payload or ""
