@@ -13,7 +13,6 @@ from amends.tools.contracts import entries
 from amends.tools.contracts.ready_made import ContractSet
 from amends.tools.definition.options import CaptureOptions, ProbeOptions, UndoOptions
 from amends.tools.overrides import from_data
-from amends.tools.overrides.request_spec import spec_keys
 
 MARKED = re.compile(r"(<!-- table: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -71,7 +70,7 @@ def list_keys() -> str:
         "`verify` or `preflight` in Python": ("python",),
     }
     for role, options in from_data._OPTIONS.items():
-        places[f"`{role}` as a request"] = (*spec_keys(role), from_data.CREDENTIALS, *options)
+        places[f"`{role}` as a request"] = (*from_data._request_keys(role), *options)
     return table(("Place", "Keys"), ((place, ", ".join(map(code, keys))) for place, keys in places.items()))
 
 

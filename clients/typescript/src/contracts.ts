@@ -13,6 +13,8 @@ type Handler<Result> = (values: any, step: { key: string }) => Result | PromiseL
 export interface Undo {
   /** Maps each of the handler's values to an expression over the call, such as `output.id` or `input.city`. */
   arguments: Record<string, string>
+  /** The expressions among `arguments` that may find nothing, such as `input.note`. `run` then lacks their values. */
+  optional_arguments?: readonly string[]
   run: Handler<unknown>
   /** Use `key` only if `run` sends its key to a service that recognises a repeat. Default: `neither`. */
   idempotency?: 'key' | 'natural' | 'neither'

@@ -217,10 +217,11 @@ test("a program's retry keeps its key, and a resumed program repeats nothing", a
   assert.equal(keys.map((key) => keys.indexOf(key)).join(), '0,1,1,1')
 })
 
-test("an undo gets the call's own input, and the default for an absent field", async () => {
+test("an undo gets the call's own input, and a default or nothing for an absent field", async () => {
   const seen: unknown[] = []
   const run = (values: unknown) => seen.push(values)
-  const undo = { arguments: { id: 'output.id', all: 'input', note: "not_null(input.note, '')" }, run }
+  const values = { id: 'output.id', all: 'input', note: "not_null(input.note, '')", tip: 'input.tip' }
+  const undo = { arguments: values, optional_arguments: ['input.tip'], run }
   const all = Object.assign(contracts, { noted: { effect: 'compensable', undo } satisfies Contract })
   const failing = runTask({ contracts: all }, async (task) => {
     for (const id of ['a', 'b']) await task.call('noted', { item: 'pen' }, () => ({ id }))

@@ -16,7 +16,8 @@ An `http` request has `method`, `url`, `query`, `headers`, and `json` or `form`.
 
 A string that is exactly one placeholder keeps the value's type. Values are escaped, including `/`. If a value is null,
 is empty outside a body, or would escape the path, amends sends nothing and opens an incident. An operator can supply
-another value with `--decision edit-args --arguments '{"output.number": 7}'`.
+another value with `--decision edit-args --arguments '{"output.number": 7}'`. If an undo lists an expression under
+`optional_arguments`, a field of the body that is exactly that placeholder is left out when it finds nothing.
 
 An undo that sends `{key}` defaults to `idempotency: key` and may be re-sent. Declare `neither` if the service does not
 deduplicate by it. A compensator never re-sends a call whose undo is a request, so give its tool a probe.
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -57,6 +58,13 @@ class HttpMessage:
     body: bytes | None
 
 
+class _Values(dict[str, Any]):
+    """The values of a request's placeholders, without the optional ones that found nothing."""
+
+    def __missing__(self, text: str) -> Any:
+        raise Unfit(f"{{{text}}} finds nothing, and only a whole field of the body can be left out")
+
+
 def build_expression_root(step: Step) -> dict[str, Any]:
     """Return the step data that expressions can read."""
     ids = dict(step.external_resource_ids)
@@ -73,10 +81,15 @@ def evaluate_or_none(text: str, root: Mapping[str, Any]) -> Any:
 
 
 def resolve_placeholders(
-    request: RequestSpec, known: Mapping[str, Any], root: Mapping[str, Any], root_name: str = "the recorded step"
+    request: RequestSpec,
+    known: Mapping[str, Any],
+    root: Mapping[str, Any],
+    root_name: str = "the recorded step",
+    optional: Container[str] = (),
 ) -> dict[str, Any]:
     """Return each placeholder's JSON value, taken from `known` or else evaluated against `root`. Raises Unfit."""
     values = {text: known[text] if text in known else evaluate_or_none(text, root) for text in request.placeholders}
+    values = {text: value for text, value in values.items() if value is not None or text not in optional}
     for text, value in values.items():
         if value is None or contains_not_kept(value):
             raise Unfit(f"{{{text}}} finds nothing in {root_name}")
@@ -85,19 +98,25 @@ def resolve_placeholders(
         json.dumps(jsonable, allow_nan=False)
     except ValueError:
         raise Unfit("a recorded value cannot be represented as JSON") from None
-    return jsonable
+    return _Values(jsonable)
 
 
 def fill_template(template: object, values: Mapping[str, Any]) -> Any:
     """Substitute `values` for the placeholders in the strings of a JSON template. Raises Unfit."""
     if isinstance(template, dict):
-        return {name: fill_template(part, values) for name, part in cast("dict[str, object]", template).items()}
+        fields = cast("dict[str, object]", template).items()
+        return {name: fill_template(part, values) for name, part in fields if not _is_left_out(part, values)}
     if isinstance(template, list):
         return [fill_template(part, values) for part in cast("list[object]", template)]
     if not isinstance(template, str):
         return template
     placeholder = sole_placeholder(template)
     return substituted(template, lambda text: _text(text, values[text])) if placeholder is None else values[placeholder]
+
+
+def _is_left_out(field: object, values: Mapping[str, Any]) -> bool:
+    placeholder = sole_placeholder(field) if isinstance(field, str) else None
+    return placeholder is not None and placeholder not in values
 
 
 def http_message(template: Mapping[str, Any], values: Mapping[str, Any]) -> HttpMessage:

@@ -103,6 +103,7 @@ def run_request_handler(asked: Invocation, contract: Contract | None, connection
     names = {} if contract is None or contract.undo is None else contract.undo.arguments
     known = {text: asked.arguments[name] for name, text in names.items() if name in asked.arguments}
     known = {KEY_PLACEHOLDER: asked.key} | ({} if asked.role is Role.CAPTURE else known)
+    optional = () if contract is None or contract.undo is None else contract.undo.optional_arguments
     end_by_ms = _request_deadline_ms(asked)
     send_by_ms = min(asked.begin_by_ms, end_by_ms)
 
@@ -121,7 +122,8 @@ def run_request_handler(asked: Invocation, contract: Contract | None, connection
         then_values = {} if then is None else resolve_placeholders(then, known, root)
         if then is not None:
             fill_template(then.template, then_values)  # fail now, while nothing has been sent
-        exchange = send(request, resolve_placeholders(request, known, {} if asked.role is Role.UNDO else root))
+        values = resolve_placeholders(request, known, {} if asked.role is Role.UNDO else root, optional=optional)
+        exchange = send(request, values)
     except Unfit as unfit:
         why = f"nothing was sent: {unfit}"
         return NotUndone(why, retryable=False) if asked.role is Role.UNDO else Unknown(why)

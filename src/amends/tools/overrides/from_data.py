@@ -80,6 +80,7 @@ DESCRIPTION_BYTES_MAX = 32_768
 """The size limit of a description. It is small because the contract is recorded with every call."""
 
 CREDENTIALS = "credentials"
+_OPTIONAL = "optional_arguments"
 _OF_CODE = ("arguments", "restores", "refused_by", "refused_for_good_by")
 _OF_UNDO = ("window", "residue")  # undo options that may also be given at the tool's level
 _OPTIONS = {
@@ -200,11 +201,15 @@ def _with_call(where: str, base: Contract, effect: Effect, options: Any, shape: 
 
 
 def _handler(where: str, role: Role, given: object) -> dict[str, Any]:
-    return require_mapping(where, given, (*spec_keys(role), CREDENTIALS, *_OPTIONS[role]))
+    return require_mapping(where, given, (*_request_keys(role), *_OPTIONS[role]))
+
+
+def _request_keys(role: Role) -> tuple[str, ...]:
+    return (*spec_keys(role), CREDENTIALS, *((_OPTIONAL,) if role is Role.UNDO else ()))
 
 
 def _is_request(spec: Mapping[str, Any], role: Role) -> bool:
-    return any(name in spec for name in (*spec_keys(role), CREDENTIALS))
+    return any(name in spec for name in _request_keys(role))
 
 
 def _requested(
@@ -248,10 +253,18 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
         terms = _undo_terms(where, contract.tool_name, options, sends_key=KEY_PLACEHOLDER in request.placeholders)
         arguments = {text: text for text in request.placeholders if text != KEY_PLACEHOLDER}
         later = terms.answers_later or "accepted_when" in request.cases
-        return replace(without, undo=replace(terms, arguments=arguments, answers_later=later, **fields))
+        terms = replace(terms, arguments=arguments, optional_arguments=_optional_arguments(where, spec, arguments))
+        return replace(without, undo=replace(terms, answers_later=later, **fields))
     options.setdefault("lane", contract.undo.lane)
     terms = _undo_terms(where, contract.tool_name, options, sends_key=contract.undo.idempotency is Idempotency.KEY)
     return replace(contract, undo=_overridden(contract.undo, terms, options))
+
+
+def _optional_arguments(where: str, spec: Mapping[str, Any], arguments: Mapping[str, str]) -> tuple[str, ...]:
+    given = spec.get(_OPTIONAL, [])
+    if not isinstance(given, list) or not all(str(text) in arguments for text in given):
+        raise ContractError(f"{where}.{_OPTIONAL} must be a list of some of these: {', '.join(arguments)}.")
+    return tuple(sorted(given))
 
 
 def _with_overlap_options(where: str, before: UndoTerms | None, request: RequestSpec, options: Any) -> Any:

@@ -99,6 +99,23 @@ def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
     assert ends(pipeline)[0].verified
 
 
+@pytest.mark.parametrize(
+    ("request_", "bodies"),
+    [
+        ({"json": {"item": "{input.item}", "note": "{input.note}"}}, [{"item": "a cup"}]),
+        ({"query": {"n": "{input.note}"}}, []),
+    ],
+)
+def test_an_optional_argument_is_left_out_of_the_body_but_never_of_the_url(
+    pipeline: MemoryPipeline, remote: Remote, request_: dict[str, Any], bodies: list[object]
+) -> None:
+    overlay(undo={**UNDO, "http": DELETE | request_, "optional_arguments": ["input.note"]})
+    remote.answers(reply(204))
+    fail(pipeline)
+    assert [json.loads(seen.body) for seen in remote.seen] == bodies
+    assert (pipeline.end() == ["COMPENSATED"]) == bool(bodies)
+
+
 def test_an_undo_in_code_is_verified_by_a_request(pipeline: MemoryPipeline, remote: Remote) -> None:
     cancelled: list[int] = []
 
