@@ -19,9 +19,9 @@ from __future__ import annotations
 from amends.processors.aggregate.repeated_calls import undo_target_key
 from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
-from amends.processors.aggregate.safeguards.records import named_records
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
+from amends.processors.model.same_record import named_records
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, UNDO_DEAD, DataFlow, Step, replace, truncate_text
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident, settles_at_ms

@@ -28,7 +28,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from amends.processors.aggregate.safeguards.records import record_address
+from amends.processors.model.same_record import record_address
 from amends.processors.model.state import ABSENT, DataFlow, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import Contract

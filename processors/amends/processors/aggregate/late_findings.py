@@ -20,8 +20,8 @@ from __future__ import annotations
 
 from amends.processors.aggregate import retried_calls
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
-from amends.processors.aggregate.safeguards.records import may_be_same_record, named_records
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import may_be_same_record, named_records
 from amends.processors.model.state import ABSENT, DEFAULT_SETTLE_MS, NOWHERE, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident

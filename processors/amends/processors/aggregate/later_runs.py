@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from amends.processors.aggregate.safeguards.records import may_be_same_record
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import may_be_same_record
 from amends.processors.model.state import ABSENT, UNDO_NOTHING, UNDONE, Step, replace
 from amends.processors.model.step_queries import call_status, find_recheck_ms
 from amends.schemas.contract import Contract, Idempotency

@@ -11,8 +11,8 @@ because the user may have reserved the seat again.
 from __future__ import annotations
 
 from amends.processors.aggregate.late_findings import next_recheck_ms
-from amends.processors.aggregate.safeguards.records import may_be_same_record
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import may_be_same_record
 from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_UNKNOWN,

@@ -112,16 +112,6 @@ def intent_offset(step: Step) -> int:
     return step.first_offset if len(step.attempts) == 1 else min(first_sent(step), step.first_offset)
 
 
-def may_touch_the_same(one: Step, other: Step) -> bool:
-    """Whether two calls share a resource or, if either declares none, use the same tool.
-
-    A child workflow as `other` may touch anything.
-    """
-    ours, theirs = (() if step.flow is None else step.flow.touches for step in (one, other))
-    is_same = not set(ours).isdisjoint(theirs) if ours and theirs else one.tool_name == other.tool_name
-    return is_same or other.child is not None
-
-
 def is_covered(attempt: Attempt, undo: Undo) -> bool:
     """Whether a closed undo accounts for this call attempt, because the attempt ended before the undo started."""
     return attempt.ended_offset != NOWHERE and attempt.ended_offset < undo.covered_before

@@ -15,6 +15,7 @@ from amends.processors.aggregate.safeguards.overwrites import find_masking_write
 from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
+from amends.processors.model.same_record import may_touch_the_same
 from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_SUCCEEDED,
@@ -36,7 +37,6 @@ from amends.processors.model.step_queries import (
     call_status,
     first_sent,
     has_open_attempt,
-    may_touch_the_same,
     outstanding_status,
     settles_at_ms,
     undo_arguments_for,

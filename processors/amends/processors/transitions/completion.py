@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from amends.processors.aggregate import abandoned_steps, handled_requests
-from amends.processors.aggregate.safeguards.records import named_records
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import named_records
 from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
 from amends.processors.model.step_queries import call_status, find_recheck_ms
 from amends.processors.steps import call_attempts

@@ -11,8 +11,8 @@ from itertools import islice
 
 from amends.console.rewind.model import LaterUse, Member, list_runs
 from amends.console.store import PayloadsUnavailableError, Store
-from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import record_address
 from amends.processors.model.state import Step
 
 NAMED_MAX = 100

@@ -1,123 +1,136 @@
-"""Finds effects that one workflow's rollback undid although another workflow received them and relies on them.
+"""Finds the undos that take back another workflow's write. `views/effects/lasting_writes.py` says which writes count.
 
-An effect is lost if one workflow's rollback undoes it while another relies on it. A typical case is a job's retry that
-gets the service's replay of the first attempt's payment, which is then refunded. No processor can see this, because the
-workflows may be on different partitions. So the console keeps both sides in `effects`, and adds a row to `lost_effects`
-when the second side arrives, whichever that is.
-
-The console needs a contract that recognises the existing effect, with `replay_header` or `existed_when`, and both calls
-must use the same tool. The overview and the metric show the newest 100. Each pair of workflows has its own
-`AmendsEffectLost` alert, which ends after seven days or when the workflow that received the effect is rolled back too.
-
-`lost_values` and `stale_restores` find two more kinds, which need no such contract. The newest 100 of each are listed.
+No processor sees both workflows, which may be on different partitions. So the console stores both sides, in
+`lasting_writes` and `undone_values`. A row of the second names the last write that it takes back, and is updated
+whenever either side changes. Calls that ran at the same time count too, because the ledger does not show their order.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
-from amends.console.store import lost_values, stale_restores
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
+from amends.console.views.effects.footprint import RunId
+from amends.console.views.effects.lasting_writes import (
+    NEVER,
+    LastingWrite,
+    StepFacts,
+    UndoneValue,
+    is_rolled_back,
+    list_kept,
+    list_undone,
+)
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import PRESENT, TURNED_PHASES, UNDONE, Step
-from amends.processors.model.step_queries import call_status
+from amends.processors.model.state import Step
 from amends.schemas.facts import Origin
-from amends.schemas.keys import digest
 
-EFFECT_TABLES = ("effects", "lost_effects", "kept_writes", "undone_values", "restores", "stale_restores")
+EFFECT_TABLES = ("lasting_writes", "undone_values")
 SHOWN_FOR_MS = 7 * 86_400_000
 SHOWN_MAX = 100
-_OWN = Origin.OWN
 
-# `u` was undone and `r` received it. The undone call must have begun before the other ended. Its undo must have ended
-# after the other began, unless that is a replay, which can report an effect that is already gone. One second allows for
-# the clocks of different brokers.
-_MATCH = """
-    INSERT INTO lost_effects
-    SELECT r.workflow_id, r.run, r.step_id, r.tool, u.workflow_id, u.run,
-        CASE WHEN u.until_ms > r.until_ms THEN u.until_ms ELSE r.until_ms END
-    FROM effects u JOIN effects r ON r.target = u.target AND u.is_undone = TRUE AND r.is_undone = FALSE
-    WHERE (u.workflow_id, u.run) != (r.workflow_id, r.run) AND u.from_ms <= r.until_ms + 1000
-    AND (r.is_replay OR r.from_ms <= u.until_ms + 1000) AND """
+_UNDONE_COLUMNS = ", ".join(("workflow_id, run, step_id, tool, from_ms, record, collection", *UndoneValue._fields[1:]))
+_OF_STEP = "workflow_id = ? AND run = ? AND step_id = ?"
+_SAME_VALUE = """
+    FROM lasting_writes k WHERE k.record = u.record AND replace(k.names, u.name, '') != k.names
+    AND (k.collection = u.collection OR '' IN (k.collection, u.collection))"""
+# The undo of a later call is no conflict, because it has only restored this call's value.
+_MATCH = f"""
+    UPDATE undone_values AS u SET (kept_id, kept_run, kept_step_id, kept_tool, kept_image) = (
+        SELECT k.workflow_id, k.run, k.step_id, k.tool, k.image {_SAME_VALUE}
+        AND k.from_ms <= CASE WHEN u.is_undo THEN u.from_ms ELSE u.until_ms END
+        AND k.until_ms BETWEEN u.from_ms AND u.ended_by_ms
+        AND (k.workflow_id, k.run) != (u.workflow_id, u.run) ORDER BY k.until_ms DESC LIMIT 1
+    ) WHERE """
+_IS_RELIED_ON = "kept_id IS NOT NULL AND (image = '' OR image != kept_image)"
+# Only the two original tools can end an alert, because another tool's id 42 may belong to a different record.
+_IS_SET_AGAIN = f"""EXISTS (
+    SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms AND k.tool IN (u.tool, u.kept_tool)
+)"""
+_LOST = f"FROM undone_values u WHERE {_IS_RELIED_ON} AND until_ms < {NEVER} AND (is_undo OR NOT {_IS_SET_AGAIN})"
+
+_Rows = list[tuple[object, ...]]
 
 
 @dataclass(slots=True)
 class EffectChanges:
-    """The effects that runs have undone, found already there, or stopped relying on in one transaction."""
+    """The writes that runs have made, taken back, or stopped relying on in one transaction."""
 
-    _rows: list[tuple[Any, ...]] = field(default_factory=list)
-    _released: list[tuple[str, int, str]] = field(default_factory=list)
+    _lasting: _Rows = field(default_factory=list)
+    _lasting_filters: _Rows = field(default_factory=list)
+    _rolled_back: _Rows = field(default_factory=list)
+    _undone: _Rows = field(default_factory=list)
 
-    def add(self, workflow: Workflow, steps: Iterable[Step], find_time: Callable[[int | None], int]) -> None:
-        """Take some steps of a run. `find_time` returns the append time of one of its records."""
-        header = workflow.header
-        for step in steps:
-            undone_offset = step.undo.over_offset if step.undo is not None and step.undo.state is UNDONE else None
-            is_undone = undone_offset is not None
-            may_rely = step.origin is not _OWN
-            if not may_rely and not is_undone:
-                continue
-
-            # A call that is rolled back too no longer relies on another workflow's effect.
-            name = header.workflow_id, header.started_offset, step.step_id
-            is_kept = not is_undone and step.number not in workflow.marked and header.phase not in TURNED_PHASES
-            target, is_exact = _identify(step)
-            is_shared = is_exact or step.origin is Origin.EXISTED
-            is_received = is_kept and is_shared and call_status(step) is PRESENT
-            if may_rely and not is_received:
-                self._released.append(name)
-
-            if target and (is_undone or is_received):
-                until = undone_offset if is_undone else max((each.ended_offset for each in step.attempts), default=None)
-                effect = step.tool_name, digest(f"{step.tool_name}\n".encode() + target), is_undone
-                times = step.first_at_ms, find_time(until)
-                self._rows.append((*name, *effect, is_exact and step.shared_key, *times))
+    def add(self, workflow: Workflow, step: Step, facts: StepFacts) -> None:
+        """Take a step that has changed."""
+        may_be_shared = facts.values is not None or step.origin is not Origin.OWN
+        if not may_be_shared and step.undo is None:
+            return
+        call = workflow.header.workflow_id, workflow.header.started_offset, step.step_id
+        contract = workflow.contract_of(step)
+        writes = []
+        if not is_rolled_back(workflow, step):
+            writes = list(list_kept(step, contract, facts))
+        else:
+            if step.undo is not None and contract is not None:
+                writes = list(list_undone(step, step.undo, contract, facts))
+            if writes or may_be_shared:
+                self._rolled_back.append(call)
+        for each in writes:
+            if isinstance(each, LastingWrite):
+                self._lasting.append((*call, step.tool_name, *each.record, *each[1:]))
+                self._lasting_filters.append((each.record.ids, each.from_ms, each.until_ms, each.names, each.names))
+            else:
+                self._undone.append((*call, step.tool_name, step.first_at_ms, *each.record, *each[1:]))
 
     def write(self, db: Transaction) -> None:
-        """Store the effects and match them with those of other runs."""
-        if not self._rows and not self._released:
+        """Store the changes, and update the matches that they can affect."""
+        if not self._lasting and not self._rolled_back:
             return
         db.lock(SHARED_ROWS)  # otherwise two consoles that each store one side at the same time would both miss it
-        own = "WHERE workflow_id = ? AND run = ? AND step_id = ?"
-        db.many(f"DELETE FROM effects {own} AND NOT is_undone", self._released)
-        db.many(f"DELETE FROM lost_effects {own}", self._released)
-        db.insert("effects", self._rows, "ON CONFLICT DO NOTHING")
-        for side, is_undone in (("u", True), ("r", False)):
-            rows = [row for row in self._rows if row[5] is is_undone]
-            sql = f"SELECT DISTINCT target FROM effects WHERE is_undone = {not is_undone} AND target IN"
-            on_other_side = {target for (target,) in db.among(sql, list({row[4] for row in rows}))}
-            names = [row[:3] for row in rows if row[4] in on_other_side]
-            own = f"{side}.workflow_id = ? AND {side}.run = ? AND {side}.step_id = ?"
-            db.many(f"{_MATCH}{own} ON CONFLICT DO NOTHING", names)
-
-
-def _identify(step: Step) -> tuple[bytes, bool]:
-    """Return what all calls of a tool that report one effect share, and whether it is more than their arguments."""
-    if step.generated_id:
-        return step.generated_id.encode() + (step.undo_arguments or b""), True
-    if step.shared_key and step.call_id.startswith("key-"):  # a digest of the request and its idempotency key
-        return step.call_id.encode(), True
-    return step.call_digest.encode(), False
+        for table in EFFECT_TABLES:
+            db.many(f"DELETE FROM {table} WHERE {_OF_STEP}", self._rolled_back)
+        db.insert("lasting_writes", self._lasting, "ON CONFLICT DO NOTHING")
+        db.insert(f"undone_values ({_UNDONE_COLUMNS})", self._undone, "ON CONFLICT DO NOTHING")
+        db.many(_MATCH + _OF_STEP, self._rolled_back)
+        db.many(_MATCH + "kept_id = ? AND kept_run = ? AND kept_step_id = ?", self._rolled_back)
+        has_lasting_value = "record = ? AND until_ms >= ? AND from_ms <= ? AND replace(?, name, '') != ?"
+        db.many(_MATCH + has_lasting_value, self._lasting_filters)
 
 
 def list_lost_effects(db: Reader, now_ms: int) -> tuple[LostEffect, ...]:
     """Return the recently lost effects, newest first."""
-    sql = "SELECT * FROM lost_effects WHERE at_ms >= ? ORDER BY at_ms DESC, workflow_id, step_id LIMIT ?"
-    since_ms = now_ms - SHOWN_FOR_MS
-    found = [LostEffect(*row) for row in db.each(sql, since_ms, SHOWN_MAX)]
-    found += lost_values.list_recent(db, since_ms, SHOWN_MAX)
-    found += stale_restores.list_recent(db, since_ms, SHOWN_MAX)
-    return tuple(sorted(found, key=lambda each: -each.at_ms))
+    return _select(db, "until_ms >= ?", now_ms - SHOWN_FOR_MS)
 
 
 def list_lost_effects_of_run(db: Reader, workflow_id: str, run: int) -> tuple[LostEffect, ...]:
-    """Return the effects that a run received and has lost, however long ago."""
-    sql = "SELECT * FROM lost_effects WHERE workflow_id = ? AND run = ? ORDER BY at_ms, step_id LIMIT ?"
-    found = [LostEffect(*row) for row in db.each(sql, workflow_id, run, SHOWN_MAX)]
-    found += lost_values.list_lost_by(db, (workflow_id, run), SHOWN_MAX)
-    return (*found, *stale_restores.list_written_by(db, (workflow_id, run), SHOWN_MAX))
+    """Return what a run has lost to other rollbacks, however long ago."""
+    return _select(db, "kept_id = ? AND kept_run = ?", workflow_id, run)
+
+
+def warn_of_undos(db: Reader, run: RunId) -> dict[str, str]:
+    """Return a sentence for each step of a run whose undo has taken back another workflow's write, by step id."""
+    rows = db.all(f"SELECT step_id, kept_id, is_undo {_LOST} AND workflow_id = ? AND run = ? ORDER BY is_undo", *run)
+    return {
+        step_id: f"The record may again hold a value of the failed workflow {other}"
+        if is_undo
+        else f"The undo may have taken back a value that {other} has also set"
+        for step_id, other, is_undo in rows
+    }
+
+
+def list_relying_runs(db: Reader, run: RunId, step_id: str) -> list[RunId]:
+    """Return the runs that would lose a value if an operator let a step's undo run."""
+    sql = f"SELECT DISTINCT kept_id, kept_run FROM undone_values WHERE {_OF_STEP} AND {_IS_RELIED_ON} AND NOT is_undo"
+    return sorted(db.all(sql, *run, step_id))
+
+
+def _select(db: Reader, condition: str, *parameters: object) -> tuple[LostEffect, ...]:
+    """Return one effect for each pair of workflows and tool."""
+    sql = f"""
+        SELECT kept_id, kept_run, min(kept_step_id), kept_tool, workflow_id, run, max(until_ms) AS at_ms,
+            max(CASE WHEN is_undo THEN step_id ELSE '' END) {_LOST} AND {condition}
+        GROUP BY kept_id, kept_run, kept_tool, workflow_id, run, is_undo ORDER BY at_ms DESC, kept_id LIMIT ?"""
+    return tuple(LostEffect(*row) for row in db.each(sql, *parameters, SHOWN_MAX))

@@ -48,8 +48,7 @@ from amends.console.store.database import (
 )
 from amends.console.store.events import Visitor, list_misplaced, read_records
 from amends.console.store.filters import AuditQuery, DeadLetterQuery, WorkflowQuery
-from amends.console.store.lost_effects import list_lost_effects
-from amends.console.store.lost_values import list_relying_runs
+from amends.console.store.lost_effects import list_lost_effects, list_relying_runs
 from amends.console.store.overview_queries import ClusterView
 from amends.console.store.paging import Where
 from amends.console.store.progress import Progress

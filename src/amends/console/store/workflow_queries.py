@@ -10,12 +10,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from amends.console.store import lost_values, stale_restores
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.database.schema import IS_PAUSED
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
-from amends.console.store.lost_effects import list_lost_effects_of_run
+from amends.console.store.lost_effects import list_lost_effects_of_run, warn_of_undos
 from amends.console.store.paging import (
     SortKey,
     Where,
@@ -316,7 +315,7 @@ def find_workflow(
     )
     if workflow.marked:
         run_id = workflow_id, row.workflow_offset
-        warnings = lost_values.warn_of_undos(db, run_id) | stale_restores.warn_of_undos(db, run_id, STEPS_MAX)
+        warnings = warn_of_undos(db, run_id)
         steps = tuple(replace(step, later_update=warnings.get(step.step_id, step.later_update)) for step in steps)
     waits = [describe_workflow_wait(workflow), *(f"{s.tool}: {s.waits_for}" for s in steps if s.waits_for)]
     deadlines = [step.window_closes_at_ms for step in steps if step.outstanding]

@@ -6,62 +6,81 @@ from typing import NamedTuple
 
 from amends.console.rewind.model import LaterUse
 from amends.console.rewind.selection import Candidate, read_calls, scan_others
-from amends.console.store import Store
+from amends.console.store import PayloadsUnavailableError, Store
 from amends.console.views.effects.claims import list_written
 from amends.console.views.effects.footprint import Reversal, RunId
-from amends.schemas.rules.data_flow import RECORD
+from amends.console.views.effects.written_values import list_texts
+from amends.processors.model.same_record import created_ids, is_same_record
+from amends.processors.model.state import Step
+from amends.schemas.facts import StepEvent, UndoEvent
 
 _OTHERS_MAX = 2_000
+_READ_MAX = 20
 
 
 class LaterWriters(NamedTuple):
-    in_effect: list[LaterUse]
+    in_effect: list[LaterUse]  # without those whose values had been replaced when the undo read the record
     rolled_back: list[LaterUse]  # or being rolled back
     failed_before: list[LaterUse]  # failed earlier writers that had not been undone when the call was made
     is_final: bool  # All were found, and none is running or rolled back, so the value that the undo read will stay.
 
 
-def find_later_writers(store: Store, run: RunId, number: int) -> LaterWriters:
-    """Return the later writers of what the run's step with this number wrote. The run itself can be one."""
+def find_later_writers(store: Store, run: RunId, step: Step) -> LaterWriters:
+    """Return the later writers of what a run's step wrote. The run itself can be one."""
     found = LaterWriters([], [], [], is_final=False)
+    facts = (each.fact for each in store.ledger_entries(run[0]) if each.offset >= run[1])
+    events = [each for each in facts if isinstance(each, StepEvent | UndoEvent) and each.step_id == step.step_id]
+    outputs = (each.output_payload for each in events if isinstance(each, StepEvent))
+    created = {name for output in outputs for name in created_ids(step, output)}
     with store.reading_runs() as runs:
         tree = runs.footprints([run])
         rows = [row for row in runs.by_ids([run[0]]) if row.id == run]
-        own = next((call for each in tree.values() for call in each.calls if call.number == number), None)
+        own = next((call for each in tree.values() for call in each.calls if call.number == step.number), None)
         if own is None or not rows:
             return found
-        names = list_written(own.claims)
+        names = list_written(own.claims) | created
+
+        def shares_record(claims: tuple[str, ...]) -> bool:
+            return is_same_record(step, names, list_written(claims))
+
         gaps: list[str] = []
         for other in (*read_calls(runs, rows), *scan_others(runs, [Candidate(rows[0], tree, None)], gaps, _OTHERS_MAX)):
-            calls = [c for c in other.calls if c != own and c.at_ms >= own.at_ms and _shares_record(names, c.claims)]
-            undos = [u for u in other.reversals if u.called_at_ms > own.at_ms and _shares_record(names, u.claims)]
+            calls = [c for c in other.calls if c != own and c.at_ms >= own.at_ms and shares_record(c.claims)]
+            undos = [u for u in other.reversals if u.called_at_ms > own.at_ms and shares_record(u.claims)]
             if undos or any(call.is_settled for call in calls):
                 found.rolled_back.append(other.use)
             elif calls:
                 found.in_effect.append(other.use)
             is_other_run = (other.use.workflow_id, other.use.workflow_offset) != run
-            if is_other_run and any(_was_in_effect(each, names, own.at_ms) for each in other.reversals):
+            earlier = (each for each in other.reversals if _was_in_effect(each, own.at_ms))
+            if is_other_run and any(shares_record(each.claims + each.superseded) for each in earlier):
                 found.failed_before.append(other.use)
         writers = runs.footprints([(use.workflow_id, use.workflow_offset) for use in found.in_effect]).values()
     # A child that has succeeded is still rolled back if its parent fails.
     may_fail = any(each.is_running or each.is_rolled_back or each.parent for each in writers)
-    return found._replace(is_final=not (gaps or found.rolled_back or may_fail))
+    new_values = _list_new_values(events)
+    in_effect = [use for use in found.in_effect[:_READ_MAX] if _may_have_written(store, use, new_values)]
+    return found._replace(in_effect=in_effect, is_final=not (gaps or found.rolled_back or may_fail))
 
 
-def _was_in_effect(write: Reversal, names: set[str], at_ms: int) -> bool:
-    if not _shares_record(names, write.claims + write.superseded):
-        return False
+def _was_in_effect(write: Reversal, at_ms: int) -> bool:
     was_undone_before = write.undone_at_ms is not None and write.undone_at_ms < at_ms
     return write.called_at_ms <= at_ms and not was_undone_before
 
 
-def _shares_record(names: set[str], claims: tuple[str, ...]) -> bool:
-    """Return whether a call wrote one of these names. For two REST calls, a common service is not enough."""
-    written = list_written(claims)
-    if _has_record(names) and _has_record(written):
-        return _has_record(names & written)
-    return bool(names & written)
+def _list_new_values(events: list[StepEvent | UndoEvent]) -> set[str]:
+    """Return the values that a step's undo last found in place of its call's, as far as they were recorded."""
+    for event in reversed(events):
+        if isinstance(event, UndoEvent) and event.current:
+            return list_texts(event.current) - list_texts(event.expected)
+    return set()
 
 
-def _has_record(names: set[str]) -> bool:
-    return any(name.startswith(RECORD) for name in names)
+def _may_have_written(store: Store, writer: LaterUse, values: set[str]) -> bool:
+    """Return False if a workflow's calls show none of the values, as after a colleague's correction."""
+    try:
+        events = [each.fact for each in store.ledger_entries(writer.workflow_id) if isinstance(each.fact, StepEvent)]
+    except PayloadsUnavailableError:
+        return True
+    payloads = (payload for each in events for payload in (each.input_payload, each.output_payload, each.written))
+    return not values or any(values & list_texts(payload) for payload in payloads)

@@ -25,8 +25,9 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from amends.processors.aggregate.safeguards.index import record_of
-from amends.processors.aggregate.safeguards.records import is_overwrite, made_record_of, may_be_same_record
+from amends.processors.aggregate.safeguards.records import is_overwrite
 from amends.processors.aggregate.view import WorkflowView
+from amends.processors.model.same_record import made_record_of, may_be_same_record
 from amends.processors.model.state import ABSENT, UNDO_DUE, Step
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.schemas.contract import Effect, Idempotency

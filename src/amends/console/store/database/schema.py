@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import struct
 
-VERSION = 9
+VERSION = 10
 """Increase this when the tables or the meaning of their rows change, and add the step to `MIGRATIONS`."""
 INTEGER_MAX = 2**63 - 1
 SHARED_ROWS = "shared rows"
@@ -24,7 +24,6 @@ CREATE TABLE lost_effects (
 CREATE INDEX lost_effects_by_time ON lost_effects (at_ms)
 """
 
-# `lost_values.py` and `stale_restores.py` describe these tables.
 _RESTORES = """
 CREATE TABLE kept_writes (
     workflow_id TEXT, run INT, step_id TEXT, record TEXT, collection TEXT, from_ms INT, until_ms INT, image TEXT,
@@ -51,6 +50,34 @@ CREATE TABLE stale_restores (
 );
 CREATE INDEX stale_restores_by_run ON stale_restores (workflow_id, run);
 CREATE INDEX stale_restores_by_time ON stale_restores (at_ms)
+"""
+
+# `lost_effects.py` describes the two tables that remain. What the others had found becomes rows without a record.
+_LASTING_WRITES = """
+CREATE TABLE lasting_writes (
+    workflow_id TEXT, run INT, step_id TEXT, tool TEXT, record TEXT, collection TEXT, names TEXT, from_ms INT,
+    until_ms INT, image TEXT, PRIMARY KEY (workflow_id, run, step_id, record)
+);
+CREATE INDEX lasting_writes_by_record ON lasting_writes (record, until_ms);
+INSERT INTO lasting_writes
+SELECT workflow_id, run, step_id, tool, record, collection, names, from_ms, until_ms, image FROM kept_writes
+UNION ALL SELECT workflow_id, run, step_id, tool, target, '', 'effect', CASE WHEN is_replay THEN 0 ELSE from_ms END,
+    until_ms, '' FROM effects WHERE NOT is_undone
+UNION ALL SELECT workflow_id, run, step_id, tool, name, collection, 'kept over ' || name, called_ms, closed_ms,
+    coalesce(image, '') FROM restores WHERE is_earlier AND NOT has_written
+ON CONFLICT DO NOTHING;
+ALTER TABLE undone_values ADD COLUMN ended_by_ms INT DEFAULT 1152921504606846976;
+ALTER TABLE undone_values ADD COLUMN is_undo BOOL DEFAULT FALSE;
+INSERT INTO undone_values (workflow_id, run, step_id, tool, record, collection, name, from_ms, until_ms, image)
+SELECT workflow_id, run, step_id, tool, target, '', 'effect', from_ms, until_ms, '' FROM effects WHERE is_undone;
+INSERT INTO undone_values (
+    workflow_id, run, step_id, name, until_ms, image, is_undo, kept_id, kept_run, kept_step_id, kept_tool
+)
+SELECT undone_by, undone_by_run, '', workflow_id || ' ' || run || ' ' || step_id, at_ms, '', FALSE,
+    workflow_id, run, step_id, tool FROM lost_effects
+UNION ALL SELECT undone_by, undone_by_run, restoring_step_id, '', at_ms, '', TRUE,
+    workflow_id, run, step_id, tool FROM stale_restores;
+DROP TABLE effects; DROP TABLE lost_effects; DROP TABLE kept_writes; DROP TABLE restores; DROP TABLE stale_restores
 """
 
 # A run has either copies of its records in `events`, or a row here. `runs/summaries.py` defines the two JSON columns.
@@ -128,6 +155,7 @@ MIGRATIONS = {
     6: f"{_LASTING_AUDIT}; {_OLD_AUDIT}; {_OLD_LINKS}",
     7: _INHERITED_AGENTS,
     8: f"{_RESTORES}; {_AUDIT_FACTS}; {_PAUSED_RUNS}; {_OLD_PAUSES}",
+    9: _LASTING_WRITES,
 }
 """The statements that bring a database from a version to the next. Versions before 4 existed only for SQLite."""
 
@@ -199,6 +227,7 @@ CREATE INDEX audit_by_incident ON audit (incident_id, sort) WHERE incident_id !=
 CREATE INDEX audit_by_position ON audit (part, offset);
 {_EFFECTS};
 {_RESTORES};
+{_LASTING_WRITES};
 {_SUMMARIES};
 {_FOOTPRINTS};
 {_LASTING_AUDIT};
@@ -206,7 +235,8 @@ CREATE INDEX audit_by_position ON audit (part, offset);
 {_AUDIT_FACTS};
 {_PAUSED_RUNS}
 """
-TABLES: tuple[str, ...] = tuple(re.findall(r"CREATE TABLE (\w+)", SCHEMA))
+_DROPPED = re.findall(r"DROP TABLE (\w+)", SCHEMA)
+TABLES = tuple(name for name in re.findall(r"CREATE TABLE (\w+)", SCHEMA) if name not in _DROPPED)
 
 
 def sort_key(at_ms: int, partition: int = 0, offset: int = 0) -> bytes:

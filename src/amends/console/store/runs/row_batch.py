@@ -10,8 +10,6 @@ from amends.console.store.audit.tables import store_results, store_settlements
 from amends.console.store.database import Transaction, replacing
 from amends.console.store.events import EventRow
 from amends.console.store.lost_effects import EffectChanges
-from amends.console.store.lost_values import ValueChanges
-from amends.console.store.stale_restores import RestoreChanges
 
 Row = tuple[object, ...]
 _PROGRESS = "last_offset, updated_at_ms, steps, tools, reason"
@@ -44,8 +42,6 @@ class RowBatch:
     without_copies: list[tuple[str, int]] = field(default_factory=list)
     summaries: list[Row] = field(default_factory=list)
     effects: EffectChanges = field(default_factory=EffectChanges)
-    values: ValueChanges = field(default_factory=ValueChanges)
-    restores: RestoreChanges = field(default_factory=RestoreChanges)
     results: list[ResultEntry] = field(default_factory=list)
     settlements: list[Settlement] = field(default_factory=list)
 
@@ -63,7 +59,5 @@ class RowBatch:
         db.many(f"DELETE FROM steps {_OF_RUN} AND step_id = ?", self.deleted_steps)  # noqa: S608
         db.insert("steps", self.steps, _REPLACE_STEP)
         self.effects.write(db)
-        self.values.write(db)
-        self.restores.write(db)
         store_results(db, self.results)
         store_settlements(db, self.settlements)

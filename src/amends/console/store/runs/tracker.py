@@ -16,14 +16,14 @@ from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.store.runs.row_batch import Row, RowBatch
 from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
-from amends.console.store.stale_restores import StepFacts
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
-from amends.console.views.effects.written_values import WrittenValues, name_record, read_written_values
+from amends.console.views.effects.lasting_writes import StepFacts
+from amends.console.views.effects.written_values import WrittenValues, read_written_values
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
 from amends.console.views.run_detail import RESOURCES_MAX
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, CLOSED_UNDO, Step, StopKind, truncate_text
+from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, StepStatus, UndoEvent
@@ -179,11 +179,14 @@ class RunTracker:
             if is_first and was_stored:
                 batch.without_steps.append((replay.workflow_id, self.run))
             self._add_step_rows(batch, replay, workflow, steps)
-            self._add_restores(batch, workflow, steps)
-        batch.effects.add(workflow, steps, self._find_time)
         for step in steps:
-            if values := self._values.get(step.step_id):
-                batch.values.add(workflow, step, values, self._find_time)
+            facts = StepFacts(
+                values=self._values.get(step.step_id),
+                rows=self._row_claims.get(step.step_id),
+                was_already_restored=step.step_id in self._already_restored,
+                find_time=self._find_time,
+            )
+            batch.effects.add(workflow, step, facts)
         if (tracked := self._results) is not None:
             batch.results += tracked.results
             batch.settlements += tracked.settlements
@@ -214,23 +217,6 @@ class RunTracker:
             elif step.number in self._with_rows:
                 batch.deleted_steps.append((replay.workflow_id, self.run, step.step_id))
                 del self._with_rows[step.number]
-
-    def _add_restores(self, batch: RowBatch, workflow: Workflow, steps: Iterable[Step]) -> None:
-        for step in steps:
-            if step.undo is None or step.undo.state not in CLOSED_UNDO:
-                continue
-            if (contract := workflow.contract_of(step)) is not None:
-                values = self._values.get(step.step_id)
-                record, collection = ("", "") if values is None else name_record(step, contract, values)
-                facts = StepFacts(
-                    rows=self._row_claims.get(step.step_id),
-                    image=None if values is None else values.before,
-                    record=record,
-                    collection=collection,
-                    was_already_restored=step.step_id in self._already_restored,
-                    closed_ms=self._find_time(step.undo.over_offset),
-                )
-                batch.restores.add((workflow.header.workflow_id, self.run), step, contract, facts)
 
     def _find_time(self, offset: int | None) -> int:
         """Return the append time of one of the run's records, or of its last record if that one is not known."""

@@ -24,12 +24,11 @@ skips one. Declare the tools' `resources` to prevent that, and also if ids that 
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Collection, Iterable, Sequence
 
 from amends.console.views.row_counts import RowCounts
-from amends.processors.aggregate.safeguards.records import named_records, record_address
+from amends.processors.model.same_record import as_resources, named_records, record_address, record_keys
 from amends.processors.model.state import DataFlow, Step
 from amends.schemas.contract import PLAIN, Contract, Effect, is_restorable, lane_of
 from amends.schemas.facts import Origin
@@ -69,7 +68,7 @@ def list_claims(
     # A transaction declares its whole database, and its tables are more exact.
     written = {TABLE + each.table for each in tables} or {*flow.touches, *map(id_digest, resources)}
     if named_records(step):  # a tool that writes the same object knows it only by its id
-        written |= _as_resources(path) | set(map(id_digest, path))
+        written |= as_resources(path) | set(map(id_digest, path))
     if rows:
         written = {claim[1:] for claim in rows if claim[0] == WRITES}
     read = (
@@ -86,7 +85,7 @@ def list_claims(
         if flow.touches or tables:
             pass
         elif overwrites:
-            written |= (inputs - {UNKNOWN_ID}) | (values | _as_resources(address) or {UNKNOWN_ID})
+            written |= (inputs - {UNKNOWN_ID}) | (values | as_resources(address) or {UNKNOWN_ID})
         elif not (contract.undo.commutes or step.generated_id):
             written |= inputs | ({id_digest("\n".join(sorted(address)))} if address else set())
             written = written or {id_digest(step.tool_name)}
@@ -123,17 +122,7 @@ def list_compared_names(step: Step, contract: Contract | None, claims: Iterable[
     written = {
         claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ROW, ANY_RECORD))
     }
-    return sorted(written & _name_record(step, contract) or written)
-
-
-def list_restored_names(step: Step, contract: Contract, rows: Sequence[str] | None) -> list[str]:
-    """Return the names of what a call's undo sets back to an earlier value. `rows` are a transaction's claims."""
-    if rows is not None:
-        return [name for name in list_written(rows) if name.startswith(ROW)]
-    if contract.restores == PLAIN and not is_restorable(contract):
-        return []
-    names = named_records(step) or _name_record(step, contract)
-    return list(names or [step.tool_name])  # without an address, any two calls may share it
+    return sorted(written & record_keys(step, contract) or written)
 
 
 def sets_value(step: Step, contract: Contract | None) -> bool:
@@ -144,26 +133,6 @@ def sets_value(step: Step, contract: Contract | None) -> bool:
     if contract is None or not contract.captures or not is_restorable(contract):
         return False
     return contract.effect is Effect.REVERSIBLE or bool(named_records(step))
-
-
-def name_exact_record(step: Step, contract: Contract) -> str:
-    """Return one name for the record whose value a call has set, or "" if that is not known."""
-    declared = set((step.flow or _NO_FLOW).touches)
-    address = _as_resources(record_address(step, contract))
-    names = named_records(step) or (declared | address)
-    if not sets_value(step, contract) or not names or UNKNOWN_ID in names:
-        return ""
-    scope = "" if declared else step.tool_name  # another tool's id 42 may be another kind of record
-    return id_digest(" ".join([scope, *sorted(names)]))
-
-
-def _name_record(step: Step, contract: Contract) -> set[str]:
-    return set((step.flow or _NO_FLOW).touches) or _as_resources(record_address(step, contract))
-
-
-def _as_resources(values: Iterable[str]) -> set[str]:
-    """Return the names that values have as declared resources."""
-    return {id_digest(json.dumps(value, ensure_ascii=False)) for value in values}
 
 
 def _list_parents(path: str) -> list[str]:

@@ -12,9 +12,9 @@ from amends.console.views.effects.claims import OVERWRITES, is_unchecked, list_c
 from amends.console.views.effects.impact import GONE, Fate, ToolTotals, Totals, group_by_tool
 from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts
-from amends.processors.aggregate.safeguards.records import record_address
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
+from amends.processors.model.same_record import record_address
 from amends.processors.model.state import (
     ABSENT,
     CLOSED_UNDO,

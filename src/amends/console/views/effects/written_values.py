@@ -13,13 +13,12 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from amends.console.views.effects.claims import sets_value
-from amends.processors.aggregate.safeguards.records import named_records, record_address
+from amends.processors.model.same_record import name_of
 from amends.processors.model.state import Step
 from amends.schemas.contract import COMPARE, PLAIN, Contract
 from amends.schemas.facts import StepEvent
 from amends.schemas.keys import digest
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
-from amends.schemas.rules.data_flow import id_digest
 
 _ASSIGNMENTS_MAX = 200
 _WORD = re.compile(r"\w+")
@@ -75,23 +74,11 @@ def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues
         before=digest(started.captured or b"")[:16],
         after=digest(written)[:16] if written else "",
         path=path,
-        shape=_name(started.tool_name, sorted(map(str, captured)) if isinstance(captured, dict) else ()),
+        shape=name_of(started.tool_name, sorted(map(str, captured)) if isinstance(captured, dict) else ()),
         sent=_name_each(sent),
         changed=_name_each(changed[:_ASSIGNMENTS_MAX]),
         is_explicit=bool(explicit and changed),
     )
-
-
-def name_record(step: Step, contract: Contract, values: WrittenValues) -> tuple[str, str]:
-    """Return a name for the ids of the call's record, and one for its collection, which only a request shows.
-
-    If nothing identifies the record, only an identical call has the same name.
-    """
-    declared = sorted(step.flow.touches) if step.flow else []
-    if values.path is None:
-        return _name(sorted(record_address(step, contract)) or declared or step.call_digest), ""
-    ids = sorted(set(values.path.values())) or sorted(named_records(step))
-    return _name(ids or step.call_digest), _name(declared, sorted(values.path))
 
 
 def list_values(step: Step, contract: Contract, values: WrittenValues) -> tuple[set[str], set[str]]:
@@ -102,12 +89,12 @@ def list_values(step: Step, contract: Contract, values: WrittenValues) -> tuple[
         return relied_on | {values.shape}, taken_back | {values.shape}
 
     if contract.restores == COMPARE:
-        result = _name(step.tool_name, values.after)
+        result = name_of(step.tool_name, values.after)
         has_changed = values.before != values.after
         if sets_value(step, contract) or not has_changed:  # any other call may only have moved a counter
             relied_on.add(result)
     elif values.path is not None and contract.restores != PLAIN:
-        result = _name(step.tool_name)
+        result = name_of(step.tool_name)
         has_changed = bool(values.changed)
         relied_on.add(result)
     else:
@@ -115,6 +102,11 @@ def list_values(step: Step, contract: Contract, values: WrittenValues) -> tuple[
     if has_changed and not values.is_explicit:
         taken_back.add(result)
     return relied_on, taken_back
+
+
+def list_texts(payload: bytes | None) -> set[str]:
+    """Return the values in a payload, without their fields' names and their case."""
+    return {value.casefold() for _, value in _list_assignments(_decode(payload))}
 
 
 def _list_assignments(value: object, name: str = "") -> Iterator[Assignment]:
@@ -146,12 +138,8 @@ def _last_word(path: object) -> str:
     return "".join(_WORD.findall(str(path))[-1:])
 
 
-def _name(*parts: object) -> str:
-    return id_digest(repr(parts))
-
-
 def _name_each(assignments: Iterable[Assignment]) -> frozenset[str]:
-    return frozenset(map(_name, assignments))
+    return frozenset(map(name_of, assignments))
 
 
 def _decode(payload: bytes | None) -> Any:

@@ -141,7 +141,7 @@ def _read_record(
     workflow = store.replay(workflow_id, start)
     if workflow is None or (step := workflow.find(step_id)) is None:
         return "", None
-    writers = find_later_writers(store, (workflow_id, start), step.number) if ledger_ends else None
+    writers = find_later_writers(store, (workflow_id, start), step) if ledger_ends else None
     return name_record(workflow, step), writers
 
 
