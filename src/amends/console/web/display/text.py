@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 
+from amends.schemas.commands import Incident
 from amends.schemas.text import escape_line, escape_lines
 
 LINE_CHARACTERS = 160
@@ -33,10 +34,11 @@ def split_cause(detail: str, error: str) -> tuple[str, str]:
     return (why[:start].removesuffix("; last error: ") if start > 0 else why).rstrip(".:; (") + ".", error
 
 
-def describe_cause(detail: str, error: str) -> str:
+def describe_cause(incident: Incident, error: str) -> str:
     """Return an incident's last error, or else why it opened, on one line."""
-    text = error or split_cause(detail, "")[0]
-    return " ".join(text.split())
+    # The summary of a workflow's incident only repeats its title.
+    why = split_cause(incident.detail, "")[0] if incident.workflow_id else incident.summary
+    return " ".join((error or why).split())
 
 
 def format_payload(payload: bytes | str | None) -> str:
