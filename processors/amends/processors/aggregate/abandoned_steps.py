@@ -21,7 +21,7 @@ from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
-from amends.processors.model.same_record import named_records
+from amends.processors.model.same_record import may_share_resource, named_records
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, UNDO_DEAD, DataFlow, Step, replace, truncate_text
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, find_open_incident, settles_at_ms
@@ -161,7 +161,7 @@ def _builds_on(later: Step, step: Step, contract: Contract, target: set[str]) ->
     if step.step_id in theirs.after or made & used or (made and UNKNOWN_ID in theirs.uses):
         return True
     if ours.touches and theirs.touches:
-        return not set(ours.touches).isdisjoint(theirs.touches) or UNKNOWN_ID in (*ours.touches, *theirs.touches)
+        return may_share_resource(step, later)
     if later.effect is NO_EFFECT:
         return False
     if target and target <= used:

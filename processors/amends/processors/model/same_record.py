@@ -104,7 +104,7 @@ def may_be_same_record(one: Step, our_contract: Contract | None, other: Step, th
     if declared_resources(one) and declared_resources(other):
         if named_records(one) and named_records(other) and not _has_created(one):  # any record may refer to a new one
             return _overlap(named_records(one), named_records(other))
-        return _overlap(declared_resources(one), declared_resources(other))
+        return may_share_resource(one, other)
     # Earlier releases compared a UUID only among all of a call's ids, below.
     ours = record_address(one, our_contract, types=_PLAIN_TYPES)
     theirs = record_address(other, their_contract, types=_PLAIN_TYPES)
@@ -113,6 +113,10 @@ def may_be_same_record(one: Step, our_contract: Contract | None, other: Step, th
     ours = _ids(one)
     theirs = _ids(other)
     return not ours or not theirs or _overlap(ours, theirs)
+
+
+def may_share_resource(one: Step, other: Step) -> bool:
+    return _overlap(declared_resources(one), declared_resources(other))
 
 
 def may_touch_the_same(one: Step, other: Step) -> bool:
