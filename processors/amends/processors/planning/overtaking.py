@@ -13,10 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from amends.processors.aggregate.safeguards.records import may_be_same_record
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.same_record import may_be_same_record, may_touch_the_same
 from amends.processors.model.state import Step
-from amends.processors.model.step_queries import may_touch_the_same
 
 
 def find_overtaking_steps(workflow: Workflow, down_tools: Container[str], now_ms: int) -> list[Step]:
