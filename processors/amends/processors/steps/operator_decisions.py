@@ -9,6 +9,8 @@
   change. The second holds until the next decision, and only for the value that the operator saw.
 - `mark_undone` and `accept_loss` close the undo. While an attempt is open they wait for it to end, and UNDONE takes
   precedence.
+- `accept_loss` can also say that the call destroyed nothing, unless its contract says otherwise.
+- `retry` of an `unknown` incident closes it and resets the probe's limit. Reconciliation then begins again.
 - `retry_now` only moves the start of the attempt that is already granted, so it can never cause a second one.
 """
 
@@ -24,26 +26,28 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
+from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.undo_attempts import (
     close_by_operator,
     close_undo_incidents,
     safe_retry_ends_ms,
     undo_for_decision,
+    with_undo_due,
 )
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import (
     Decision,
     Resolution,
 )
-from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
+from amends.schemas.rules.incident_decisions import BEFORE_UNDO, DESTROYED_NOTHING, UNDO_WITHHELD
 from amends.schemas.rules.operator_actions import ATTEMPT, GENERATION, Action, action_of
 from amends.schemas.rules.retries import NO_EFFECT
 
 
 def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after an operator's decision on its undo. A decision on another version is ignored."""
-    undo = undo_for_decision(step)
-    if undo is None or not matches_version(event, undo):
+    undo = find_decided_undo(step, event)
+    if undo is None:
         return step
     if event.decision is Decision.RETRY:
         possible = undo.state is UndoState.DEAD and can_be_run(step, contract)
@@ -57,9 +61,32 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
         return regrant_undo(step, undo, event.by, contract, at_ms, fresh=fresh, forced=forced) if possible else step
     if event.decision not in (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS) or undo.state in CLOSED_UNDO:
         return step
+    if DESTROYED_NOTHING in event.attributes and step.destroys is None:
+        step = replace(step, destroys=False)
     if undo.state is UndoState.OPEN:
         return replace(step, undo=replace(undo, pending=event.decision.value, pending_by=event.by))
     return close_by_operator(step, replace(undo, pending=event.decision.value, pending_by=event.by), offset, at_ms)
+
+
+def apply_probe_request(step: Step, event: Resolution, contract: Contract | None, at_ms: int) -> Step:
+    """Return the step as it was before its `unknown` incident, with all its probes left."""
+    if find_decided_undo(step, event) is None or not can_probe_again(step, contract):
+        return step
+    return without_incident(replace(step, undo=None, probes_before=step.probes), "unknown", at_ms, event.by)
+
+
+def can_probe_again(step: Step, contract: Contract | None) -> bool:
+    """Whether the step has a probe, and its undo has no history that a new reconciliation would lose."""
+    has_history = step.undo is not None and bool(step.undo.generation or step.undo.started)
+    return contract is not None and contract.probe is not None and not has_history
+
+
+def find_decided_undo(step: Step, event: Resolution) -> Undo | None:
+    """Return the undo that a decision refers to, or None if there is none in the version that the decision names."""
+    undo = undo_for_decision(step)
+    if undo is None and BEFORE_UNDO in event.attributes:
+        undo = with_undo_due(step, 0).undo
+    return undo if undo is not None and matches_version(event, undo) else None
 
 
 def apply_retry_now(step: Step, event: Resolution, contract: Contract | None, at_ms: int) -> Step:

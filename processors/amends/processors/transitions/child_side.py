@@ -20,6 +20,7 @@ at once, because its parent's request may have been evicted.
 
 from __future__ import annotations
 
+from amends.processors.aggregate.safeguards.last_copies import has_destroyed_nothing
 from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
@@ -44,6 +45,7 @@ from amends.processors.model.step_queries import (
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.incident_decisions import DESTROYED_NOTHING
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 from amends.schemas.rules.parent_child import (
     AS_OF,
@@ -212,6 +214,8 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
     """Build the CHILD_CLOSED event that answers the parent."""
     header = workflow.header
     attributes = {CHILD_STARTED_OFFSET: str(ask.announced), AS_OF: str(max(ask.as_of, ask.offset))}
+    if header.phase is Phase.CLOSED_WITH_LOSS and not is_gone(header) and has_destroyed_nothing(workflow):
+        attributes[DESTROYED_NOTHING] = "true"
     if header.phase in CLOSED_PHASES:
         needs_check, has_recount = has_undo_warnings(workflow.steps)
         if needs_check:

@@ -50,6 +50,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.later_updates import NO_WARNINGS, describe_later_update, describe_recount
+from amends.schemas.rules.incident_decisions import DESTROYED_NOTHING
 from amends.schemas.rules.lookups import CHILD_SKIPS
 from amends.schemas.rules.parent_child import (
     AS_OF,
@@ -131,6 +132,8 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
     updated = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))
+    if not step.destroys:
+        updated = replace(updated, destroys=False if DESTROYED_NOTHING in event.attributes else None)
     if end is undo.state:
         return _with_warnings(updated, event)
     if end is not UndoState.DEAD:

@@ -64,7 +64,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.amounts import AMOUNT
-from amends.schemas.rules.incident_decisions import IF_OPEN, KIND
+from amends.schemas.rules.incident_decisions import IF_OPEN, KIND, is_probe_request
 from amends.schemas.rules.late_requests import AFTER_UNDO, PROVISIONAL, UNCHANGED
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
@@ -362,6 +362,8 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         after = approvals.apply_approval_decision(workflow, step, event, at_ms)
     elif action_of(event) is Action.RETRY_NOW:
         after = operator_decisions.apply_retry_now(step, event, workflow.contract_of(step), at_ms)
+    elif is_probe_request(event):
+        after = operator_decisions.apply_probe_request(step, event, workflow.contract_of(step), at_ms)
     elif event.decision is Decision.EDIT_ARGS:
         after = undo_edits.apply_edit(step, event, workflow.contract_of(step), offset, at_ms)
     elif IN_ADVANCE in event.attributes and step.undo is None:

@@ -19,8 +19,7 @@ import dataclasses
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_of
 from amends.processors.model.state import Header, Step, StoredIncident, UnconfirmedDecision, replace, truncate_text
-from amends.processors.steps.operator_decisions import matches_version
-from amends.processors.steps.undo_attempts import undo_for_decision
+from amends.processors.steps.operator_decisions import find_decided_undo
 from amends.processors.transitions import acknowledgements
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Party, Resolution
 from amends.schemas.keys import digest
@@ -30,6 +29,7 @@ from amends.schemas.rules.incident_decisions import (
     KIND,
     UNCONFIRMED,
     UNCONFIRMED_BY,
+    counts_as,
     decision_label,
     is_same_person,
 )
@@ -99,8 +99,8 @@ def _needs_two(workflow: Workflow, event: Resolution, at_ms: int) -> bool:
         return False
     step = workflow.find(event.step_id) if event.step_id is not None else None
     contract = workflow.contract_of(step) if step is not None else None
-    of_tool = contract is not None and event.decision.value in contract.second_person
-    if not of_tool and event.decision not in policy_of(header).second_person:
+    of_tool = () if contract is None else contract.second_person
+    if counts_as(event).isdisjoint((*of_tool, *policy_of(header).second_person)):
         return False
     return _is_current(workflow, step, event, at_ms)
 
@@ -117,8 +117,7 @@ def _is_current(workflow: Workflow, step: Step | None, event: Resolution, at_ms:
             approval, event, workflow.header.epoch, at_ms
         )
     if event.decision in _ON_AN_UNDO:
-        undo = None if step is None else undo_for_decision(step)
-        return undo is not None and matches_version(event, undo)
+        return step is not None and find_decided_undo(step, event) is not None
     return True
 
 

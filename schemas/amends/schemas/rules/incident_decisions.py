@@ -38,6 +38,15 @@ UNDO_WITHHELD = "undo_withheld"
 UNDO_ANYWAY = "undo-anyway"
 """The command-line name of a forced `retry`."""
 
+ACCEPT_HARMLESS = "accept-harmless"
+"""The command-line name of `accept_loss` with `DESTROYED_NOTHING`."""
+
+DESTROYED_NOTHING = "destroyed_nothing"
+"""Attribute of `accept_loss`, and of a child's answer: what stays in effect has destroyed no data."""
+
+BEFORE_UNDO = "before_undo"
+"""Attribute of `mark_undone` or `accept_loss`: it applies although the step has neither an undo nor an incident yet."""
+
 SHARED_KINDS = frozenset(
     {BREAKER_OPEN, PAUSED_KIND, BLOCKED_KIND, LANE_UNSERVED, UNREADABLE_COMMAND, UNDO_CHECK_FAILED}
 )
@@ -90,7 +99,24 @@ def is_same_person(one: str, other: str) -> bool:
 
 def decision_word(event: Resolution) -> str:
     """Return the name of the decision that an event records, such as `mark_undone`."""
+    if DESTROYED_NOTHING in event.attributes:
+        return "accept_harmless"
     return "undo_anyway" if event.forced else event.decision.value
+
+
+def is_probe_request(event: Resolution) -> bool:
+    """Return whether an event is a `retry` of an `unknown` incident, which asks the probe again and runs no undo."""
+    return event.decision is Decision.RETRY and event.attributes.get(IF_OPEN) == "unknown"
+
+
+def is_unknown_to_0_6(event: Resolution) -> bool:
+    """Return whether a processor of 0.6.0 would read a decision differently."""
+    return is_probe_request(event) or DESTROYED_NOTHING in event.attributes or BEFORE_UNDO in event.attributes
+
+
+def counts_as(event: Resolution) -> set[Decision]:
+    """Return the decisions whose two-person rule covers an event. Releasing withheld undos counts as their `retry`."""
+    return {event.decision, Decision.RETRY} if DESTROYED_NOTHING in event.attributes else {event.decision}
 
 
 def decision_label(event: Resolution) -> str:
@@ -99,13 +125,13 @@ def decision_label(event: Resolution) -> str:
     return f"{decision_word(event)} --no-effect" if allows_new_key else decision_word(event)
 
 
-def waits_for_another(attributes: Mapping[str, str], decision: Decision, person: str) -> bool:
+def waits_for_another(attributes: Mapping[str, str], decision: str, person: str) -> bool:
     """Return whether `person` has already made this decision and it awaits a second operator.
 
     Args:
         attributes: The incident's attributes.
     """
-    return attributes.get(UNCONFIRMED) == decision.value and is_same_person(attributes.get(UNCONFIRMED_BY, ""), person)
+    return attributes.get(UNCONFIRMED) == decision and is_same_person(attributes.get(UNCONFIRMED_BY, ""), person)
 
 
 def confirming(event: Resolution, attributes: Mapping[str, str]) -> Resolution | None:
@@ -138,6 +164,8 @@ def decision_names(kind: str) -> tuple[str, ...]:
     """Return the decisions that an operator is offered on this kind of incident, as the CLI spells them."""
     row = find_kind(kind)
     names = [decision_cli_name(each) for each in row.decisions if each is not Decision.RETRY or not row.needs_force]
+    if row.may_be_harmless:
+        names.append(ACCEPT_HARMLESS)
     return (*names, UNDO_ANYWAY) if row.risk_if_forced else tuple(names)
 
 

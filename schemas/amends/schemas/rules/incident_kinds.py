@@ -30,6 +30,8 @@ class IncidentKind:
     """What `undo-anyway`, a forced `retry`, may destroy. Without this warning, that decision is not offered."""
     needs_force: bool = False
     """The processor ignores a `retry` that is not forced, so none is offered."""
+    may_be_harmless: bool = False
+    """The call is only assumed to have destroyed data, so `accept-harmless` is offered."""
     not_retried_in_bulk: str = ""
     """Why a bulk retry lists such an incident as skipped, if it does."""
 
@@ -137,8 +139,9 @@ _KINDS = {
         at_stake="If the call took effect, it has not been undone.",
         check="Look the call up at the service, by its arguments and time." + _MAY_STILL_LAND,
         press="Press `present` if it took effect; a rollback then undoes it. Press `mark-absent` if it did not. If "
-        "you have already reverted it, press `mark-undone`. If you cannot tell, leave the incident open.",
-        decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND),
+        "you have already reverted it, press `mark-undone`. If the tool has a probe and its service works again, "
+        "`retry` asks it again. If you cannot tell, leave the incident open.",
+        decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND, Decision.RETRY),
     ),
     "changed_since": IncidentKind(
         title="The data changed after the call",
@@ -162,7 +165,8 @@ _KINDS = {
         "made the effect." + _MAY_STILL_LAND,
         press="Press `undo-anyway` if the undo is safe. Press `mark-undone` if the effect is not this call's, or you "
         "have reverted it yourself. Press `accept-loss` to leave it in place. An undo that was withheld for another "
-        "step runs by itself once that step is undone.",
+        "step runs by itself once that step is undone. If that step destroyed nothing, as with an email, decide "
+        "its own incident with `amends incidents accept-harmless`, and declare its tool with `destroys_data=False`.",
         decisions=(Decision.RETRY, *_BY_HAND),
         risk_if_forced="The undo may delete the last copy of data, or revert what another call did.",
         needs_force=True,
@@ -173,9 +177,11 @@ _KINDS = {
         happened="The rollback includes a call that is declared irreversible, such as a sent email.",
         at_stake=_IN_EFFECT,
         check="Find out what the call did, for example by reading the email, and who is affected.",
-        press="Press `accept-loss` if the effect can stay. Otherwise make up for it, for example by sending a "
-        "correction, and then press `mark-undone`.",
+        press="If the call destroyed no data and can stay, press `accept-harmless`, which releases the undos that it "
+        "holds back. `accept-loss` does not release them. Or make up for the call, for example with a correction, and "
+        "then press `mark-undone`. Only `mark-undone` lets a job's retry run, which makes the call again.",
         decisions=_BY_HAND,
+        may_be_harmless=True,
     ),
     "unclassified": IncidentKind(
         title="A tool does not say how to undo it",
@@ -185,6 +191,7 @@ _KINDS = {
         check="Find out whether the tool changes anything, and ask its owner to declare it.",
         press=_REVERT,
         decisions=_BY_HAND,
+        may_be_harmless=True,
     ),
     "no_undo": IncidentKind(
         title="A tool has no undo",

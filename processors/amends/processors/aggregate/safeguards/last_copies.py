@@ -10,6 +10,7 @@ cannot see where data went, so any call that destroyed data may have destroyed t
 - An undo that covers a call whose own undo deletes data counts as deleting it.
 - A parent applies the same rule to a child workflow as a whole, and names the destroying call in its request. While
   the child waits for an operator, the parent sends the request again whenever that name changes.
+- A child that closes with a loss counts as having destroyed data, unless its answer says that none of its losses did.
 - A child's agent tells the parent of such an earlier deletion, and a parent's agent tells the children that it starts
   afterwards, because they may fail by themselves (`producers.deduplication.tree_deletions`).
 
@@ -81,6 +82,12 @@ def find_destroyer(workflow: WorkflowView, step: Step) -> str:
     if first is not None and beyond_repair[first] < step.first_offset:
         return _name(workflow.steps[first])
     return workflow.header.destroyed_by
+
+
+def has_destroyed_nothing(workflow: WorkflowView) -> bool:
+    """Whether no call that remains after a workflow's rollback may have destroyed data."""
+    index = workflow.safeguards
+    return not (workflow.header.observe or index.lost or index.recovering)
 
 
 def _not_undone(workflow: WorkflowView) -> Mapping[int, int]:
