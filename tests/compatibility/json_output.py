@@ -67,9 +67,11 @@ INVOCATIONS = {
     "amends discover openapi": [],
     "amends discover python": ["tests.unit.inspection.discover.travel_tools"],
     "amends doctor": ["--no-canary"],
+    "amends incidents accept-harmless": [f"email {DECIDE}", ONE_AND_ALL[1]],
     "amends incidents accept-loss": ONE_AND_ALL,
     "amends incidents acknowledge": ONE_AND_ALL,
     "amends incidents list": [""],
+    "amends incidents mark-absent": [ONE_AND_ALL[1]],
     "amends incidents mark-undone": ONE_AND_ALL,
     "amends incidents resolve": [f"failed --decision retry --accept-risk {DECIDE}"],
     "amends incidents retry": [f"failed --accept-risk {DECIDE}", ONE_AND_ALL[1]],
@@ -101,6 +103,7 @@ INVOCATIONS = {
     "amends topics create": [""],
     "amends workflows list": [""],
     "amends workflows retry": [f"{TEXT} --accept-risk {DECIDE}"],
+    "amends workflows resolve": [f"{IN_BACKOFF} --decision mark-undone {DECIDE}"],
     "amends workflows retry-now": [f"{IN_BACKOFF} {DECIDE}"],
     "amends workflows show": [TEXT],
     "amends workflows undo": [f"{TEXT} {DECIDE}"],
@@ -261,6 +264,7 @@ def _sample_topics() -> dict[str, list[Record]]:
     ]
     incidents = [
         _sample(Incident, incident_id="failed", kind="undo_failed"),
+        _sample(Incident, incident_id="email", kind="irreversible"),
         _sample(Incident, incident_id="approval", kind="approval", attributes=request),
         _sample(Incident, incident_id=Target("lane", "default").incident_id, kind="paused", workflow_id="", version=1),
         _sample(Incident, incident_id=Target("agent", "bad").incident_id, kind="blocked", workflow_id="", version=1),

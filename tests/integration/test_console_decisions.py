@@ -146,7 +146,7 @@ def test_evidence_names_the_attempts_that_are_in_the_ledger(processor: ManualPro
     incident = processor.incident()
     assert incident.kind == "unknown"
     resolve = ("incidents", "resolve", incident.incident_id, "--reason", "they have no record of it", "--yes")
-    code, _, err = amends(*resolve, "--decision", "retry")
+    code, _, err = amends(*resolve, "--decision", "undo-anyway")
     assert (code, "present, mark-absent" in err) == (USAGE, True)
     assert amends(*resolve, "--decision", "mark-absent")[0] == OK
     assert [fact.attempts for fact in rulings(processor)] == [("p1", "p2")]

@@ -343,3 +343,67 @@ def test_an_undo_event_does_not_examine_every_undo_that_deletes_data(sandbox):
         for number in range(40):
             drive.put(f"done/{number}", "text")
     assert (drive.files, advance.call_count < 10 * 40) == ({}, True)
+
+
+@pytest.mark.parametrize(("sender", "copier"), [((), ()), *FAMILIES])
+@pytest.mark.parametrize(("decision", "left"), [("accept-harmless", []), ("accept-loss", ["done/a"])])
+def test_one_decision_on_an_email_releases_what_it_held_back(sandbox, sender, copier, decision, left):
+    drive = Drive()
+    send = irreversible("mail.send")(lambda: None)
+    with sandbox.failing_workflow():
+        with nested(*copier):
+            drive.copy()
+        with nested(*sender):
+            send()
+    assert list(drive.files) == ["inbox/a", "done/a"]
+    assert "destroys_data=False" in incidents(sandbox)["undo_withheld"].detail
+    sandbox.decide(incidents(sandbox)["irreversible"], decision)
+    assert list(drive.files) == ["inbox/a", *left]
+    assert bool(sandbox.incidents()) == bool(left)
+
+
+@pytest.mark.parametrize("child", [(), ("child",), ("child", "grandchild")])
+def test_a_harmless_email_does_not_excuse_another_call(sandbox, child):
+    drive = Drive()
+    send = irreversible("mail.send")(lambda: None)
+    with sandbox.failing_workflow():
+        drive.copy()
+        with nested(*child):
+            drive.erase("inbox/a")
+            send()
+    calls = {each.tool_name: each for each in sandbox.incidents()}
+    sandbox.decide(calls["drive.erase"], "accept-loss")
+    sandbox.decide(calls["mail.send"], "accept-harmless")
+    assert list(drive.files) == ["done/a"]
+
+
+def test_a_declared_deletion_cannot_be_called_harmless(sandbox):
+    drive = Drive(destroys_data=True)
+    with sandbox.failing_workflow():
+        drive.copy()
+        drive.erase("inbox/a")
+    with pytest.raises(ValueError, match="declared to destroy data"):
+        sandbox.decide(incidents(sandbox)["irreversible"], "accept-harmless")
+    assert list(drive.files) == ["done/a"]
+
+
+def leave_email() -> None:
+    """Do nothing: the email stays."""
+
+
+@pytest.mark.parametrize("loses_answer", [False, True])
+def test_a_notification_with_an_empty_undo_needs_no_operator_and_is_reported(sandbox, loses_answer):
+    drive = Drive()
+
+    @compensable("mail.send")
+    def send(to: str) -> None:
+        if loses_answer:
+            raise TimeoutError("no answer")
+
+    send.undo(idempotency="natural", commutes=True, residue="the customer has the email")(leave_email)
+    with suppress(TimeoutError), sandbox.failing_workflow():
+        drive.copy()
+        send("ada")
+    sandbox.advance("1h")
+    assert (list(drive.files), sandbox.incidents(), sandbox.phase()) == (["inbox/a"], [], "COMPENSATED")
+    assert "the customer has the email" in sandbox.status().story

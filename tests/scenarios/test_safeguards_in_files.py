@@ -39,6 +39,9 @@ tools:
       absent_when: 404
       output: body
   crm.purge: {effect: irreversible, destroys_data: input.for_good}
+  crm.notify:
+    effect: compensable
+    undo: {python: "MODULE:leave_email", idempotency: natural, commutes: true, residue: the customer has the email}
   crm.predicted:
     effect: reversible
     capture: {python: "MODULE:read_title", writes: {python: "MODULE:predict_title"}}
@@ -53,6 +56,9 @@ tools:
       present_when: 200
       written: body.title
 """.replace("MODULE", __name__)
+
+
+def leave_email(): ...
 
 
 def read_title():
@@ -137,6 +143,14 @@ def test_only_the_board_that_the_call_made_is_deleted(sandbox, call):
         call("create_board", name="theirs")
         call("create_board", name="ours")
     assert (list(BOARDS), sandbox.phase()) == (["theirs"], "COMPENSATED")
+
+
+def test_a_notification_needs_no_operator_and_is_reported(sandbox, call):
+    with sandbox.failing_workflow():
+        call("create_board", name="ours")
+        call("notify", name="ada")
+    assert (BOARDS, kinds(sandbox)) == ({}, [])
+    assert "the customer has the email" in sandbox.status().story
 
 
 def test_a_board_that_others_use_is_deleted_only_by_an_operators_decision(sandbox, call):

@@ -276,7 +276,7 @@ class Sandbox:
 
         Args:
             decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone`,
-                `accept-loss` or `undo-anyway`. For an approval request, `approve` or `reject`.
+                `accept-loss`, `accept-harmless` or `undo-anyway`. For an approval request, `approve` or `reject`.
             arguments: The undo's new arguments, for `edit-args`.
 
         Raises:

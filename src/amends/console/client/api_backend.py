@@ -51,7 +51,7 @@ from amends.console.operations.write_decision import login_name
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.report import Report, ReportQuery
 from amends.console.store.filters import AuditQuery, WorkflowQuery
-from amends.console.store.rows import AuditRow, Case, IncidentRow, LaneRow, PauseRow, WorkflowRow
+from amends.console.store.rows import AuditRow, Case, IncidentRow, LaneRow, PauseRow, WaitingUndo, WorkflowRow
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
@@ -235,6 +235,9 @@ class ApiBackend(Backend):
 
     def pauses(self) -> list[PauseRow]:
         return self._one(list[PauseRow], "/pauses")
+
+    def waiting_undos(self, tool: str, limit: int) -> list[WaitingUndo]:
+        return self._one(list[WaitingUndo], "/undos", tool=tool, limit=limit)
 
     def close(self) -> None:
         """Do nothing: each request has its own connection."""

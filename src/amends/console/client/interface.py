@@ -19,7 +19,7 @@ from amends.console.rewind.model import Member, MemberQuery, Rewind, Selection
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.report import Report, ReportQuery
 from amends.console.store.filters import AuditQuery, WorkflowQuery
-from amends.console.store.rows import AuditRow, Case, Page, PauseRow, WorkflowRow
+from amends.console.store.rows import AuditRow, Case, Page, PauseRow, WaitingUndo, WorkflowRow
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter, by_prefix
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
@@ -184,6 +184,9 @@ class Backend(ABC):
 
     @abstractmethod
     def pauses(self) -> list[PauseRow]: ...
+
+    @abstractmethod
+    def waiting_undos(self, tool: str, limit: int) -> Sequence[WaitingUndo]: ...
 
     @abstractmethod
     def close(self) -> None: ...

@@ -34,7 +34,7 @@ from amends.console.store import AuditQuery, Store, WorkflowQuery
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.keeper import load_audit_topic
 from amends.console.store.audit.report import Report, ReportQuery
-from amends.console.store.rows import AuditRow, Case, PauseRow, WorkflowRow
+from amends.console.store.rows import AuditRow, Case, PauseRow, WaitingUndo, WorkflowRow
 from amends.console.views.decision_outcomes import UNVERIFIED
 from amends.console.views.lists.period import InvalidFilterError
 from amends.console.views.read_model import (
@@ -235,6 +235,13 @@ class KafkaBackend(Backend):
     def pauses(self) -> list[PauseRow]:
         with self._replayed_ledger() as store:
             return list(store.pauses())
+
+    def waiting_undos(self, tool: str, limit: int) -> list[WaitingUndo]:
+        starts = {record_key(row.workflow_id): row.started_at_ms for row in self._all_statuses() if row.open_undos}
+        records = read_since(self._settings, self.ledger_topic, min(starts.values())) if starts else ()
+        with Store.temporary(self._settings.topics, load_keyring(self._settings)) as store:
+            store.ingest(record for record in records if record.key in starts)
+            return list(store.waiting_undos(tool, limit=limit))
 
     def close(self) -> None:
         self._publisher.close(0)

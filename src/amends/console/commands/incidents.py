@@ -60,6 +60,7 @@ from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
 from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.incident_decisions import (
+    BREAKER_OPEN,
     DECISION_NAMES,
     UNCONFIRMED,
     UNCONFIRMED_BY,
@@ -71,6 +72,8 @@ if TYPE_CHECKING:
     Choice = Action
 else:  # the values of `--decision`
     Choice = StrEnum("Choice", {action.name: action.value for action in Action if action in DECISION_NAMES})
+
+WAITING_MAX = 50
 
 app = typer.Typer(no_args_is_help=True, help="List, inspect and resolve incidents.")
 
@@ -132,6 +135,8 @@ def show_incident(
         if as_json:
             show_json({**as_json_value(row), **as_json_value(values)})
             return
+        is_outage = row.kind == BREAKER_OPEN and row.state is IncidentState.OPEN
+        waiting = backend.waiting_undos(row.tool_name, WAITING_MAX) if is_outage else ()
         status = backend.workflow_status(row.workflow_id) if row.workflow_id else None
     phase = status.phase.value if status is not None and status.workflow_offset == row.workflow_offset else ""
     show_fields(
@@ -156,6 +161,11 @@ def show_incident(
     if values.call is not None:
         show_call(values.call, follow_up("ledger dump --payloads --workflow", row.workflow_id, kafka))
     show_values(values)
+    if waiting:
+        show_title(f"Unfinished undos of this tool (the oldest {WAITING_MAX} at most)")
+        cells = [(each.workflow_id, each.step_id[:8], each.state, each.amount or "") for each in waiting]
+        show_table(["workflow", "step", "state", "amount"], cells, none="")
+        show_text("To stop one: amends workflows resolve WORKFLOW --step STEP --decision mark-undone --reason TEXT")
     if row.state is IncidentState.OPEN:
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")
@@ -200,8 +210,9 @@ def resolve(
 
     Use `retry` to run the undo again, or `edit-args` to run it with other arguments. Use `mark-undone` if you reverted
     the effect yourself. If the outcome of the call is unknown, use `present` (it took effect) or `mark-absent` (it had
-    no effect). Use `accept-loss` to leave the effect in place. Use `undo-anyway` to run an undo that amends withheld,
-    or to restore data that has changed since the call.
+    no effect). There, `retry` asks the probe again. Use `accept-loss` to leave the effect in place, or
+    `accept-harmless` if the call also destroyed no data. Use `undo-anyway` to run an undo that amends withheld, or to
+    restore data that has changed since the call.
 
     The decision applies only to the version of the incident that is shown. `undo-anyway`, and any decision that could
     undo a call twice, needs --accept-risk.

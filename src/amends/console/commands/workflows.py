@@ -49,7 +49,7 @@ from amends.console.client.workflow_ids import (
     find_last_target,
     find_named_target,
 )
-from amends.console.commands.actions.single import retry_now
+from amends.console.commands.actions.single import resolve_step, retry_now
 from amends.console.decisions.model import Action, ActionRequest, ActionResult, Target
 from amends.console.decisions.planning.child_workflows import DESCENDANTS_MAX
 from amends.console.decisions.retry import describe_withheld, find_retryable_incidents
@@ -244,6 +244,7 @@ def retry_undos(
 
 
 app.command("retry-now")(retry_now)
+app.command("resolve", context_settings=ANY_SPELLING)(resolve_step)
 
 
 def _note_children(backend: Backend, incidents: list[Incident], kafka: str | None) -> None:

@@ -15,9 +15,11 @@ from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.facts import Decision, Party, Resolution, StepStatus
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.incident_decisions import (
+    ACCEPT_HARMLESS,
     ACKNOWLEDGED,
     BREAKER_OPEN,
     BREAKER_RESET_TOOL,
+    DESTROYED_NOTHING,
     KIND,
     OUTSTANDING_UNDO,
     UNCONFIRMED,
@@ -45,6 +47,7 @@ class IncidentDecision:
     no_effect: bool = False  # retry: the operator confirms that no earlier attempt took effect
     other_names: bool = False  # edit_args: the names need not be those of the recorded undo
     forced: bool = False  # retry: run the undo although it was withheld, or others have changed its target
+    is_harmless: bool = False  # accept_loss: the operator confirms that the call destroyed no data
 
 
 class Refused(Exception):  # noqa: N818 - named after the condition
@@ -84,7 +87,7 @@ def build_resolutions(
     _check_arguments(resolution)
     if resolution.no_effect and (resolution.decision is not Decision.RETRY or resolution.forced):
         raise Refused("only retry takes --no-effect")
-    if resolution.no_effect and incident.kind in (BREAKER_OPEN, "child_waits"):
+    if resolution.no_effect and incident.kind in (BREAKER_OPEN, "child_waits", "unknown"):
         raise Refused(f"an incident of kind {incident.kind!r} has no idempotency key: retry without --no-effect")
     _check_argument_names(incident, resolution, entries)
     found = _build_events(incident, resolution, phase, entries, unread, now_ms)
@@ -112,6 +115,7 @@ def _build_events(
         )
     if (
         incident.kind == "unknown"
+        and resolution.decision is not Decision.RETRY
         and phase in (Phase.RUNNING, Phase.FINISHING)
         and OUTSTANDING_UNDO not in incident.attributes
     ):
@@ -142,7 +146,8 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
             f"an incident of kind {incident.kind!r} cannot be closed by a decision: "
             "follow its `To do` in `amends incidents show`"
         )
-    if (UNDO_ANYWAY if resolution.forced else decision_cli_name(resolution.decision)) not in possible:
+    name = ACCEPT_HARMLESS if resolution.is_harmless else decision_cli_name(resolution.decision)
+    if (UNDO_ANYWAY if resolution.forced else name) not in possible:
         message = ", ".join(possible)
         raise Refused(f"an incident of kind {incident.kind!r} accepts only these decisions: {message}")
 
@@ -231,6 +236,7 @@ def _resolution(
     attempts: tuple[str, ...] = (),
     unread_offset: int | None = None,
 ) -> Resolution:
+    flags = {NO_EFFECT: resolution.no_effect, DESTROYED_NOTHING: resolution.is_harmless}
     return Resolution(
         workflow_id=incident.workflow_id,
         decision=resolution.decision,
@@ -246,7 +252,7 @@ def _resolution(
         unread_offset=unread_offset,
         timestamp_ms=now_ms,
         forced=resolution.forced,
-        attributes=_attributes(incident) | ({NO_EFFECT: "true"} if resolution.no_effect else {}),
+        attributes=_attributes(incident) | {name: "true" for name, is_set in flags.items() if is_set},
     )
 
 

@@ -18,6 +18,7 @@ class Action(StrEnum):
     MARK_ABSENT = "mark-absent"
     PRESENT = "present"
     ACCEPT_LOSS = "accept-loss"
+    ACCEPT_HARMLESS = "accept-harmless"
     UNDO_ANYWAY = "undo-anyway"
     ACKNOWLEDGE = "acknowledge"
     APPROVE = "approve"
@@ -87,7 +88,7 @@ class ActionRequest:
     id: str  # The incident id, dead letter id, workflow id, tool or lane. An approval may add ".N", its number.
     reason: str = ""
     version: int | None = None  # As in the `ActionOption` that the operator saw. None: the current one.
-    step_id: str | None = None  # retry-now: only this step
+    step_id: str | None = None  # On a workflow: only the step with this id, or id prefix.
     evidence: str = ""
     arguments: str | None = None  # edit-args: a JSON object
     other_names: bool = False  # edit-args: the names need not be those of the recorded undo

@@ -21,6 +21,7 @@ def find_retryable_incidents(incidents: Iterable[Incident], workflow_id: str) ->
         and incident.state is IncidentState.OPEN
         and incident.step_id is not None
         and Decision.RETRY in decision_names(incident.kind)
+        and incident.kind != "unknown"  # its retry asks the probe
     ]
     newest = max((incident.workflow_offset for incident in found), default=-1)
     return sorted((i for i in found if i.workflow_offset == newest), key=lambda incident: incident.opened_at_ms)

@@ -85,6 +85,7 @@ _DECISION: Mapping[str, str] = {
     Decision.UNKNOWN: "outcome still unknown",
     Decision.RETRY: "retry the undo",
     Decision.MARK_UNDONE: "marked as undone",
+    "accept_harmless": "accepted as a loss that destroyed no data",
     Decision.MARK_ABSENT: "the call had no effect",
     Decision.ACCEPT_LOSS: "loss accepted",
     Decision.APPROVE: "call approved",

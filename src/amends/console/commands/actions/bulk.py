@@ -1,4 +1,4 @@
-"""`amends incidents retry|mark-undone|accept-loss|acknowledge` and `amends dead-letters redrive`."""
+"""`amends incidents retry`, the other bulk decisions, and `amends dead-letters redrive`."""
 
 from __future__ import annotations
 
@@ -27,18 +27,21 @@ whatever changes in the meantime is skipped. Exits with 4 if something is skippe
 """
 _SAFELY = " Undos that may have taken effect and cannot safely be repeated are skipped and listed."
 _HELP = {
-    Action.RETRY: f"Retry abandoned undos.{_SAFELY}",
+    Action.RETRY: f"Retry abandoned undos, and ask the probes of unknown calls again.{_SAFELY}",
     Action.REDRIVE: f"Have the processor run dead-lettered undos again. No record is republished.{_SAFELY}",
     Action.MARK_UNDONE: "Record that calls have already been reverted, so amends does not undo them.",
     Action.ACCEPT_LOSS: "Leave calls in effect permanently, and record the loss.",
+    Action.ACCEPT_HARMLESS: "Leave calls that destroyed no data in effect, and run the undos that they hold back.",
+    Action.MARK_ABSENT: "Record that calls with an unknown outcome had no effect, so amends does not undo them.",
     Action.ACKNOWLEDGE: "Stop the pages for incidents from escalating. The incidents stay open.",
 }
 
 
 def add_bulk_commands(incidents: typer.Typer) -> None:
     """Add the bulk actions to `amends incidents`."""
-    for action in (Action.RETRY, Action.MARK_UNDONE, Action.ACCEPT_LOSS, Action.ACKNOWLEDGE):
-        add_bulk_command(incidents, action)
+    for action in _HELP:
+        if action is not Action.REDRIVE:
+            add_bulk_command(incidents, action)
 
 
 def add_bulk_command(app: typer.Typer, action: Action) -> None:

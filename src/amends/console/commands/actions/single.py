@@ -1,8 +1,9 @@
-"""The commands `retry-now`, `pause`, `resume`, `block` and `unblock`, and how a command carries out one action."""
+"""The commands that act on one workflow, tool, lane or agent, and how a command carries out one action."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from enum import StrEnum
 from typing import Annotated
 
 import typer
@@ -30,6 +31,12 @@ pause_app = typer.Typer()
 resume_app = typer.Typer()
 block_app = typer.Typer()
 unblock_app = typer.Typer()
+
+
+class StepDecision(StrEnum):
+    MARK_UNDONE = Action.MARK_UNDONE.value
+    ACCEPT_LOSS = Action.ACCEPT_LOSS.value
+    MARK_ABSENT = Action.MARK_ABSENT.value
 
 
 def require_reason_unless(reason: str, is_optional: bool) -> None:
@@ -75,6 +82,29 @@ def retry_now(
         by_prefix = accepts_prefix(yes=yes, as_json=as_json)
         workflow_id = expand_id(backend, workflow_id, by_prefix=by_prefix)
         request = ActionRequest(Action.RETRY_NOW, Target.WORKFLOW, workflow_id, reason, step_id=step)
+        act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
+
+
+def resolve_step(
+    workflow_id: WorkflowId,
+    decision: Annotated[StepDecision, typer.Option("--decision", help="The decision to record.")],
+    step: Annotated[str | None, typer.Option("--step", help="The step's id or id prefix, if several wait.")] = None,
+    reason: OptionalReason = "",
+    evidence: Annotated[str, typer.Option("--evidence", help="What supports the decision, such as a link.")] = "",
+    by: By = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: AsJson = False,
+    kafka: Kafka = None,
+) -> None:
+    """Stop an undo or a probe that is still waiting, and so has no incident.
+
+    Do this before you repair the call by hand. An attempt that is already running ends first.
+    """
+    require_reason_unless(reason, dry_run)
+    with open_backend(kafka) as backend:
+        workflow_id = expand_id(backend, workflow_id, by_prefix=accepts_prefix(yes=yes, as_json=as_json))
+        request = ActionRequest(Action(decision), Target.WORKFLOW, workflow_id, reason, step_id=step, evidence=evidence)
         act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
 
 

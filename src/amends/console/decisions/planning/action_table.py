@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from amends.console.decisions.model import Action, ActionInput, ActionRequest, Target
-from amends.console.decisions.planning import control_plans, incident_plans, workflow_plans
+from amends.console.decisions.planning import control_plans, incident_plans, step_plans, workflow_plans
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.plan import Plan
 from amends.schemas.commands import Incident
@@ -71,9 +71,11 @@ _RETRIES_BY_KIND = {
     "window_closed": Wording(
         "Sends the undo of {call} although its time has ended. The service may reject it, or charge a fee."
     ),
+    "unknown": Wording("Asks the probe of {call} again. Without an answer, this incident reopens.", "Look again"),
     "child_waits": Wording("Asks the child workflow again to roll back. Its incidents still need decisions."),
 }
 _ON_TOOL_OR_LANE = {Target.TOOL: control_plans.plan_pause, Target.LANE: control_plans.plan_pause}
+_ON_WAITING_STEP = {Target.WORKFLOW: step_plans.plan_step_decision}
 _ON_AGENT = {Target.AGENT: control_plans.plan_pause}
 
 _ROWS = {
@@ -100,8 +102,8 @@ _ROWS = {
         label="Retry",
         consequence=_RETRIES,
         for_kind=_RETRIES_BY_KIND,
-        in_bulk="Runs each of these undos again, and has circuit breakers try their tools at once. Undos that could "
-        "happen twice are skipped and listed.",
+        in_bulk="Runs each of these undos or probes again, and has circuit breakers try their tools at once. Undos "
+        "that could happen twice are skipped and listed.",
         on_incident=incident_plans.plan_decision,
         on={Target.WORKFLOW: workflow_plans.plan_workflow_retry},
     ),
@@ -142,8 +144,11 @@ _ROWS = {
                 "Discard the record",
             )
         },
+        in_bulk="Records that none of these calls had an effect, so amends will not undo them. Where that is wrong, "
+        "the effect stays. A request that got no answer can still land for ten minutes.",
         inputs=_WITH_EVIDENCE,
         on_incident=incident_plans.plan_decision,
+        on=_ON_WAITING_STEP,
     ),
     Action.MARK_UNDONE: ActionRow(
         label="Mark as undone",
@@ -153,6 +158,16 @@ _ROWS = {
         "again.",
         inputs=_WITH_EVIDENCE,
         on_incident=incident_plans.plan_decision,
+        on=_ON_WAITING_STEP,
+    ),
+    Action.ACCEPT_HARMLESS: ActionRow(
+        label="It destroyed nothing",
+        consequence="Leaves {call} in effect, and runs the undos that it holds back. If it did destroy data, they may "
+        "delete the last copy.",
+        in_bulk="Leaves each of these calls in effect, and runs the undos that they hold back. If a call did destroy "
+        "data, those undos may delete the last copy.",
+        is_destructive=True,
+        on_incident=incident_plans.plan_harmless_loss,
     ),
     Action.ACCEPT_LOSS: ActionRow(
         label="Accept the loss",
@@ -168,6 +183,7 @@ _ROWS = {
         in_bulk="Leaves each of these calls in effect permanently, and records the loss under your name.",
         is_destructive=True,
         on_incident=incident_plans.plan_decision,
+        on=_ON_WAITING_STEP,
     ),
     Action.UNDO_ANYWAY: ActionRow(
         label="Undo anyway",

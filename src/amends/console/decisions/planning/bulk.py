@@ -10,8 +10,8 @@ meantime is skipped. A bulk retry also makes the tools' open circuit breakers tr
 - amends held the undo back, because it might revert a later call, or another undo may have covered it.
 - An operator closed the rollback in a parent workflow, so the call may have been reverted by hand.
 - The workflow has an unreadable record, or its start has expired, so the ledger cannot show that a retry is safe.
-- The incident is a `changed_since`, `undo_withheld`, `window_closed`, `unknown`, `arguments_missing` or `child_waits`,
-  each of which needs an individual decision.
+- The incident is a `changed_since`, `undo_withheld`, `window_closed`, `arguments_missing` or `child_waits`, each of
+  which needs an individual decision, or an `unknown` whose call has no probe.
 """
 
 from __future__ import annotations
@@ -40,10 +40,11 @@ from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, reason_to_skip, select_rollback_targets
 from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
-from amends.processors.model.state import CLOSED_UNDO, UndoState
+from amends.processors.model.state import CLOSED_UNDO, UNKNOWN, UndoState
+from amends.processors.model.step_queries import call_status
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
 from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.facts import Decision, StepEvent, WorkflowEvent
+from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.rules import operator_actions
 from amends.schemas.rules.amounts import TENANT, money_of
 from amends.schemas.rules.incident_decisions import (
@@ -129,7 +130,7 @@ def awaits_second(action: Action, member: BulkMember, context: Context) -> bool:
     except Refused:
         return False
     decided = Action.RETRY if action in RETRIES else action
-    return waits_for_another(waiting, Decision(decided.replace("-", "_")), context.by)
+    return waits_for_another(waiting, decided.replace("-", "_"), context.by)
 
 
 def _select_incidents(action: Action, wanted: BulkFilter, context: Context) -> list[BulkMember]:
@@ -195,8 +196,10 @@ def _takes(incident: Incident, action: Action) -> bool:
         return True
     if action is Action.REDRIVE:
         return incident.kind in (*ABANDONED_KINDS, UNREADABLE_COMMAND)
+    if action is Action.MARK_ABSENT:  # an unreadable record is discarded only one at a time
+        return incident.kind == "unknown"
     is_decidable = bool(incident.workflow_id) or incident.kind == BREAKER_OPEN
-    is_listed = action is Action.RETRY and incident.kind in ("unknown", "arguments_missing")
+    is_listed = action is Action.RETRY and incident.kind == "arguments_missing"
     return is_decidable and (is_listed or action in decision_names(incident.kind))
 
 
@@ -242,13 +245,19 @@ def advance_member(action: Action, member: BulkMember, context: Context) -> Bulk
     incident = context.state.incident(member.id)
     if action is Action.ACKNOWLEDGE or incident is None:  # a member of 0.4.0's bulk rollbacks is no incident
         return replace(member, state=MemberState.DONE) if member.state is MemberState.WRITTEN else member
-    if action in RETRIES and incident.workflow_id:
+    if action in RETRIES and incident.workflow_id and incident.kind != "unknown":
         return _advance_retry(member, incident, context)
     if incident.state is IncidentState.CLOSED:
-        return replace(member, state=MemberState.DONE, note="")
+        is_probing = action in RETRIES and _awaits_probe(incident, context)
+        return replace(member, state=MemberState.WRITTEN if is_probing else MemberState.DONE, note="")
     if incident.version > member.version:
         return replace(member, state=MemberState.FAILED, note=incident.summary)
     return member
+
+
+def _awaits_probe(incident: Incident, context: Context) -> bool:
+    step = context.history_of(incident).step(incident.step_id)
+    return step is not None and step.undo is None and call_status(step) is UNKNOWN
 
 
 def _advance_retry(member: BulkMember, incident: Incident, context: Context) -> BulkMember:

@@ -28,7 +28,7 @@ from amends.console.decisions.planning.history import Effect, RecordedDecision, 
 from amends.console.decisions.planning.plan import Conflict, NotFound, Plan, RivalTest, find_rival, lost_to
 from amends.console.decisions.planning.retry_risk import Risk, find_retry_risk
 from amends.console.decisions.planning.second_person import require_other_than_requester
-from amends.processors.steps.operator_decisions import can_be_run
+from amends.processors.steps.operator_decisions import can_be_run, can_probe_again
 from amends.processors.transitions import two_person_rule
 from amends.processors.transitions.parent_side import CHILD_WAITS
 from amends.schemas.commands import Incident, IncidentState
@@ -63,6 +63,16 @@ def plan_forced_undo(request: ActionRequest, incident: Incident, context: Contex
     return replace(plan, risk=f"{find_kind(incident.kind).risk_if_forced} {plan.risk}".strip())
 
 
+def plan_harmless_loss(request: ActionRequest, incident: Incident, context: Context) -> Plan:
+    """Plan an accepted loss that also releases the undos which the call holds back. Raises Refused."""
+    decided = replace(_read_decision(request, Decision.ACCEPT_LOSS, context), is_harmless=True)
+    plan = _plan_on_workflow(decided, request.version, incident, context)
+    step = context.history_of(incident).step(incident.step_id)
+    if step is not None and step.destroys:
+        raise Refused(f"{step.tool_name} is declared to destroy data: use accept-loss, and decide each withheld undo")
+    return plan
+
+
 def _read_decision(request: ActionRequest, decision: Decision, context: Context) -> IncidentDecision:
     arguments = None if request.arguments is None else request.arguments.strip().encode()
     return IncidentDecision(
@@ -87,7 +97,8 @@ def _plan_on_workflow(decided: IncidentDecision, version: int | None, incident: 
     _require_runnable(decision, incident, history)
     if incident.kind == CHILD_WAITS and decision is not Decision.RETRY:
         require_finished_child(incident, context)
-    if (decision in EVIDENCE and incident.kind == "unknown") or incident.kind == "window_closing":
+    is_about_outcome = incident.kind == "unknown" and decision in (*EVIDENCE, Decision.RETRY)
+    if is_about_outcome or incident.kind == "window_closing":
         events = [_only_if_open(event, incident) for event in events]
     risk = find_retry_risk(incident, context) if decision in (Decision.RETRY, Decision.EDIT_ARGS) else Risk()
     run = incident.workflow_id, incident.workflow_offset
@@ -246,11 +257,15 @@ def _with_unconfirmed(incident: Incident, history: RunHistory) -> Incident:
 
 def _require_runnable(decision: Decision, incident: Incident, history: RunHistory) -> None:
     step = history.step(incident.step_id)
-    if history.workflow is None or step is None or step.undo is None:
+    if history.workflow is None or step is None:
         return
-    if decision is Decision.RETRY and not can_be_run(step, history.workflow.contract_of(step)):
+    contract = history.workflow.contract_of(step)
+    if decision is Decision.RETRY and incident.kind == "unknown":
+        if history.workflow.header.observe or not can_probe_again(step, contract):
+            raise Refused("amends has no probe that it can ask about this call: use present or mark-absent")
+    elif decision is Decision.RETRY and step.undo is not None and not can_be_run(step, contract):
         raise Refused("the undo lacks its arguments, so it cannot be retried: use edit-args")
-    if decision is Decision.EDIT_ARGS and step.undo.doubt:
+    if decision is Decision.EDIT_ARGS and step.undo is not None and step.undo.doubt:
         raise Refused(
             "an attempt with the old arguments may have taken effect, so new arguments could undo the call twice: "
             "check the service, then use mark-undone or retry"

@@ -18,6 +18,7 @@ from amends.console.decisions.planning.dispatch import plan_request
 from amends.console.decisions.planning.history import RunHistory
 from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.planning.second_person import needs_two
+from amends.console.decisions.planning.step_plans import STEP_ACTIONS, find_waiting_steps
 from amends.console.decisions.retry import find_retryable_incidents
 from amends.processors.model.state import Step
 from amends.processors.model.step_queries import undo_arguments_for
@@ -26,6 +27,8 @@ from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
 from amends.schemas.rules import operator_actions
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, decision_names
+
+STEPS_MAX = 20
 
 _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the undo must run", "checkbox", True)
 _NO_EFFECT = ActionInput(
@@ -60,10 +63,14 @@ def _on_workflow(workflow_id: str, context: Context) -> Iterator[ActionOption]:
         yield replace(option, label="Retry abandoned undos")
     yield from _retry_now(workflow_id, run.workflow_offset, None, context)
     yield _offer(ActionRequest(Action.UNDO, Target.WORKFLOW, workflow_id), context)
+    for action in STEP_ACTIONS:
+        for step in find_waiting_steps(action, context.history(*run.instance))[:STEPS_MAX]:
+            option = _offer(ActionRequest(action, Target.WORKFLOW, workflow_id, step_id=step.step_id), context)
+            yield replace(option, label=f"{option.label}: {step.tool_name} (call {step.number + 1})")
 
 
 def _retry_now(workflow_id: str, offset: int, step_id: str | None, context: Context) -> Iterator[ActionOption]:
-    for step in workflow_plans.find_steps_in_backoff(context.history(workflow_id, offset), context.now_ms)[:20]:
+    for step in workflow_plans.find_steps_in_backoff(context.history(workflow_id, offset), context.now_ms)[:STEPS_MAX]:
         if step_id in (None, step.step_id):
             yield _offer(ActionRequest(Action.RETRY_NOW, Target.WORKFLOW, workflow_id, step_id=step.step_id), context)
 

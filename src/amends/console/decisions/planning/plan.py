@@ -50,6 +50,7 @@ class Plan:
     risk: str = ""
     warning: str = ""
     risk_kinds: frozenset[str] = frozenset()  # `retry_risk.py` defines them
+    call: str = ""  # the tool that the text in the table names, if there is no incident
 
 
 def find_rival(decisions: Iterable[RecordedDecision], is_rival: RivalTest, now_ms: int) -> RecordedDecision | None:

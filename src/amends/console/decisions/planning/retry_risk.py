@@ -47,7 +47,7 @@ class Risk:
 
 def find_retry_risk(incident: Incident, context: Context) -> Risk:
     """Return how a retry could do harm."""
-    if incident.kind in (BREAKER_OPEN, "child_waits"):
+    if incident.kind in (BREAKER_OPEN, "child_waits", "unknown"):
         return Risk()
     history = context.history_of(incident)
     now_ms = context.now_ms

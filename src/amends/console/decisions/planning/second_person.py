@@ -9,7 +9,7 @@ from amends.console.decisions.planning.plan import Plan
 from amends.processors.model.policy import policy_of
 from amends.schemas.commands import Incident
 from amends.schemas.facts import Decision, Resolution
-from amends.schemas.rules.incident_decisions import is_same_person
+from amends.schemas.rules.incident_decisions import counts_as, is_same_person
 from amends.schemas.rules.operator_actions import Action, action_of
 
 TOKEN_PREFIX = "token:"  # noqa: S105 - how the name of an API token begins
@@ -29,7 +29,7 @@ def needs_two(plan: Plan, context: Context) -> bool:
     for step_id in [shown.step_id for shown in event.shown] or [event.step_id or ""]:
         if (step := history.step(step_id)) and (contract := history.workflow.contract_of(step)):
             decisions.update(contract.second_person)
-    return (Decision.RETRY if event.decision is Decision.REPLAY_PLAN else event.decision) in decisions
+    return not decisions.isdisjoint({Decision.RETRY} if event.decision is Decision.REPLAY_PLAN else counts_as(event))
 
 
 def require_person(plan: Plan, context: Context) -> Plan:

@@ -125,7 +125,7 @@ def plan_workflow_retry(request: ActionRequest, context: Context) -> Plan:
     incidents = context.state.open_incidents(request.id)
     found = find_retryable_incidents(incidents, request.id)
     withheld = describe_withheld(incidents)
-    version = _checksum((incident.incident_id, incident.version) for incident in found)
+    version = checksum((incident.incident_id, incident.version) for incident in found)
     if not found or request.version not in (None, version):
         run = find_run(request.id, context)
         nothing = f"workflow {request.id!r} has no open incident whose undo can be retried. {withheld}".rstrip(". ")
@@ -183,7 +183,7 @@ def plan_retry_now(request: ActionRequest, context: Context) -> Plan:
     history = context.history(*run.instance)
     steps = [s for s in find_steps_in_backoff(history, context.now_ms) if s.step_id.startswith(request.step_id or "")]
     waiting = [(step.step_id, step.undo.generation, step.undo.attempt) for step in steps if step.undo is not None]
-    version = _checksum(waiting)
+    version = checksum(waiting)
     if not waiting or request.version not in (None, version):
         raise _changed(history, request, "" if waiting else _why_nothing_waits(history, request, context.now_ms))
     events = tuple(
@@ -230,6 +230,6 @@ def _changed(history: RunHistory, request: ActionRequest, why: str) -> Conflict:
     return Conflict(f"{why}. The last decision was by {last.by}, at {format_timestamp(last.at_ms)} UTC", last.by)
 
 
-def _checksum(parts: Iterable[tuple[object, ...]]) -> int:
+def checksum(parts: Iterable[tuple[object, ...]]) -> int:
     """Return a version for a set of undos, so that a stale page cannot act on a different set."""
     return zlib.crc32(repr(sorted(parts)).encode())

@@ -37,6 +37,8 @@ RETRIES_CHECKED = 5
 def bulk_actions_for(*kinds: str) -> list[Action]:
     """Return the bulk actions that apply to at least one of these kinds of incident."""
     names = {name for kind in kinds for name in decision_names(kind)}
+    if "unknown" not in kinds:
+        names.discard(Action.MARK_ABSENT)
     if set(kinds) - {APPROVAL_INCIDENT}:
         names.add(Action.ACKNOWLEDGE)
     return [action for action in BULK_ACTIONS if action in names]

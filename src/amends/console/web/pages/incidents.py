@@ -26,6 +26,7 @@ from amends.console.web.pages.bulk import bulk_actions_for, has_safe_retry
 from amends.console.web.rendering import render_page
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
+from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 
 router = APIRouter()
 
@@ -106,12 +107,14 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
     if is_supported and incident.kind == "changed_since":  # none of the call's values is left to rely on
         relying = []
     leading, is_recommended = choose_leading(incident, options, is_supported=is_supported and not relying)
+    is_outage = incident.kind == BREAKER_OPEN and is_open(incident)
     return render_page(
         request,
         "incident.html",
         leading=leading,
         is_recommended=is_recommended,
         record=record,
+        waiting_undos=store.waiting_undos(incident.tool_name, limit=50) if is_outage else (),
         writers=writers,
         relying=relying,
         detail=detail,
