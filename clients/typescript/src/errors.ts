@@ -32,6 +32,17 @@ export class TaskError extends Error {
 export const isRefusal = (error: unknown): boolean =>
   error instanceof Error && (REFUSED in error || error.name === 'Refused')
 
+const NO_ANSWER = /^(ECONN|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|EPIPE|E\w+UNREACH|UND_ERR_(SOCKET|\w+_TIMEOUT))|TimeoutError$/
+
+/** Whether an error, or its cause, says that a service is unreachable, slow or overloaded. */
+export function isUnavailable(error: unknown, causesMax = 8): boolean {
+  const { status, statusCode, response, code, name, cause } = Object(error)
+  const answer = [status, statusCode, response?.status].find(Number.isInteger)
+  if (answer) return answer >= 500 || [408, 425, 429].includes(answer)
+  if ([code, name].some((each) => NO_ANSWER.test(String(each)))) return true
+  return causesMax > 0 && cause !== undefined && isUnavailable(cause, causesMax - 1)
+}
+
 export const describe = (error: unknown): string =>
   (error instanceof Error ? `${error.name}: ${error.message}` : String(error)).slice(0, 2000)
 

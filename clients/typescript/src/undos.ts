@@ -3,12 +3,12 @@
 import type { Server } from 'node:http'
 import type { Contracts } from './contracts.ts'
 import { reportsError } from './error-results.ts'
-import { isRefusal, Refused } from './errors.ts'
+import { isRefusal, isUnavailable, Refused } from './errors.ts'
 import { copyOutput, REPEAT, toJson } from './json.ts'
 import { findUndoToken } from './settings.ts'
 
-const reply = (status: number, body: object) =>
-  new Response(toJson(body), { status, headers: { 'content-type': 'application/json' } })
+const reply = (status: number, body: object, headers = {}) =>
+  new Response(toJson(body), { status, headers: { 'content-type': 'application/json', ...headers } })
 
 const parse = (text: string) => JSON.parse(text, (name, value) => (name === REPEAT ? undefined : value))
 
@@ -40,7 +40,10 @@ export function undoHandler(contracts: Contracts, token?: string): (request: Req
     } catch (error) {
       // The error stays in this log, because it may quote a secret.
       console.error('amends: the %s of %s has failed:', body.role, body.tool, error)
-      return isRefusal(error) ? reply(422, { result: 'refused' }) : reply(503, { result: 'unknown' })
+      // The compensator takes a 5xx, or a delay, for an outage, and anything else for a fault of the handler.
+      const isOutage = isUnavailable(error)
+      if (isRefusal(error)) return reply(422, { result: 'refused' }, isOutage ? { 'retry-after': '1' } : {})
+      return reply(isOutage ? 503 : 424, { result: 'unknown' })
     }
   }
 }
@@ -78,7 +81,7 @@ export function serveUndos(contracts: Contracts, options: { port: number; host?:
     const headers = { authorization: incoming.headers.authorization ?? '' }
     const request = { method: 'POST', headers, body: incoming, duplex: 'half' } as unknown as RequestInit
     const response = await handle(new Request('http://localhost', request))
-    outgoing.writeHead(response.status, { 'content-type': 'application/json' }).end(await response.text())
+    outgoing.writeHead(response.status, Object.fromEntries(response.headers)).end(await response.text())
   })
   return new Promise<Server>((resolve, reject) => {
     server.once('error', reject).listen(options.port, options.host ?? '127.0.0.1', () => resolve(server))

@@ -159,6 +159,7 @@ test('the undo route needs its token, and reports only what is certain', async (
     refuses: undo(() => Promise.reject(new Refused('Busy.'))),
     throws: undo(() => Promise.reject(new Error('The secret is 42.'))),
     fetches: undo(() => new Response('', { status: 429 })),
+    breaks: undo(() => Promise.reject(new TypeError('fetch failed', { cause: { code: 'ECONNRESET' } }))),
     returns: undo(() => ({ data: null, error: 'busy' })),
     forgets: { effect: 'compensable', verify: () => undefined as never } satisfies Contract,
   }
@@ -176,8 +177,9 @@ test('the undo route needs its token, and reports only what is certain', async (
   assert.deepEqual(shop.log, [])
   assert.equal(await send('works'), '200 {"result":"undone"}')
   for (const tool of ['refuses', 'constructor']) assert.equal(await send(tool), '422 {"result":"refused"}')
-  for (const tool of ['throws', 'fetches', 'returns']) assert.equal(await send(tool), '503 {"result":"unknown"}')
-  assert.equal(await send('forgets', { role: 'verify' }), '503 {"result":"unknown"}')
+  for (const tool of ['throws', 'returns']) assert.equal(await send(tool), '424 {"result":"unknown"}')
+  for (const tool of ['fetches', 'breaks']) assert.equal(await send(tool), '503 {"result":"unknown"}')
+  assert.equal(await send('forgets', { role: 'verify' }), '424 {"result":"unknown"}')
 })
 
 for (const [name, wrong] of [
