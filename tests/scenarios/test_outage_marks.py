@@ -170,6 +170,12 @@ def test_a_permanent_refusal_is_not_marked(status, is_outage):
     assert marks == {is_outage}
 
 
+def test_a_clients_error_with_retry_after_is_marked():
+    with http_remote() as remote:
+        remote.answers(reply(403, retry_after="1"))
+        assert roll_back("probe", lambda: CLIENTS["requests"](remote.url)) == {True}
+
+
 def roll_back_request(url):
     undo = {"http": {"method": "POST", "url": "{base}/cancel/{key}"}, "credentials": "shop"}
     with Sandbox(connections={"shop": Connection(url=url)}) as sandbox:

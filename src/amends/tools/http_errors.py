@@ -7,15 +7,15 @@ import functools
 import logging
 import re
 import traceback
+from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
+from types import FrameType
 from typing import Any
 
-from amends.tools.definition.retry_after import error_delay_ms
+from amends.schemas.rules.prevention import HTTP_REFUSAL as HTTP_REFUSAL
 
 logger = logging.getLogger(__name__)
 
-HTTP_REFUSAL = "amends.tools.HttpRefusal"
 TRY_LATER = (425, 429)
 
 _INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
@@ -32,6 +32,10 @@ _THEIR_BASES = (
     "urllib.error.URLError",
 )
 _CAUSES_MAX = 8
+_NOT_CONNECTED = re.compile(
+    r"httpx2?\.(ConnectError|ConnectTimeout|PoolTimeout)|urllib3\.exceptions\.ConnectTimeoutError"
+    r"|aiohttp\.client_exceptions\.(ClientConnectorError|ConnectionTimeoutError)"
+)
 # Clients and SDKs share no base class for a failed connection, but they name theirs alike.
 _NO_ANSWER = re.compile(
     r"(Connection|ConnectionClosed|Network|RemoteProtocol|\.Protocol|Proxy|Timeout|ChunkedEncoding|ClientPayload)(Error|Exception)$"
@@ -40,22 +44,23 @@ _NO_ANSWER = re.compile(
 
 
 class HttpRefusal(Exception):  # noqa: N818 - named after the condition
-    """In `refused_by`, stands for a 4xx error of requests, httpx, aiohttp or urllib that proves a write had no effect.
+    """In `refused_by`, stands for an error of requests, httpx, aiohttp or urllib that proves a write had no effect.
 
-    With `HttpRefusal` in `refused_by`, the caller still gets the client's own exception. These errors do not match it,
-    so their outcome stays unknown:
+    That is a 4xx response, or a request that was never sent because DNS, the connection or the TLS handshake failed.
+    The caller still gets the client's own exception. These errors do not match, so their outcome stays unknown:
 
     - A 5xx, 408 or 499, after which the service may have acted, and a 409, which can mean that an earlier try is still
       running. If your service refuses with 409, raise an exception of your own for it.
-    - The response to anything but a POST, PUT, PATCH or DELETE, because a failed read says nothing about a write.
-    - A response after a redirect, or after a retry by the adapter of requests.
-    - With aiohttp, the response to a PUT or DELETE, which it sends again unseen if the connection breaks, and the 400
+    - A timeout or a broken connection after the client has connected.
+    - The failure of anything but a POST, PUT, PATCH or DELETE, because a failed read says nothing about a write.
+    - A failure after a redirect, or after a retry by the adapter of requests.
+    - With aiohttp, the failure of a PUT or DELETE, which it sends again unseen if the connection breaks, and the 400
       with which it reports a response that it cannot parse.
     - The errors of SDKs, which often retry unseen, even if they extend a client's error. List their own classes.
 
     Use it only if the function sends one write, once, with no retry loop: a refusal says nothing about earlier
-    requests. In an undo's `refused_for_good_by`, 425 and 429 are still retried. In a contract file, or in a module that
-    0.3.0 must import, write the string "amends.tools.HttpRefusal", which older versions never match.
+    requests. In an undo's `refused_for_good_by`, 425, 429 and an unsent request are still retried. In a contract file,
+    or in a module that 0.3.0 must import, write the string "amends.tools.HttpRefusal", which it never matches.
     """
 
     __module__ = "amends.tools"  # contracts record it by this path
@@ -71,17 +76,15 @@ def is_unavailable_status(status: int, retry_after_ms: int = 0) -> bool:
     return status in (408, *TRY_LATER) or status // 100 == 5 or (status >= 400 and retry_after_ms > 0)
 
 
-def is_unavailable(error: BaseException) -> bool:
+def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
     """Return whether an exception, or one that it wraps, says that a service is unreachable, slow or overloaded."""
-    cause: Any = error
     with suppress(Exception):  # an attribute may be a property
-        for _ in range(_CAUSES_MAX):
+        for cause in _unwrap(error):
             if status := find_http_status(cause) or _find_aws_status(cause):
-                return is_unavailable_status(status, error_delay_ms(cause, datetime.now(UTC)))
+                return is_unavailable_status(status, retry_after_ms)
             has_no_route = isinstance(cause, OSError) and cause.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
             if has_no_route or any(map(_NO_ANSWER.search, _class_names(cause))):
                 return True
-            cause = cause.__cause__ or cause.reason  # urllib has the cause in `reason`
     return False
 
 
@@ -106,6 +109,14 @@ def find_http_status(error: BaseException) -> int | None:
     return None
 
 
+def is_unsent(error: object) -> bool:
+    """Return whether a client's last try failed while it connected, which includes DNS and the TLS handshake."""
+    if any(map(_NOT_CONNECTED.fullmatch, _class_names(error))):
+        return True
+    # urllib and urllib3 use the same classes for the errors of connecting and of sending.
+    return any(frame.f_code.co_name == "connect" for frame in _find_frames(error, "http.client", "urllib3.connection"))
+
+
 def is_http_refusal(error: Any, class_name: str) -> bool:
     """Return whether `HttpRefusal` stands for `error`, whose own class has the given qualified name."""
     try:
@@ -118,21 +129,57 @@ def is_http_refusal(error: Any, class_name: str) -> bool:
             earlier = error.response.history
         elif class_name == _AIOHTTP and error.__cause__ is None:  # with a cause, the status is its parser's
             method = error.request_info.method
-            earlier = method in _RESENT_BY_AIOHTTP or error.history or _has_aiohttp_redirected(error)
+            earlier = method in _RESENT_BY_AIOHTTP or error.history or _has_earlier_try(error)
         elif class_name == _URLLIB:
             method = error.fp._method
             earlier = ()  # urllib follows the redirect of a write only with a GET
         else:
-            return False
+            return is_unsent(error) and _is_only_write(error, class_name.partition(".")[0])
     except Exception:  # the client did not build it, so it proves nothing
         return False
     return method in _WRITES and not earlier and is_refusal(find_http_status(error) or 0)
 
 
-def _has_aiohttp_redirected(error: BaseException) -> bool:
-    """With `raise_for_status=True`, aiohttp raises before it has copied its list of redirects to the response."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    return any(each.f_globals.get("__name__") == "aiohttp.client" and each.f_locals.get("history") for each in frames)
+def _is_only_write(error: Any, client: str) -> bool:
+    """Return whether a request without a response was a write, and was the client's first try."""
+    if client in ("requests", "httpx"):
+        method = error.request.method
+    elif client == "urllib":
+        method = _find_frames(error, "urllib.request")[-1].f_locals["req"].get_method()
+    elif client == "aiohttp":
+        frames = _find_frames(error, "aiohttp.client")
+        method = next(each.f_locals["method"].upper() for each in frames if "method" in each.f_locals)
+        if method in _RESENT_BY_AIOHTTP:
+            return False
+    else:
+        return False
+    return method in _WRITES and not _has_earlier_try(error)
+
+
+def _has_earlier_try(error: BaseException) -> bool:
+    """Look for a redirect or a retry in the client's variables, because its exception does not list them."""
+    frames = _find_frames(error, "aiohttp.client", "httpx._client", "requests.sessions", "urllib3.connectionpool")
+    return any(
+        frame.f_locals.get("history")
+        or getattr(frame.f_locals.get("retries"), "history", ())
+        or frame.f_code.co_name == "resolve_redirects"
+        for frame in frames
+    )
+
+
+def _find_frames(error: object, *modules: str) -> list[FrameType]:
+    frames = (frame for cause in _unwrap(error) for frame, _ in traceback.walk_tb(cause.__traceback__))
+    return [frame for frame in frames if frame.f_globals.get("__name__") in modules]
+
+
+def _unwrap(error: object) -> Iterator[BaseException]:
+    """Yield an exception and those that it wraps. Its `__context__` may be unrelated, and is left out."""
+    for _ in range(_CAUSES_MAX):
+        if not isinstance(error, BaseException):
+            return
+        yield error
+        inner = (error.__cause__, vars(error).get("reason"), *error.args)
+        error = next((each for each in inner if isinstance(each, BaseException)), None)
 
 
 @functools.lru_cache(maxsize=1_000)  # a contract is built again for each agent that uses it

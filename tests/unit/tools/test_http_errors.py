@@ -1,6 +1,8 @@
 """`HttpRefusal`, with the errors that real clients raise."""
 
 import asyncio
+import contextlib
+import socket
 import threading
 import urllib.error
 import urllib.request
@@ -10,6 +12,7 @@ import aiohttp
 import httpx
 import pytest
 import requests
+from tests.support.remote_services import dead_remote
 from urllib3 import Retry
 
 from amends.producers import workflow
@@ -30,7 +33,7 @@ class Service(BaseHTTPRequestHandler):
             return
         self.send_response(200 if status == HUGE_HEADER else status)
         self.send_header("Set-Cookie", "a=" + "b" * (20_000 if status == HUGE_HEADER else 1))
-        self.send_header("Location", "/next")
+        self.send_header("Location", self.server.location)
         self.send_header("Content-Length", "0")
         self.end_headers()
 
@@ -48,6 +51,7 @@ class Service(BaseHTTPRequestHandler):
 def service():
     with ThreadingHTTPServer(("127.0.0.1", 0), Service) as server:
         server.url = f"http://127.0.0.1:{server.server_port}"
+        server.location = "/next"
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
@@ -80,9 +84,9 @@ def with_urllib(method, url):
         raise
 
 
-def record(send, refused_by=(HttpRefusal,)):
+def record(send, refused_by=(HttpRefusal,), errors=ERRORS):
     call = irreversible("shop.order", refused_by=refused_by)(send)
-    with memory_runtime() as memory, pytest.raises(ERRORS) as raised, workflow("w"):
+    with memory_runtime() as memory, pytest.raises(errors) as raised, workflow("w"):
         call()
     status = memory.ledger.steps("w")[-1].status
     assert call.tool.refuses(raised.value) == (status == "FAILED")  # as a compensator judges a re-send
@@ -103,6 +107,76 @@ def record(send, refused_by=(HttpRefusal,)):
 def test_only_a_conclusive_response_to_a_write_is_a_refusal(service, client, method, statuses, outcome):
     service.statuses = list(statuses)
     assert record(lambda: client(method, service.url)) == outcome
+
+
+CLIENTS = [with_requests, with_httpx, with_aiohttp, with_urllib]
+NO_RESPONSE = (OSError, httpx.TransportError, aiohttp.ClientConnectionError)
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize(("method", "outcome"), [("POST", "FAILED"), ("GET", "UNKNOWN")])
+def test_a_write_whose_connection_is_refused_had_no_effect(client, method, outcome):
+    with dead_remote() as url:
+        assert record(lambda: client(method, url), errors=NO_RESPONSE) == outcome
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_write_whose_tls_handshake_fails_had_no_effect(service, client):
+    assert record(lambda: client("POST", service.url.replace("http", "https")), errors=NO_RESPONSE) == "FAILED"
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_write_to_an_unknown_name_had_no_effect(client, monkeypatch):
+    def look_up(*_, **__):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(aiohttp.connector, "DefaultResolver", aiohttp.ThreadedResolver)
+    assert record(lambda: client("POST", "http://shop.invalid"), errors=NO_RESPONSE) == "FAILED"
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_broken_connection_proves_nothing(service, client):
+    service.statuses = [DISCONNECT]
+    assert record(lambda: client("POST", service.url), errors=NO_RESPONSE) == "UNKNOWN"
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("status", [303, 307])
+def test_a_refused_connection_after_a_redirect_proves_nothing(service, client, status, monkeypatch):
+    service.statuses = [status]
+    with dead_remote() as url:
+        monkeypatch.setattr(service, "location", url)
+        assert record(lambda: client("POST", service.url), errors=NO_RESPONSE) == "UNKNOWN"
+
+
+@pytest.mark.parametrize(
+    "send",
+    [lambda url: with_requests("POST", url, Retry(1, allowed_methods=None)), lambda url: with_aiohttp("PUT", url)],
+)
+def test_a_refused_connection_after_a_hidden_try_proves_nothing(send):
+    def take_one_request():
+        link, _ = listener.accept()
+        listener.shutdown(socket.SHUT_RDWR)  # it keeps the port, and refuses the next connection
+        with contextlib.closing(link):
+            link.recv(65_536)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        threading.Thread(target=take_one_request).start()
+        assert record(lambda: send(url), errors=NO_RESPONSE) == "UNKNOWN"
+
+
+@pytest.mark.parametrize("option", ["refused_by", "refused_for_good_by"])
+def test_a_refund_without_a_key_is_sent_again_if_it_was_never_sent(service, option):
+    service.statuses = [200]
+    with dead_remote() as dead:
+        urls = [dead, service.url]
+        charge = compensable("shop.charge")(lambda: None)
+        charge.undo(**{option: (HttpRefusal,)})(lambda: with_httpx("POST", urls.pop(0)))
+        with Sandbox() as box, box.failing_workflow():
+            charge()
+    assert (service.statuses, box.incidents()) == ([], [])
 
 
 def test_the_refusal_of_a_hidden_retry_proves_nothing(service):

@@ -69,7 +69,7 @@ from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
 from amends.tools.definition.retry_after import delay_ms
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
-from amends.tools.http_errors import HTTP_REFUSAL, TRY_LATER, HttpRefusal, find_http_status
+from amends.tools.http_errors import HTTP_REFUSAL, TRY_LATER, HttpRefusal, find_http_status, is_unsent
 
 Answer = CallAnswer | VerifyAnswer | Comparison | ProbeAnswer
 
@@ -198,7 +198,8 @@ def undo_error(handler: Handler, error: BaseException) -> CallAnswer:
         return NotDeployed(exception_to_failure(error))
     if is_one_of(error, handler.refused_for_good_by):
         classes = tuple(kind for kind in handler.refused_for_good_by if kind not in (HttpRefusal, HTTP_REFUSAL))
-        is_temporary = find_http_status(error) in TRY_LATER and not is_one_of(error, classes)
+        may_pass = find_http_status(error) in TRY_LATER or is_unsent(error)
+        is_temporary = may_pass and not is_one_of(error, classes)
         return Refused(exception_to_failure(error), retryable=is_temporary)
     if is_one_of(error, handler.refused_by):
         return Refused(exception_to_failure(error), retryable=True)

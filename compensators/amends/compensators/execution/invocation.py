@@ -197,12 +197,13 @@ def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer
 def _answer_for_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:
     if isinstance(error, NoHandler):
         return not_deployed(asked.role, exception_to_failure(error))
-    answer = with_delay(_classify_error(tools, asked, error), error_delay_ms(error, datetime.now(UTC)))
+    delay_ms = error_delay_ms(error, datetime.now(UTC))
+    answer = with_delay(_classify_error(tools, asked, error), delay_ms)
     if isinstance(answer, Uncertain):
         # Log only the frames. The message may contain a secret, and is in the event, redacted and truncated.
         frames = "".join(traceback.format_tb(error.__traceback__, -FRAMES_MAX))
         log.warning("the %s of %s raised the undeclared exception %s:\n%s", asked.role, asked.name, type(error), frames)
-    return with_outage(answer, is_unavailable(error))
+    return with_outage(answer, is_unavailable(error, delay_ms))
 
 
 def _classify_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:

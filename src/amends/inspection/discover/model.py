@@ -28,6 +28,7 @@ class PythonFunction:
     """`reference` is "module:function", or "" if a compensator cannot import the function."""
 
     reference: str
+    sends_one_write: bool = False  # its source seems to make one HTTP write, and to raise the client's error
 
 
 @dataclass(frozen=True, slots=True)

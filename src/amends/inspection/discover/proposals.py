@@ -33,6 +33,7 @@ from amends.schemas.rules.data_flow import is_id_name
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.patterns import is_pattern
 from amends.tools.errors import ContractError
+from amends.tools.http_errors import HTTP_REFUSAL
 
 BY_NAMES = "names"
 BY_LLM = "llm"
@@ -154,11 +155,22 @@ def _validated(suggestion: Suggestion, known: Mapping[str, FoundTool], by: str) 
         contract["undo"]["agent_tool"] = "_".join(undo.name.split())  # the model can call it too
         if hazards.deletes_data(tool, undo):
             contract["undo"]["deletes_data"] = True
+        notes += _add_http_refusal(contract["undo"], undo)
+    if suggestion.effect != READ_ONLY:
+        notes += _add_http_refusal(contract, tool)
     try:
         Catalog({"tools": {tool.name: contract}}).resolve(tool.name, tool.input.as_json())
     except ContractError as error:
         raise InvalidSuggestion(error.message.replace("contracts[0]: ", "")) from None
     return Proposal(tool.name, contract, by, suggestion.reason, tuple(notes))
+
+
+def _add_http_refusal(options: dict[str, Any], tool: FoundTool) -> list[str]:
+    """List `HttpRefusal` in the options if it seems to fit the function, and return its condition."""
+    if not isinstance(tool.target, PythonFunction) or not tool.target.sends_one_write:
+        return []
+    options["refused_by"] = [HTTP_REFUSAL]
+    return [f"Keep `HttpRefusal` only if {tool.name} makes no other change than one HTTP write, and never retries it."]
 
 
 def _handlers(undo: FoundTool, arguments: Mapping[str, str]) -> dict[str, Any]:

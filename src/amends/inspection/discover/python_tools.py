@@ -6,6 +6,7 @@ import ast
 import functools
 import importlib
 import inspect
+import re
 import textwrap
 import typing
 from collections.abc import Sequence
@@ -23,6 +24,8 @@ from amends.tools.contracts.parameters import parameters_of
 from amends.tools.definition.signature import AnyCallable
 
 _OBJECT = frozenset({"object"})
+_LOOPS = (ast.For, ast.AsyncFor, ast.While, ast.comprehension)
+_RETRYING = re.compile("retry|backoff", re.IGNORECASE)
 
 
 def read_python_tools(sources: Sequence[str]) -> list[FoundTool]:
@@ -75,7 +78,7 @@ def describe_tool(tool: FrameworkTool) -> FoundTool:
     hints = _type_hints(function)
     return FoundTool(
         tool.name,
-        PythonFunction("" if function is None or is_declared else find_reference(function)),
+        PythonFunction("" if function is None or is_declared else find_reference(function), _sends_one_write(function)),
         _signature(function, hints) if tool.schema is None else read_schema(tool.schema),
         _result(function, hints),
         (function and inspect.getdoc(function)) or str((tool.schema or {}).get("description", "")),
@@ -123,13 +126,25 @@ def _result(function: AnyCallable | None, hints: dict[str, Any]) -> Schema:
     return Schema(_OBJECT, dict.fromkeys(keys, Schema())) if keys else schema
 
 
-def _returned_keys(function: AnyCallable) -> list[str]:
-    """Return the keys of a function whose every result is a dict literal with constant keys, or else nothing."""
+def _list_nodes(function: Any) -> list[ast.AST]:
     try:
-        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+        return list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
     except (OSError, TypeError, SyntaxError):
         return []
-    results = [node.value for node in ast.walk(tree) if isinstance(node, ast.Return)]
+
+
+def _sends_one_write(function: AnyCallable | None) -> bool:
+    nodes = _list_nodes(function)
+    names = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
+    names += [node.id for node in nodes if isinstance(node, ast.Name)]
+    writes = sum(name in ("post", "put", "patch", "delete") for name in names)
+    may_repeat = any(isinstance(node, _LOOPS) for node in nodes) or any(map(_RETRYING.search, names))
+    return writes == 1 and "raise_for_status" in names and not may_repeat
+
+
+def _returned_keys(function: AnyCallable) -> list[str]:
+    """Return the keys of a function whose every result is a dict literal with constant keys, or else nothing."""
+    results = [node.value for node in _list_nodes(function) if isinstance(node, ast.Return)]
     keys = [key for each in results for key in (each.keys if isinstance(each, ast.Dict) else [None])]
     names = [key.value for key in keys if isinstance(key, ast.Constant) and isinstance(key.value, str)]
     return names if len(names) == len(keys) else []

@@ -33,6 +33,7 @@ from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.gateway import Gateway
 from amends.integrations.mcp_proxy.messages import Message
 from amends.integrations.mcp_proxy.workflows import Client
+from amends.tools.http_errors import is_unsent
 
 SESSION = "mcp-session-id"
 
@@ -193,8 +194,8 @@ class _Exchange:
         try:
             response = self._response = await self._http.handle_async_request(self.request)
         except httpx.HTTPError as error:
-            is_unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-            self._failure = (NotSent if is_unsent else NoReply)(f"the server did not answer ({type(error).__name__})")
+            failure = NotSent if is_unsent(error) else NoReply
+            self._failure = failure(f"the server did not answer ({type(error).__name__})")
             return
         self._parts = _parts_of(response)
         self.status = response.status_code

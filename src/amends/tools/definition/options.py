@@ -65,7 +65,7 @@ class ToolOptions(TypedDict, total=False):
     is asked again for up to ten minutes."""
     refused_by: Exceptions
     """Exceptions that prove that the call had no effect. Any other exception makes the outcome unknown.
-    `HttpRefusal` stands for an HTTP client's 4xx."""
+    `HttpRefusal` stands for an HTTP client's 4xx or unsent request."""
     repeatable: bool
     """Whether equal calls are meant to run again instead of being treated as duplicates. Default: False."""
     resources: Sequence[str]

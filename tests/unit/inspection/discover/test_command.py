@@ -394,3 +394,34 @@ def test_the_outline_for_an_update_works_once_its_handlers_exist(tmp_path, contr
     with Sandbox(contracts=[contracts]) as box, box.failing_workflow():
         call(contracts, "update_seat", sys.modules["undos"].update_seat, ticket_id=7, seat="1A")
     assert sys.modules.pop("undos").SEATS == {7: "9C"}
+
+
+HTTP_TOOLS = """
+import httpx
+
+def book_room(url: str) -> None: httpx.post(url).raise_for_status()
+def cancel_room(url: str) -> None: httpx.delete(url).raise_for_status()
+
+def book_car(url: str) -> None:
+    httpx.post(url).raise_for_status()
+    httpx.patch(url).raise_for_status()
+
+def cancel_car(url: str) -> None:
+    for _ in range(3):
+        httpx.delete(url).raise_for_status()
+"""
+
+
+def test_a_function_that_sends_one_write_gets_http_refusal(tmp_path, proposals, contracts, remote):
+    (tmp_path / "http_tools.py").write_text(HTTP_TOOLS)
+    sys.path.insert(0, str(tmp_path))
+    proposed, _ = found("python", "http_tools")
+    assert proposed["book_room"]["undo"]["refused_by"] == ["amends.tools.HttpRefusal"]
+    assert "refused_by" not in {**proposed["book_car"], **proposed["book_car"]["undo"]}
+    run("python", "http_tools", "-o", proposals)
+    assert "only if book_room makes no other change than one HTTP write" in proposals.read_text()
+    run("accept", proposals, "book_room", "--into", contracts)
+    remote.answers(reply(429))
+    with Sandbox() as box, box.failing_workflow(), pytest.raises(Exception, match="429"):
+        call(contracts, "book_room", sys.modules["http_tools"].book_room, url=remote.url)
+    assert (remote.requests, box.incidents()) == (["POST /"], [])

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.tools.definition.handlers import is_one_of
+from amends.tools.http_errors import is_unsent
 
 _NOT_SENT = ("botocore.exceptions.EndpointConnectionError", "botocore.exceptions.ConnectTimeoutError")
-_ASYNC_CONNECT_ERRORS = ("ClientConnectorError", "ConnectionTimeoutError", "ConnectError", "ConnectTimeout")
 _INCONCLUSIVE_CODES = frozenset({"RequestTimeout", "RequestTimeoutException", "TransactionInProgressException"})
 _PARTIAL_FAILURES = frozenset({("TerminateInstances", "OperationNotPermitted")})  # other zones are still terminated
 
@@ -26,10 +26,9 @@ def read_error_code(response: Mapping[str, Any]) -> str:
 def _is_unsent(error: BaseException) -> bool:
     if not is_one_of(error, _NOT_SENT):
         return False
-    cause = type(getattr(error, "kwargs", {}).get("error"))
-    if cause.__module__.startswith(("aiohttp", "httpx")):  # aiobotocore uses the same error for a broken connection
-        return any(kind.__name__ in _ASYNC_CONNECT_ERRORS for kind in cause.__mro__)
-    return True
+    cause = getattr(error, "kwargs", {}).get("error")
+    is_async = type(cause).__module__.startswith(("aiohttp", "httpx"))
+    return not is_async or is_unsent(cause)  # aiobotocore uses the same error for a broken connection
 
 
 def had_no_effect(operation: str, response: Mapping[str, Any] | None, error: BaseException | None) -> bool:

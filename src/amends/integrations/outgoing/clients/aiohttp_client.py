@@ -253,7 +253,7 @@ async def _plan_try(session: Any, options: Mapping[str, Any], request: Any, hand
 
 async def _send_try(transfer: _Transfer, request: Any, handler: Any) -> Any:
     async def send() -> Any:
-        with counting_try(_is_connect_error) as note_status:
+        with counting_try() as note_status:
             response = await handler(request)
             note_status(response.status)
         return response
@@ -278,7 +278,3 @@ def _with_headers(request: Any, headers: Mapping[str, str]) -> Iterator[None]:
         for name in headers:
             request.headers.popall(name, None)
             request.headers.extend([(name, value) for value in before.getall(name, ())])
-
-
-def _is_connect_error(error: Exception) -> bool:
-    return isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)

@@ -19,6 +19,7 @@ from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call, make_call_async
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
+from amends.tools.http_errors import is_unsent
 
 _passed: ContextVar[tuple[Any, bool]] = ContextVar("amends_passed_request", default=(None, False))
 """The request that `send` has already decided on, and whether its response is streamed."""
@@ -96,7 +97,7 @@ class _Transfer:
         return Response(response.status_code, headers, body, redirects, last.method, path, sent)
 
     def is_unsent(self, error: Exception) -> bool:
-        return isinstance(error, self._httpx.ConnectError | self._httpx.ConnectTimeout | self._httpx.PoolTimeout)
+        return is_unsent(error)
 
     def rebuild(self, response: Response) -> Any:
         httpx = self._httpx

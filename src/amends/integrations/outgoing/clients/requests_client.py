@@ -9,16 +9,16 @@ from urllib.parse import urlsplit
 import requests
 from requests.adapters import HTTPAdapter
 from requests.structures import CaseInsensitiveDict
-from urllib3.exceptions import MaxRetryError
 
 from amends.integrations._modes import SYNC, complete
 from amends.integrations._patching import patch
 from amends.integrations.outgoing.clients.layers import handled_above
-from amends.integrations.outgoing.clients.urllib3_client import build_response, is_connect_error
+from amends.integrations.outgoing.clients.urllib3_client import build_response
 from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response, is_refusal
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
+from amends.tools.http_errors import is_unsent
 
 
 def install() -> Callable[[], None]:
@@ -67,8 +67,7 @@ class _Transfer:
         return _describe(result, is_read=not self._is_streamed)
 
     def is_unsent(self, error: Exception) -> bool:
-        cause = error.args[0] if isinstance(error, requests.ConnectionError) and error.args else None
-        return isinstance(cause, MaxRetryError) and is_connect_error(cause.reason)
+        return is_unsent(error)
 
     def rebuild(self, response: Response) -> requests.Response:
         return HTTPAdapter().build_response(self._request, build_response(response, preload_content=False))
@@ -110,7 +109,7 @@ def _send_hop(original: Any, adapter: HTTPAdapter, request: Any, *arguments: Any
             raise
         trace.statuses.append(response.status_code)
         history = getattr(getattr(response.raw, "retries", None), "history", ())
-        trace.has_hidden_try |= not all(is_connect_error(e.error) or is_refusal(e.status or 0) for e in history)
+        trace.has_hidden_try |= not all(is_unsent(e.error) or is_refusal(e.status or 0) for e in history)
         return response
 
     transfer = _Transfer(request, send)

@@ -7,10 +7,11 @@ from contextlib import contextmanager
 
 from amends.integrations.outgoing.responses import is_refusal
 from amends.integrations.outgoing.transfer import current_trace
+from amends.tools.http_errors import is_unsent
 
 
 @contextmanager
-def counting_try(is_connect_error: Callable[[Exception], bool]) -> Iterator[Callable[[int], None]]:
+def counting_try() -> Iterator[Callable[[int], None]]:
     """Count the block as one try. It passes its response's status to the yielded function.
 
     A try is taken out of the count if it could not connect, or if it was refused and another try follows.
@@ -23,5 +24,5 @@ def counting_try(is_connect_error: Callable[[Exception], bool]) -> Iterator[Call
     try:
         yield trace.statuses.append
     except Exception as error:
-        trace.tries -= is_connect_error(error)
+        trace.tries -= is_unsent(error)
         raise

@@ -21,6 +21,7 @@ from amends.integrations.outgoing.planning import plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
+from amends.tools.http_errors import is_unsent
 
 # The parameters of `urlopen` that follow the method and the URL.
 _MANAGER_PARAMETERS = ("redirect",)
@@ -44,13 +45,6 @@ def install() -> Callable[[], None]:
         (urllib3.HTTPConnectionPool, "urlopen", partial(_open, _POOL_PARAMETERS)),
         (urllib3.HTTPConnectionPool, "_make_request", _send_try),
     )
-
-
-def is_connect_error(error: object) -> bool:
-    """Return whether an error of urllib3 means that there was no connection, so that nothing was sent."""
-    if isinstance(error, exceptions.ProxyError):
-        error = error.original_error
-    return isinstance(error, exceptions.ConnectTimeoutError)  # includes refused connections and unknown names
 
 
 def build_response(response: Response, **options: Any) -> urllib3.HTTPResponse:
@@ -128,7 +122,7 @@ class _Transfer:
 
     def is_unsent(self, error: Exception) -> bool:
         cause = error.reason if isinstance(error, exceptions.MaxRetryError) else error
-        return not self._trace.tries and (is_connect_error(cause) or isinstance(cause, _BEFORE_CONNECTING))
+        return not self._trace.tries and (is_unsent(error) or isinstance(cause, _BEFORE_CONNECTING))
 
     def rebuild(self, response: Response) -> urllib3.HTTPResponse:
         return build_response(response, preload_content=self._is_preloaded, request_url=self._given_url)
@@ -172,7 +166,7 @@ def _send_try(original: Any, pool: Any, conn: Any, method: str, url: str, *rest:
     def send(options: dict[str, Any]) -> Any:
         trace = current_trace()  # a 302 often follows a write that has been made, and urllib3 then sends it again
         trace.has_hidden_try |= trace.statuses[-1:] == [302]
-        with counting_try(is_connect_error) as note_status, handled_above():
+        with counting_try() as note_status, handled_above():
             response = original(pool, conn, method, url, *rest, **options)
             note_status(getattr(response, "status", 0))
         return response

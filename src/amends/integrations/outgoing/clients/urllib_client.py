@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import copy
 import io
-import socket
 from collections.abc import Callable, Mapping
 from http.client import HTTPResponse
 from http.client import responses as reasons
 from types import SimpleNamespace
 from typing import Any, cast
-from urllib.error import HTTPError, URLError
+from urllib.error import HTTPError
 from urllib.parse import urlsplit
 from urllib.request import AbstractHTTPHandler, OpenerDirector, Request
 
@@ -22,6 +21,7 @@ from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
+from amends.tools.http_errors import is_unsent
 
 
 def install() -> Callable[[], None]:
@@ -85,7 +85,7 @@ class _Transfer:
         return Response(response.status, lowercase(response.headers), body, redirects, method, path)
 
     def is_unsent(self, error: Exception) -> bool:
-        return isinstance(error, URLError) and isinstance(error.reason, ConnectionRefusedError | socket.gaierror)
+        return is_unsent(error)
 
     def rebuild(self, response: Response) -> HTTPResponse:
         lines = [f"HTTP/1.1 {response.status} {reasons.get(response.status, '')}"]
