@@ -133,7 +133,8 @@ _KINDS = {
     ),
     "unknown": IncidentKind(
         title="It is unknown whether a call took effect",
-        happened="A call timed out or its agent crashed, and amends has no way left to ask the service.",
+        happened="A call ended with an error that does not show its effect, or its agent crashed, and amends has no "
+        "way left to ask the service.",
         at_stake="If the call took effect, it has not been undone.",
         check="Look the call up at the service, by its arguments and time." + _MAY_STILL_LAND,
         press="Press `present` if it took effect; a rollback then undoes it. Press `mark-absent` if it did not. If "

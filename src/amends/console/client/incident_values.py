@@ -8,6 +8,7 @@ from amends.console.cli.output import format_timestamp, show_fields, show_note, 
 from amends.console.client.interface import Backend
 from amends.console.decisions.planning.history import RunHistory, replay_run
 from amends.console.views.changed_values import Comparison, find_comparison
+from amends.console.views.prevention import find_prevention
 from amends.console.views.run_detail import StepValues, Value, WaitingStep, find_steps_behind, shorten_value
 from amends.kafka.errors import AccessRefused
 from amends.processors.model.step_queries import undo_arguments_for
@@ -27,6 +28,7 @@ class RecordedCall:
     result: Value | None
     undo_arguments: Value | None
     external_ids: dict[str, str]
+    error: str = ""  # of its last attempt that had one
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,7 @@ class IncidentValues:
     comparison: Comparison | None = None
     waiting: tuple[WaitingStep, ...] = ()
     call: RecordedCall | None = None
+    prevention: tuple[str, ...] = ()
 
 
 def read_values(backend: Backend, incident: Incident) -> IncidentValues:
@@ -54,7 +57,9 @@ def read_values(backend: Backend, incident: Incident) -> IncidentValues:
         return IncidentValues(call=call)
     is_open = incident.state is IncidentState.OPEN
     waiting = find_steps_behind(workflow, incident.step_id) if workflow is not None and is_open else ()
-    return IncidentValues(find_comparison(incident, entries), waiting, call)
+    step = history.step(incident.step_id)
+    prevention = find_prevention(incident.kind, workflow, step) if workflow is not None and step is not None else ()
+    return IncidentValues(find_comparison(incident, entries), waiting, call, prevention)
 
 
 def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
@@ -64,7 +69,8 @@ def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
         if isinstance(entry.fact, StepEvent) and entry.fact.step_id == step_id:
             values.add(entry.fact, entry.appended_at_ms)
     undo_arguments = None if step is None else shorten_value(undo_arguments_for(step))
-    return RecordedCall(values.arguments, values.result, undo_arguments, values.resources)
+    error = next(reversed(values.errors.values()), "")
+    return RecordedCall(values.arguments, values.result, undo_arguments, values.resources, error)
 
 
 def show_call(call: RecordedCall, ledger_command: str) -> None:
@@ -79,6 +85,7 @@ def show_call(call: RecordedCall, ledger_command: str) -> None:
         [
             ("arguments", text(call.arguments) or "not in the ledger"),
             ("result", text(call.result)),
+            ("last error", call.error),
             ("external ids", ", ".join(f"{name}={value}" for name, value in call.external_ids.items())),
             ("undo arguments", text(call.undo_arguments)),
         ]

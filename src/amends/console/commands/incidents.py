@@ -66,6 +66,7 @@ from amends.schemas.rules.incident_decisions import (
     decision_label,
 )
 from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.text import escape_line
 
 if TYPE_CHECKING:
     Choice = Action
@@ -156,6 +157,9 @@ def show_incident(
     if values.call is not None:
         show_call(values.call, follow_up("ledger dump --payloads --workflow", row.workflow_id, kafka))
     show_values(values)
+    if values.prevention:
+        show_title("To prevent the next one")
+        show_text("\n".join(f"- {escape_line(advice)}." for advice in values.prevention))
     if row.state is IncidentState.OPEN:
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")

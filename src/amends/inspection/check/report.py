@@ -13,7 +13,7 @@ from amends.inspection.check.protected_agents import (
 )
 from amends.integrations.agents import Protection
 from amends.integrations.agents.toolbox import Route
-from amends.schemas.contract import COMPARE, NO_RESEND, Effect, Idempotency
+from amends.schemas.contract import COMPARE, Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.patterns import is_pattern
 from amends.tools.contracts.ready_made import ready_made_among
@@ -103,13 +103,6 @@ def _row(entry: ToolEntry, name: str | None = None) -> ToolReport:
     if not entry.has_contract:
         why = f"{entry.name} has no contract: an operator must decide if its workflow is rolled back"
         return ToolReport(entry.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))
-    problems = entry.tool.problems()
-    relies_on_resend = contract.call.idempotency is not Idempotency.NEITHER and contract.probe is None and not compares
-    if contract.undo is not None and relies_on_resend and NO_RESEND in contract.attributes:
-        problems.append(
-            f"{entry.tool.name} has no probe and a compensator cannot re-send it: a call with an unknown outcome may "
-            "need an operator"
-        )
     return ToolReport(
         name=name or entry.name,
         effect=contract.effect.value,
@@ -118,5 +111,5 @@ def _row(entry: ToolEntry, name: str | None = None) -> ToolReport:
         verify=contract.verify is not None or compares,
         lane=find_needed_lane(contract),
         declared_at=entry.tool.location,
-        needs_operator=tuple(problems),
+        needs_operator=tuple(entry.tool.problems()),
     )

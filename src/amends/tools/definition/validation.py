@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import difflib
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Protocol
 
 from jmespath.exceptions import JMESPathError
 
 from amends.schemas.contract import COMPARE, HTTP, Contract, Effect, Idempotency, UndoTerms, lane_of
 from amends.schemas.payload.codec import SecretDigest
+from amends.schemas.rules.prevention import list_advice
 from amends.tools.arguments.amounts import amount_expressions
 from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.arguments.conversion import is_vague
@@ -346,16 +347,15 @@ def _check_runs_in_compensator(tool: ToolDeclaration, capture: Handler, contract
 def problems(tool: ToolDeclaration) -> list[str]:
     """Return warnings about a valid declaration: the cases in which it will need an operator."""
     contract = tool.contract
-    found = []
-    if tool.effect in UNDOABLE and contract.undo is None:
-        found.append(f"{tool.name} is declared {tool.effect} and has no undo: it counts as unclassified")
-    if tool.effect is Effect.UNCLASSIFIED:
-        found.append(f"{tool.name} is unclassified: an operator must decide if its workflow is rolled back")
-    if tool.effect is Effect.IRREVERSIBLE:
-        found.append(f"{tool.name} cannot be undone: an operator must decide if its workflow is rolled back")
+    found = [text for _, text in list_advice(contract)]
     if contract.undo is not None:
         predicts = tool.capture is not None and tool.capture.predicts is not None
-        found.extend(_crash_warnings(tool.name, contract, contract.undo, predicts))
+        is_write_known = predicts or (contract.writes and not needs_outcome_for(contract.writes))
+        if contract.restores == COMPARE and not is_write_known:
+            found.append(
+                f"the capture handler of {tool.name} does not say what the call writes: a crash inside the call, after "
+                "its effect, needs an operator. Give the capture `writes`"
+            )
         resends = contract.call.idempotency is not Idempotency.NEITHER and contract.restores != COMPARE
         if resends and contract.probe is None and (injected := sorted(tool.not_recorded)):
             found.append(
@@ -376,22 +376,6 @@ def find_blind_restore(contract: Contract) -> str | None:
         f"the undo of {contract.tool_name} sends its before-image without comparing, so it overwrites a later change "
         "by another writer. Declare the object under `resources` instead"
     )
-
-
-def _crash_warnings(name: str, contract: Contract, undo: UndoTerms, predicts: bool) -> Iterator[str]:
-    """Yield the cases in which a crash leaves an outcome that cannot be resolved automatically."""
-    compares = contract.restores == COMPARE
-    if contract.verify is None and not compares and undo.idempotency is Idempotency.NEITHER:
-        yield f"the undo of {name} takes no idempotency key and has no verify: a crash inside it needs an operator"
-    if compares:
-        if not predicts and (not contract.writes or needs_outcome_for(contract.writes)):
-            yield (
-                f"the capture handler of {name} does not say what the call writes: "
-                "a crash inside the call, after its effect, "
-                "needs an operator"
-            )
-    elif contract.probe is None and contract.call.idempotency is Idempotency.NEITHER:
-        yield f"{name} takes no idempotency key and has no probe: a call with an unknown outcome needs an operator"
 
 
 def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | Unresolved:

@@ -18,6 +18,7 @@ from amends.console.rewind.records import name_record
 from amends.console.store import IncidentDetail, Store
 from amends.console.views.incident_versions import is_open
 from amends.console.views.lists.order import INCIDENT_KEYS
+from amends.console.views.prevention import find_prevention
 from amends.console.views.read_model import IncidentFilter
 from amends.console.web.later_writers import LaterWriters, find_later_writers
 from amends.console.web.listing import Listed, Sorting
@@ -100,7 +101,7 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
         with store.reading_runs() as runs:
             ends = tuple(runs.ledger_ends().values())
     subject = incident.workflow_id, incident.workflow_offset, incident.step_id, incident.version, ends
-    record, writers = _read_record(store, *subject) if detail.step else ("", None)
+    record, writers, prevention = _read_step(store, incident.kind, *subject) if detail.step else ("", None, ())
     is_supported = is_open(incident) and _supports_usual_action(store, detail, writers)
     relying = store.relying_runs(incident.workflow_id, incident.workflow_offset, incident.step_id or "")
     if is_supported and incident.kind == "changed_since":  # none of the call's values is left to rely on
@@ -113,6 +114,7 @@ def show_incident(request: Request, incident_id: str, advice: str = "") -> Respo
         is_recommended=is_recommended,
         record=record,
         writers=writers,
+        prevention=prevention,
         relying=relying,
         detail=detail,
         approval=approval,
@@ -134,15 +136,21 @@ def _supports_usual_action(store: Store, detail: IncidentDetail, writers: LaterW
 
 
 @lru_cache(maxsize=200)
-def _read_record(
-    store: Store, workflow_id: str, start: int, step_id: str, _version: int, ledger_ends: tuple[int, ...] | None
-) -> tuple[str, LaterWriters | None]:
-    """Return a step's record and its later writers as of `ledger_ends`, if given. That is slow, and pages poll."""
+def _read_step(
+    store: Store,
+    kind: str,
+    workflow_id: str,
+    start: int,
+    step_id: str,
+    _version: int,
+    ledger_ends: tuple[int, ...] | None,
+) -> tuple[str, LaterWriters | None, tuple[str, ...]]:
+    """Return a step's record, its later writers as of `ledger_ends`, and advice. That is slow, and pages poll."""
     workflow = store.replay(workflow_id, start)
     if workflow is None or (step := workflow.find(step_id)) is None:
-        return "", None
+        return "", None, ()
     writers = find_later_writers(store, (workflow_id, start), step.number) if ledger_ends else None
-    return name_record(workflow, step), writers
+    return name_record(workflow, step), writers, find_prevention(kind, workflow, step)
 
 
 def _find_requested_arguments(request: Request, approval: PendingApproval) -> bytes | None:
