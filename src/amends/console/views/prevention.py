@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from amends.processors.aggregate.safeguards.withholding import Danger
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step
+from amends.processors.model.state import Danger, Step
 from amends.schemas.rules.prevention import list_advice
 
 ADVICE_MAX = 5
