@@ -67,6 +67,7 @@ from amends.schemas.rules.incident_decisions import (
     decision_label,
 )
 from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.text import escape_line
 
 if TYPE_CHECKING:
     Choice = Action
@@ -166,6 +167,9 @@ def show_incident(
         cells = [(each.workflow_id, each.step_id[:8], each.state, each.amount or "") for each in waiting]
         show_table(["workflow", "step", "state", "amount"], cells, none="")
         show_text("To stop one: amends workflows resolve WORKFLOW --step STEP --decision mark-undone --reason TEXT")
+    if values.prevention:
+        show_title("To prevent the next one")
+        show_text("\n".join(f"- {escape_line(advice)}." for advice in values.prevention))
     if row.state is IncidentState.OPEN:
         section = runbook_section(row.kind)
         show_title(f"Runbook: {section.title}")
