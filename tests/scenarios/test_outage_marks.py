@@ -17,6 +17,7 @@ from tests.support.remote_services import dead_remote, http_remote, reply
 
 from amends.compensators.core import execute_command
 from amends.compensators.declarative.connections import Connection
+from amends.integrations import intercept, resource
 from amends.integrations.postgres.database import DatabaseError, connect
 from amends.producers import recorder
 from amends.schemas.facts import Party, Resolution, StepEvent, StepStatus, UndoEvent, UndoStatus
@@ -192,6 +193,18 @@ def test_a_declared_request_is_judged_alike(answer, is_outage):
     with http_remote() as remote:
         remote.answers(answer)
         assert roll_back_request(remote.url) == {is_outage}
+
+
+@pytest.mark.parametrize(("status", "is_outage"), [(503, True), (403, False)])
+def test_a_ready_made_undo_is_judged_alike(status, is_outage):
+    with http_remote() as remote:
+        remote.answers(reply(201, {"id": "7"}))
+        tickets = resource("desk.ticket", collection=f"{remote.url}/tickets", referenced_by=[])
+        with Sandbox(connections={"desk": {"url": remote.url}}) as sandbox, intercept(contracts=[tickets]):
+            with sandbox.failing_workflow():
+                requests.post(f"{remote.url}/tickets", json={}, timeout=60)
+                remote.answers(reply(status))
+            assert find_marks(sandbox) == {is_outage}
 
 
 def test_a_declared_request_that_cannot_connect_is_marked():

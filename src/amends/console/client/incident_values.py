@@ -85,7 +85,7 @@ def show_call(call: RecordedCall, ledger_command: str) -> None:
         [
             ("arguments", text(call.arguments) or "not in the ledger"),
             ("result", text(call.result)),
-            ("last error", call.error),
+            ("last error", " ".join(call.error.split())),
             ("external ids", ", ".join(f"{name}={value}" for name, value in call.external_ids.items())),
             ("undo arguments", text(call.undo_arguments)),
         ]

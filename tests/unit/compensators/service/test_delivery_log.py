@@ -15,7 +15,7 @@ from amends.schemas.facts import Failure, UndoEvent, UndoStatus
 
 
 def test_each_failed_undo_is_logged_with_its_own_error(monkeypatch, caplog):
-    def decide(*_):
+    def decide(*_, **_options):
         for step in ("a", "a", "b"):  # the first write is repeated
             error = Failure("Down", f"503\nfor {step}")
             yield Write((UndoEvent("w", step, 0, 0, UndoStatus.FAILED, "o", tool_name="pay", error=error),))
