@@ -139,7 +139,7 @@ def test_a_request_that_never_lands_needs_no_operator(bank, final, rechecks):
     assert (bank.outcome(), bank.searches) == ((0, []), rechecks)
 
 
-@pytest.mark.parametrize(("outage", "outcome"), [("20m", (0, [])), ("2h", (1, ["contradiction"]))])
+@pytest.mark.parametrize(("outage", "outcome"), [("20m", (0, [])), ("2h", (0, [])), ("2d", (1, ["contradiction"]))])
 def test_a_recheck_without_an_answer_is_repeated_and_then_reported(bank, outage, outcome):
     bank.delays_s = [25]
     fail_after(bank.tool("key"))

@@ -36,7 +36,8 @@ class Bank:
                 self.refunds.append(key)
             error = {"error": {"type": "api_error", "message": "sorry"}}
             self.saved[key] = reply(200, {"id": "re_1"}) if self.saved else reply(self.first_status, error)
-        return self.saved[key]
+            return self.saved[key]
+        return self.saved[key].replace(b"\r\n", b"\r\nIdempotent-Replayed: true\r\n", 1)
 
 
 @pytest.fixture

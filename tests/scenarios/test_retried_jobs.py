@@ -6,6 +6,7 @@ import uuid
 from contextlib import suppress
 
 import pytest
+from tests.support.upgrade_shop import BrokenError, Shop
 
 from amends.producers import Failed, ProducerSettings, current_run_id, workflow
 from amends.producers.testing import memory_runtime
@@ -13,7 +14,6 @@ from amends.schemas.facts import WorkflowEvent
 from amends.schemas.policy import FailedBy, Policy
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import (
-    KEY,
     Absent,
     AlreadyEnded,
     AlreadyRunning,
@@ -24,69 +24,7 @@ from amends.tools import (
     Step,
     compensable,
     irreversible,
-    reversible,
 )
-
-
-class BrokenError(Exception):
-    pass
-
-
-class Shop:
-    def __init__(self):
-        self.plan = "basic"
-        self.bookings = {}  # id -> key
-        self.replies = {}  # key -> id
-        self.searches_by_key = False
-        self.probed_key = ""
-
-        @reversible("shop.set_plan")
-        def set_plan(customer: str, plan: str) -> None:
-            self.plan = plan
-
-        @set_plan.capture(writes="input.plan")
-        def read_plan(customer: str) -> str:
-            return self.plan
-
-        @set_plan.restore(arguments={"customer": "input.customer", "plan": "captured"})
-        def restore_plan(customer: str, plan: str) -> None:
-            self.plan = plan
-
-        @compensable("shop.book")
-        def book(guest: str, own_key: str = "", key: str = KEY) -> dict:
-            return {"id": self.receive(own_key or key)}
-
-        @book.undo(arguments={"id": "output.id"})
-        def cancel(id: str) -> None:
-            del self.bookings[id]
-
-        @book.probe
-        def find(step: Step):
-            self.probed_key = step.key
-            for id, key in reversed(self.bookings.items()):
-                if not self.searches_by_key:
-                    return Present({"id": id})
-                if key == step.key:
-                    return Present({"id": id}, evidence=key)
-            return Absent()
-
-        @irreversible("shop.email")
-        def email() -> None: ...
-
-        self.set_plan = set_plan
-        self.book = book
-        self.email = email
-
-    def receive(self, key):
-        if key not in self.replies:
-            self.replies[key] = str(uuid.uuid4())
-            self.bookings[self.replies[key]] = key
-        return self.replies[key]
-
-    def upgrade(self):
-        if self.plan != "pro":  # a retry that came too early would write nothing
-            self.set_plan("ada", "pro")
-        self.book("ada")
 
 
 @pytest.fixture

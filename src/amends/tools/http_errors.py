@@ -17,6 +17,8 @@ from amends.schemas.rules.prevention import HTTP_REFUSAL as HTTP_REFUSAL
 logger = logging.getLogger(__name__)
 
 TRY_LATER = (425, 429)
+REPLAYED = "Idempotent-Replayed"
+"""The header of a response that was saved under an idempotency key. Such an error does not end with an outage."""
 
 _INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the same key is still running
 _WRITES = ("POST", "PUT", "PATCH", "DELETE")
@@ -81,7 +83,8 @@ def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
     with suppress(Exception):  # an attribute may be a property
         for cause in _unwrap(error):
             if status := find_http_status(cause) or _find_aws_status(cause):
-                return is_unavailable_status(status, retry_after_ms)
+                headers = getattr(getattr(cause, "response", cause), "headers", None) or {}
+                return is_unavailable_status(status, retry_after_ms) and REPLAYED not in headers
             has_no_route = isinstance(cause, OSError) and cause.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
             if has_no_route or any(map(_NO_ANSWER.search, _class_names(cause))):
                 return True

@@ -97,16 +97,17 @@ def next_reconciliation_stage(
     # After a success has gone on without the call, writing without evidence could revert the user's next request.
     may_write = marked and not (step.handled and step.notes.undone_alone)
     may_resend = may_write or (marked and contract.call.idempotency is Idempotency.KEY)
-    if may_resend and _can_resend(step, contract, now_ms):
-        return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
-    if status is CallStatus.UNKNOWN:
-        settled_ms = max(settled_ms, may_be_done_until_ms(step, contract))
     is_harmless_if_absent = contract.undo is not None and (
         contract.undo.idempotency is Idempotency.NATURAL or contract.restores == COMPARE
     )
-    may_undo = may_write and contract.effect is not Effect.IRREVERSIBLE
+    may_undo = may_write and contract.effect is not Effect.IRREVERSIBLE and undo_arguments_for(step) is not None
     may_undo_anyway = may_undo and status is CallStatus.UNKNOWN and is_harmless_if_absent
-    if may_undo_anyway and undo_arguments_for(step) is not None:
+    resends = step.resends if may_undo_anyway else step.resends - step.excused  # that undo can outlast the outage
+    if may_resend and resends < RESENDS_MAX and _can_resend(step, contract, now_ms):
+        return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
+    if status is CallStatus.UNKNOWN:
+        settled_ms = max(settled_ms, may_be_done_until_ms(step, contract))
+    if may_undo_anyway:
         return NextStage(ReconciliationStage.UNDO, settled_ms)
     return NextStage(ReconciliationStage.INCIDENT, settled_ms)
 
@@ -152,7 +153,7 @@ def _can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
         return False
     if NO_RESEND in contract.attributes or contract.restores == COMPARE:
         return False
-    if step.resends - step.excused >= RESENDS_MAX or len(step.attempts) >= ATTEMPTS_MAX:
+    if len(step.attempts) >= ATTEMPTS_MAX:
         return False
     until_ms = resent_until_ms(step, contract)
     return contract.call.idempotency is not Idempotency.NEITHER and (until_ms is None or now_ms < until_ms)
@@ -181,7 +182,7 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
     """
     if step.excused:
         last_ms = max(attempt.ended_at_ms for attempt in step.attempts)
-        return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.excused, RESEND_BACKOFF_MAX_MS)
+        return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.excused - 1, RESEND_BACKOFF_MAX_MS)
     given_up = (a.ended_at_ms for a in step.attempts if a.state is AttemptState.NOT_EXECUTED)
     last = max(given_up, default=None)
     return 0 if last is None else last + contract.call.settle_ms

@@ -3,7 +3,7 @@
 from contextlib import nullcontext, suppress
 
 import pytest
-from tests.scenarios.test_retried_jobs import BrokenError, Shop
+from tests.support.upgrade_shop import BrokenError, Shop
 
 from amends.integrations import RolledBack, answering
 from amends.integrations.tool_loop import protect

@@ -84,7 +84,7 @@ def test_data_and_decorators_declare_the_same_contract_with_the_same_names() -> 
     as_code = replace(
         contract.undo, kind="python", handler="shop.order", specification=None, arguments={"id": "output.id"}
     )
-    assert replace(contract, undo=as_code, attributes={}) == by_code
+    assert replace(contract, undo=as_code, attributes={"undo_attempts": "fixed"}) == by_code
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,11 @@ def test_an_override_changes_only_what_it_names() -> None:
     assert own.undo is not None
     assert overlaid() == own
     assert overlaid(approval="1h", window="2d", undo={"attempts": 2}) == replace(
-        own, approval_ms=3_600_000, fence=STRICT, undo=replace(own.undo, window_ms=172_800_000, attempts_max=2)
+        own,
+        approval_ms=3_600_000,
+        fence=STRICT,
+        undo=replace(own.undo, window_ms=172_800_000, attempts_max=2),
+        attributes={**own.attributes, "undo_attempts": "fixed"},
     )
 
 
