@@ -10,6 +10,8 @@ from amends.schemas.policy import Around, Policy
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, Present, Step, compensable
 
+DOTTED = ("pay.charge", "ship.label")
+
 
 class BrokenError(Exception):
     pass
@@ -123,6 +125,32 @@ def test_a_lost_answer_is_found_after_the_outage(sandbox, has_probe):
     assert pay.undone == ["order"]
 
 
+def test_one_other_error_does_not_end_the_re_sends(sandbox):
+    pay = Service(sandbox, has_probe=False)
+    pay.loses_answer = True
+    fail(lambda: pay.make("order"))
+    sandbox.advance("5m")
+    pay.error = KeyError
+    pay.requests_ms.clear()
+    while not pay.requests_ms:
+        sandbox.advance("2s")
+    assert_recovers(sandbox, pay)
+
+
+def test_a_probe_that_waits_behind_failed_rechecks_is_reported(sandbox):
+    pay = Service(sandbox)
+    for number in range(8):
+        sandbox.lose_request(pay.make)
+        fail(lambda: pay.make("order"), f"order-{number}")
+    sandbox.advance("30s")
+    pay.error = TimeoutError
+    sandbox.advance("3m")
+    fail(lambda: pay.make("order"))
+    sandbox.advance("80s")
+    assert kinds(sandbox) == ["breaker_open"]
+    assert_recovers(sandbox, pay)
+
+
 def test_a_late_request_is_still_looked_for_after_a_long_outage(sandbox):
     pay = Service(sandbox)
     sandbox.lose_request(pay.make)
@@ -211,10 +239,9 @@ def pay_and_ship(pay, ship, id="order", **options):
     fail(lambda: ship.make(pay.make(id)["id"]), id, **options)
 
 
-@pytest.mark.parametrize("orders", [1, 12])
-def test_a_refund_does_not_wait_for_another_service(sandbox, orders):
-    pay = Service(sandbox)
-    ship = Service(sandbox, "ship.label")
+@pytest.mark.parametrize(("orders", "names"), [(1, ("charge", "label")), (1, DOTTED), (12, DOTTED)])
+def test_a_refund_does_not_wait_for_another_service(sandbox, orders, names):
+    pay, ship = (Service(sandbox, name) for name in names)
     for number in range(orders):
         pay_and_ship(pay, ship, f"order-{number}")
     sandbox.advance("10s")
@@ -240,7 +267,6 @@ def test_a_refund_goes_on_when_its_own_service_returns_first(sandbox):
     ("first", "second", "policy"),
     [
         ("desk.open", "desk.close", None),
-        ("open_ticket", "close_ticket", None),
         ("pay.charge", "ship.label", Policy(around_waiting=Around.HALT)),
     ],
 )
@@ -251,3 +277,35 @@ def test_an_undo_that_could_interfere_keeps_its_place(sandbox, first, second, po
     sandbox.advance("30m")
     assert len(earlier.things) == 1
     assert_recovers(sandbox, earlier, later)
+
+
+def test_tools_without_a_service_in_their_names_keep_their_order_if_both_are_down(sandbox):
+    earlier = Service(sandbox, "open_ticket")
+    later = Service(sandbox, "close_ticket")
+    pay_and_ship(earlier, later)
+    earlier.error = TimeoutError
+    sandbox.advance("30m")
+    earlier.error = None
+    sandbox.advance("30m")
+    assert len(earlier.things) == 1
+    assert_recovers(sandbox, earlier, later)
+
+
+def test_a_declared_dependency_keeps_its_place(sandbox):
+    network = Service(sandbox, "network.create")
+    machine = Service(sandbox, "machine.create")
+    machine.takes_calls = True
+    machine.error = TimeoutError
+    fail(lambda: (network.make.options(call_id="net")("a"), machine.make.options(after=["net"])("b")))
+    sandbox.advance("30m")
+    assert len(network.things) == 1
+    assert_recovers(sandbox, network, machine)
+
+
+def test_an_undo_does_not_wait_until_its_window_has_closed(sandbox):
+    pay = Service(sandbox, window="30m")
+    payout = Service(sandbox, "pay.payout")
+    pay_and_ship(pay, payout)
+    sandbox.advance("1h")
+    assert pay.things == {}
+    assert_recovers(sandbox, pay, payout)

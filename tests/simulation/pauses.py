@@ -58,7 +58,10 @@ class PausingOperator(Process):
                 number = pipeline.partition_of(event.workflow_id) if partition is None else partition
                 pipeline.broker.append(pipeline.topics.ledger, key=key, value=encoded(event), partition=number)
 
-        for again_ms in self._rng.choice(((0,), (0, 5), (0, 4_000))):  # a second click, or a stale page
+        # A rebuild takes a stale pause for a new one if the resume between them has just expired. Only the simulated
+        # retention of seconds makes that likely.
+        stale_ms = 5 if pipeline.mix.retention_ms and actions.action_of(event) is actions.Action.PAUSE else 4_000
+        for again_ms in self._rng.choice(((0,), (0, 5), (0, stale_ms))):  # a second click, or a stale page
             pipeline.schedule.after(after_ms + again_ms, append)
 
 

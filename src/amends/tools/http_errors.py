@@ -156,7 +156,18 @@ def _is_only_write(error: Any, client: str) -> bool:
             return False
     else:
         return False
-    return method in _WRITES and not _has_earlier_try(error)
+    return method in _WRITES and not _has_earlier_try(error) and not _follows_lost_answer(error)
+
+
+def _follows_lost_answer(error: BaseException) -> bool:
+    """Return whether the tool itself has tried again while it handled an error, as if its service had crashed."""
+    handled = error.__context__
+    while handled is not None:
+        is_the_clients = any(name in _THEIR_BASES for name in _class_names(handled))
+        if is_the_clients and not is_unsent(handled):
+            return True
+        handled = handled.__context__
+    return False
 
 
 def _has_earlier_try(error: BaseException) -> bool:

@@ -135,6 +135,19 @@ def test_a_write_to_an_unknown_name_had_no_effect(client, monkeypatch):
     assert record(lambda: client("POST", "http://shop.invalid"), errors=NO_RESPONSE) == "FAILED"
 
 
+@pytest.mark.parametrize("client", [with_requests, with_httpx])
+def test_a_refused_connection_after_the_tools_own_lost_try_proves_nothing(service, client):
+    def send():
+        try:
+            client("POST", service.url)
+        except NO_RESPONSE:
+            with dead_remote() as url:
+                client("POST", url)
+
+    service.statuses = [DISCONNECT]
+    assert record(send, errors=NO_RESPONSE) == "UNKNOWN"
+
+
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_broken_connection_proves_nothing(service, client):
     service.statuses = [DISCONNECT]

@@ -80,7 +80,8 @@ async def _call_over_stdio(
         cause = _first_cause(error)
         code, message = protocol_error(cause) or (None, "")
         why = type(cause).__name__ if code is None else f"MCP error {code}: {quote(message)}"
-        known = known or (NoReply(why) if is_sent else NotSent(f"the connection's command did not start ({why})"))
+        not_started = NotSent(f"the connection's command did not start ({why})", is_unavailable=False)
+        known = known or (NoReply(why) if is_sent else not_started)
     return known or NotSent("the session took too long to begin")
 
 

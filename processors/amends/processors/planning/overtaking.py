@@ -4,47 +4,61 @@ Suppose that a workflow takes a payment and prints a label, and the label servic
 the refund would wait as long. Once that outage has been reported, the label's step is *stalled*, and the refund
 overtakes it, as it would a step that waits for an operator.
 
-No operator checks the result here, so a step overtakes only what it cannot interfere with. It waits if a stalled step
-belongs to the same service, shares a declared resource or may have overwritten the same record, and under `halt`. A
-child workflow may do anything, so it neither overtakes nor is overtaken. The other steps keep their order.
+No operator checks the result here, so a step stays behind one that it could interfere with:
+
+- One that shares a declared resource, may have overwritten the same record, or names it in `after`.
+- One of the same service, because either undo might run first when that returns. A tool's name up to the first dot is
+  its service. If names have no dot, the sign is that both find their service unavailable. This rule gives way to an
+  undo window that is about to close.
+- A child workflow, which may do anything, and a step with the policy `halt`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Collection
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record, may_touch_the_same
 from amends.processors.model.state import Step
+from amends.processors.model.undo_window import warning
 
 
-def find_overtaking_steps(workflow: Workflow, down_tools: Container[str], now_ms: int) -> list[Step]:
-    """Return the steps that may be undone although stalled steps hold them. All but the last are stalled themselves."""
+def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_ms: int) -> list[Step]:
+    """Return the steps that may be undone although stalled steps hold them.
+
+    The search ends with the first step that can make progress, so that the earlier ones keep their order.
+    """
     order = workflow.undo_order()
+    if not workflow.interrupted and not any(map(order.ready.get, down_tools)):
+        return []
     passed: list[Step] = []
     overtaking = []
     for _, number in reversed(workflow.order):
         step = workflow.steps[number]
         if not order.is_pending(number):
             continue
-        is_free = not any(_must_follow(workflow, step, later) for later in passed)
+        is_down = step.tool_name in down_tools
+        is_failing = is_down or step.overdue_at_ms > 0
+        is_free = not any(_must_follow(workflow, step, later, is_failing=is_failing) for later in passed)
         if is_free and passed and order.held_by(number):
             overtaking.append(step)
-        is_stalled = step.tool_name in down_tools or 0 < step.overdue_at_ms <= now_ms
+        is_stalled = is_down or 0 < step.overdue_at_ms <= now_ms
         if (is_free and not is_stalled) or step.child is not None or workflow.halts_around(step):
             break
         passed.append(step)
     return overtaking
 
 
-def _must_follow(workflow: Workflow, step: Step, later: Step) -> bool:
-    if _name_service(step) == _name_service(later) or may_touch_the_same(later, step):
+def _must_follow(workflow: Workflow, step: Step, later: Step, *, is_failing: bool) -> bool:
+    service = _name_service(step)
+    if service == _name_service(later) and (service or is_failing) and warning(step) is None:
+        return True
+    if may_touch_the_same(later, step) or (later.flow is not None and step.step_id in later.flow.after):
         return True
     are_overwrites = step.number in workflow.safeguards.overwrites and later.number in workflow.safeguards.overwrites
     return are_overwrites and may_be_same_record(step, workflow.contract_of(step), later, workflow.contract_of(later))
 
 
 def _name_service(step: Step) -> str:
-    """Return the tool's name up to its first dot. All tools without a dot may belong to one service."""
     service, dot, _ = step.tool_name.partition(".")
     return service if dot else ""

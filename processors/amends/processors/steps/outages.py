@@ -48,6 +48,8 @@ def after_probe(step: Step, attributes: Mapping[str, str], contract: Contract | 
 
 def after_resend(step: Step, attributes: Mapping[str, str], at_ms: int) -> Step:
     """Return a step whose re-send has just ended."""
+    if UNAVAILABLE not in attributes:
+        return replace(step, overdue_at_ms=0)  # the earlier ones stay excused
     step = _note_answer(step, attributes, RESENDS_TAKE_MS, at_ms)
     return replace(step, excused=step.excused + 1) if _is_excused(step, at_ms) else step
 

@@ -54,8 +54,8 @@ RESENDS_MAX = 3
 """How many unanswered re-sends are made before the next stage."""
 ATTEMPTS_MAX = 24
 """The limit on a step's attempts, including those abandoned before the call, so that reconciliation always ends."""
-RESEND_BACKOFF_MAX_MS = 3_600_000
-"""Each re-send is stored as an attempt, so they outlast an outage only by becoming rare."""
+RESEND_BACKOFF_MAX_MS = 900_000
+"""Each re-send is stored as an attempt. With this backoff, `ATTEMPTS_MAX` of them outlast about four hours."""
 
 _PERMANENT_REFUSALS = frozenset({"CannotResend", "ArgumentsDoNotFit", "StepGone", "UnreadablePayload"})
 """The errors that the same record would cause again. A missing handler is not one: a deployment may add it."""
@@ -180,7 +180,7 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
     An abandoned one's STARTED invalidates the commands still queued in the lane. Without a pause, each of those would
     in turn invalidate the next re-send.
     """
-    if step.excused:
+    if step.excused and step.overdue_at_ms:
         last_ms = max(attempt.ended_at_ms for attempt in step.attempts)
         return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.excused - 1, RESEND_BACKOFF_MAX_MS)
     given_up = (a.ended_at_ms for a in step.attempts if a.state is AttemptState.NOT_EXECUTED)

@@ -158,7 +158,8 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
     """Return the step with an undo that is due: its first, or the next generation after a new effect."""
     undo = step.undo
     if undo is None:
-        return replace(step, undo=replace(undo_for_decision(step) or _first_undo(step), not_before_ms=at_ms))
+        first = replace(undo_for_decision(step) or _first_undo(step), not_before_ms=at_ms)
+        return replace(step, undo=first, overdue_at_ms=0)  # a probe may have found the service down long ago
     if undo.state not in CLOSED_UNDO:
         return step
     generation = undo.generation + 1

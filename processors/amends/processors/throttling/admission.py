@@ -142,12 +142,14 @@ class Admission:
 
     def _review_outage(self, limiter: Limiter, now_ms: int) -> None:
         """Tell a tool's breaker whether any of its steps is overdue."""
-        overdue_ms = self.outages.runs[limiter.name].next_ms()
         breaker = limiter.breaker
-        has_no_trial_left = overdue_ms is None and not limiter.queue and not limiter.taken
+        has_no_trial_left = not self._sum_queues(limiter) and not limiter.taken
         if breaker.overdue_at_ms and has_no_trial_left:  # operators have repaired the calls, or a day has passed
             breaker = circuit_breaker.after_success(breaker, now_ms)
-        is_overdue = overdue_ms is not None and overdue_ms <= now_ms
+        # A probe that a breaker holds back has not failed itself, so it never becomes overdue.
+        holding = (each.breaker for each in self.inquiries.of_tool(limiter.name) if each.breaker.is_open and each.queue)
+        due = [each.opened_at_ms + self._terms.breaker.incident_ms for each in holding]
+        is_overdue = any(at_ms and at_ms <= now_ms for at_ms in (*due, self.outages.runs[limiter.name].next_ms()))
         self._set_breaker(limiter, circuit_breaker.with_overdue(breaker, now_ms, is_overdue=is_overdue))
 
     def _review_down_tool(self, limiter: Limiter) -> None:
