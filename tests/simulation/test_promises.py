@@ -176,6 +176,7 @@ REGRESSION_SEEDS = {
     117442914: "a child passed a strict fence while its rollback request waited for a replay",
     117498440: "harness: attributed the rejection of a call with other arguments to a completed call",
     113839572: "a STARTED did not find a run that had closed during the replay of an older one",
+    1300003905: "a processor with a slow clock closed an outage's incident before the time at which it had opened",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

@@ -136,7 +136,7 @@ class Admission:
             if at_ms is None and not limiter.breaker.announced and not self.outages.runs[limiter.name]:
                 del self._watched[limiter]
             elif at_ms is not None and at_ms <= now_ms:
-                made.append(self._publish(limiter, now_ms))
+                made.append(self._publish(limiter, now_ms, appended_at_ms))
             self._review_down_tool(limiter)
         return made
 
@@ -160,14 +160,16 @@ class Admission:
             self.down_tools.add(limiter.name)
             self.replanned += self._list_waiting(limiter)
 
-    def _publish(self, limiter: Limiter, now_ms: int) -> Incident:
+    def _publish(self, limiter: Limiter, now_ms: int, appended_at_ms: int) -> Incident:
         breaker = limiter.breaker
         self._set_breaker(limiter, circuit_breaker.after_incident_published(breaker))
         waiting = len(self._list_waiting(limiter))
         self._counted[limiter] = (self._sum_queues(limiter), now_ms)
         breaker = dataclasses.replace(breaker, error=breaker.error or self.outages.errors.get(limiter.name, ""))
-        name = limiter.name
-        return circuit_breaker.build_breaker_incident(name, limiter.lane, breaker, waiting, self._partition, now_ms)
+        at_ms = max(now_ms, appended_at_ms)  # a slow clock must not close the incident before it has opened
+        return circuit_breaker.build_breaker_incident(
+            limiter.name, limiter.lane, breaker, waiting, self._partition, at_ms
+        )
 
     def _list_queues(self, limiter: Limiter) -> list[WaitQueue | TimerQueue]:
         probes = (each.queue for each in self.inquiries.of_tool(limiter.name))
