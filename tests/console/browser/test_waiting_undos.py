@@ -13,7 +13,17 @@ def deployment_env():
     return {**PROXY_LOGIN, "AMENDS_PROCESSOR__BREAKER_FAILURES": "1"}
 
 
-def test_undos_behind_a_circuit_breaker_are_listed_and_stopped(deployment, visit):
+@pytest.fixture
+def through_api(deployment, tmp_path):
+    """The arguments with which the CLI asks a console that accepts a token."""
+    tokens = {"AMENDS_CONSOLE__TOKENS_FILE": str(tmp_path / "tokens.json")}
+    code, token, err = deployment.cli("tokens", "create", "olga", "--role", "operator", **tokens)
+    assert code == 0, err
+    with deployment.another_console(**tokens) as url:
+        yield {"api": True, "AMENDS_CONSOLE__URL": url, "AMENDS_CONSOLE__TOKEN": token.strip()}
+
+
+def test_undos_behind_a_circuit_breaker_are_listed_and_stopped(deployment, visit, through_api):
     d = deployment
     d.shop.fail_refunds()
     first, second = (d.order(fail=True, tool=patient_charge) for _ in range(2))
@@ -21,8 +31,9 @@ def test_undos_behind_a_circuit_breaker_are_listed_and_stopped(deployment, visit
     (breaker,) = d.open_incidents()
 
     def list_waiting():
-        code, out, err = d.cli("incidents", "show", breaker.incident_id)
-        assert code == 0, err
+        code, out, err = d.cli("incidents", "show", breaker.incident_id, **through_api)
+        if code != 0:  # the second console may not have read the incident yet
+            return err
         return [order for order in (first, second) if order in out.partition("Unfinished undos")[2]]
 
     eventually(lambda: list_waiting() == [first, second], DEADLINE_S)

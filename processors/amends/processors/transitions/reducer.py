@@ -26,6 +26,7 @@ from amends.processors.model.state import (
     NOWHERE,
     RUNNING,
     TURNED_PHASES,
+    UNKNOWN,
     Step,
     replace,
     truncate_text,
@@ -65,7 +66,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.amounts import AMOUNT
-from amends.schemas.rules.incident_decisions import IF_OPEN, KIND, is_probe_request
+from amends.schemas.rules.incident_decisions import IF_OPEN, IF_UNKNOWN, KIND, is_probe_request
 from amends.schemas.rules.late_requests import AFTER_UNDO, PROVISIONAL, UNCHANGED
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
@@ -119,6 +120,8 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
             acknowledgements.acknowledge_page(workflow, event)
             return
         if IF_OPEN in event.attributes and not _is_undecided(workflow, event):
+            return
+        if IF_UNKNOWN in event.attributes and not _is_unknown(workflow, event):
             return
         decision = two_person_rule.confirmed(workflow, event, offset, at_ms)
         if decision is None:  # the two-person rule is not satisfied yet
@@ -331,6 +334,11 @@ def _is_undecided(workflow: Workflow, event: Resolution) -> bool:
     if step.undo is not None and step.undo.pending:
         return False
     return find_open_incident(step.incidents, event.attributes[IF_OPEN]) is not None
+
+
+def _is_unknown(workflow: Workflow, event: Resolution) -> bool:
+    step = workflow.find(event.step_id or "")
+    return step is not None and call_status(step) is UNKNOWN
 
 
 def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms: int) -> None:

@@ -26,6 +26,7 @@ from amends.schemas.keys import digest
 from amends.schemas.rules import approvals
 from amends.schemas.rules.incident_decisions import (
     ACKNOWLEDGED,
+    DESTROYED_NOTHING,
     KIND,
     UNCONFIRMED,
     UNCONFIRMED_BY,
@@ -93,6 +94,14 @@ def describe_unconfirmed(waiting: UnconfirmedDecision) -> str:
     return f"{decided}. It counts once another person has decided the same."
 
 
+def may_release_guarded_undo(workflow: Workflow, event: Resolution) -> bool:
+    """Whether a decision may release a withheld undo of this workflow whose tool needs two operators for `retry`."""
+    if DESTROYED_NOTHING not in event.attributes:
+        return False
+    contracts = (workflow.contract_of(workflow.steps[number]) for number in workflow.safeguards.deleting)
+    return any(contract is not None and Decision.RETRY in contract.second_person for contract in contracts)
+
+
 def _needs_two(workflow: Workflow, event: Resolution, at_ms: int) -> bool:
     header = workflow.header
     if event.writer is not Party.PERSON or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
@@ -100,7 +109,8 @@ def _needs_two(workflow: Workflow, event: Resolution, at_ms: int) -> bool:
     step = workflow.find(event.step_id) if event.step_id is not None else None
     contract = workflow.contract_of(step) if step is not None else None
     of_tool = () if contract is None else contract.second_person
-    if counts_as(event).isdisjoint((*of_tool, *policy_of(header).second_person)):
+    is_listed = not counts_as(event).isdisjoint((*of_tool, *policy_of(header).second_person))
+    if not (is_listed or may_release_guarded_undo(workflow, event)):
         return False
     return _is_current(workflow, step, event, at_ms)
 

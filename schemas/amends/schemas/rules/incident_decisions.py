@@ -68,6 +68,12 @@ KIND = "incident_kind"
 IF_OPEN = "if_open"
 """Attribute of a `Resolution`: apply it only if the step has an open incident of this kind and no decision waits."""
 
+IF_UNKNOWN = "if_unknown"
+"""Attribute of a `Resolution`: apply it only if the call's outcome is still unknown.
+
+A processor of 0.6.0 applies it regardless, which at worst opens a `contradiction` incident.
+"""
+
 ACCEPTED_RISK = "accepted_risk"
 """Attribute of an operator's event: the warning that the operator was given, and accepted."""
 

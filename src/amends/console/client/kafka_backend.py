@@ -237,11 +237,9 @@ class KafkaBackend(Backend):
             return list(store.pauses())
 
     def waiting_undos(self, tool: str, limit: int) -> list[WaitingUndo]:
-        starts = {record_key(row.workflow_id): row.started_at_ms for row in self._all_statuses() if row.open_undos}
-        records = read_since(self._settings, self.ledger_topic, min(starts.values())) if starts else ()
-        with Store.temporary(self._settings.topics, load_keyring(self._settings)) as store:
-            store.ingest(record for record in records if record.key in starts)
-            return list(store.waiting_undos(tool, limit=limit))
+        """Return none, because finding them would replay every workflow that waits."""
+        show_note("Only a console lists the undos that wait for this tool. Set AMENDS_CONSOLE__URL to ask one.")
+        return []
 
     def close(self) -> None:
         self._publisher.close(0)

@@ -2,16 +2,22 @@
 
 from contextlib import closing, suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from amends.common.errors import SettingsWrong
 from amends.console.actions.kafka_ledger import KafkaLedger
+from amends.console.client.kafka_backend import KafkaBackend
+from amends.console.commands.actions.single import act
+from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, MemberState, Outcome, Target
 from amends.kafka.settings import KafkaSettings
 from amends.producers import Unconfirmed, workflow
 from amends.testing import Sandbox
 from amends.tools import Absent, Present, Step, compensable, irreversible
+
+MAY_BE_UNDONE = "An attempt may already have undone the call. Check the service"
 
 
 class Shop:
@@ -133,6 +139,92 @@ def test_two_operators_stop_a_call_that_waits_for_its_probe(bench, action, paid)
     shop.paid, shop.is_up = set(paid), True  # a refund by hand leaves the payment visible
     bench.pipeline.work(300)
     assert (shop.paid, bench.open_incidents()) == (paid, [])
+
+
+def test_calls_of_several_tools_are_not_called_harmless_at_once(bench):
+    for name in ("mail.send", "drive.erase"):
+        tool = irreversible(name)(lambda: None)
+        with bench.pipeline.failing(tool, id=name):
+            tool()
+    with pytest.raises(Refused, match=r"drive\.erase, mail\.send: add --tool"):
+        bench.service().preview(Action.ACCEPT_HARMLESS, BulkFilter(kind="irreversible"), "ann")
+    assert bench.service().preview(Action.ACCEPT_HARMLESS, BulkFilter(tool="mail.send"), "ann").count == 1
+    assert bench.service().preview(Action.ACCEPT_LOSS, BulkFilter(kind="irreversible"), "ann").count == 2
+
+
+@pytest.mark.parametrize(("rule", "needs_two"), [("retry", True), ("accept_loss", False)])
+def test_releasing_a_withheld_undo_needs_as_many_operators_as_its_retry(bench, rule, needs_two):
+    service = bench.service()
+    charge = bench.bank.tool("shop.charge", deletes_data=True, call={"second_person": [rule]})
+    send = irreversible("mail.send")(lambda: None)
+    bench.bank.mode = "up"
+    with bench.pipeline.failing(charge, send, id="a"):
+        charge("a")
+        send()
+    bench.pipeline.work(5)
+    (incident,) = (each for each in bench.open_incidents() if each.kind == "irreversible")
+    request = on_incident(Action.ACCEPT_HARMLESS, incident)
+    assert service.perform(request, "token:ci", dry_run=True).ok is not needs_two
+    for by, refunds in (("ann", {} if needs_two else {"a": 1}), ("bob", {"a": 1})):
+        service.perform(request, by)
+        bench.pipeline.work(5)
+        assert bench.bank.refunds == refunds
+
+
+@pytest.mark.parametrize("action", [Action.MARK_UNDONE, Action.ACCEPT_LOSS])
+@pytest.mark.parametrize("is_unanswered", [True, False])
+def test_stopping_an_unanswered_undo_warns_before_and_after(bench, capsys, action, is_unanswered):
+    if is_unanswered:
+        bench.bank.mode = "drop"
+    bench.fail("a", bench.bank.tool("shop.charge", keyed=True, attempts=8))
+    service = bench.service()
+    (option,) = (each for each in service.options(Target.WORKFLOW, "a") if each.action is action)
+    assert (MAY_BE_UNDONE in option.consequence) is is_unanswered
+    act(SimpleNamespace(actions=service), on_step(action), "ann", dry_run=False, yes=True, as_json=False)
+    before, after = " ".join(capsys.readouterr().out.split()).split("Recorded. ")
+    assert (MAY_BE_UNDONE in before, MAY_BE_UNDONE in after) == (is_unanswered, is_unanswered)
+    assert after.startswith("amends starts no new undo of shop.charge.")
+
+
+@pytest.mark.parametrize(("rule", "outcome"), [([], Outcome.WRITTEN), (["mark_undone"], Outcome.NEEDS_SECOND)])
+def test_stopping_a_running_undo_warns(bench, rule, outcome):
+    results = []
+    charge = compensable("shop.charge", second_person=rule)(lambda: None)
+
+    @charge.undo(lane="shop")
+    def refund() -> None:
+        results.extend(
+            bench.service().perform(on_step(Action.MARK_UNDONE), "ann", dry_run=dry) for dry in (True, False)
+        )
+
+    with bench.pipeline.failing(charge, id="a"):
+        charge()
+    bench.pipeline.work(5)
+    assert [each.outcome for each in results if MAY_BE_UNDONE in each.message] == [Outcome.READY, outcome]
+
+
+def test_an_attempt_that_overtakes_the_decision_brings_the_warning(bench):
+    bench.fail("a", bench.bank.tool("shop.charge", keyed=True, attempts=8))
+    bench.bank.mode = "drop"
+    bench.before_write = lambda: bench.pipeline.work(5)
+    result = bench.service().perform(on_step(Action.MARK_UNDONE), "ann")
+    assert (result.outcome, MAY_BE_UNDONE in result.message) == (Outcome.WRITTEN, True)
+
+
+def test_marking_a_call_absent_conflicts_with_a_probe_that_has_just_found_it(bench):
+    shop = Shop(bench)
+    shop.fail("a", seconds=2)
+    shop.is_up = True
+    bench.before_write = lambda: bench.pipeline.work(30)
+    assert bench.service().perform(on_step(Action.MARK_ABSENT), "ann").outcome is Outcome.CONFLICT
+    bench.pipeline.work(60)
+    assert (shop.paid, bench.status("a").phase, bench.open_incidents()) == (set(), "COMPENSATED", [])
+
+
+def test_without_a_console_the_waiting_undos_are_not_replayed(capsys):
+    with closing(KafkaBackend(KafkaSettings())) as backend:
+        assert backend.waiting_undos("shop.charge", 50) == []
+    assert "AMENDS_CONSOLE__URL" in capsys.readouterr().err
 
 
 def test_the_operator_must_choose_among_several_waiting_steps(bench):

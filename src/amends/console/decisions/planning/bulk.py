@@ -78,6 +78,9 @@ def select_members(action: Action, wanted: BulkFilter, context: Context) -> list
             members.append(member)
         except Refused as refused:
             members.append(skipped(member, refused))
+    tools = sorted({member.tool for member in members if member.state is MemberState.READY})
+    if action is Action.ACCEPT_HARMLESS and len(tools) > 1:  # a deletion must not pass among emails
+        raise Refused(f"{action} takes one tool at a time, and the selection has {', '.join(tools)}: add --tool")
     return members
 
 

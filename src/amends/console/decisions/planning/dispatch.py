@@ -61,8 +61,9 @@ def plan_on_incident(request: ActionRequest, incident: Incident, context: Contex
 def _complete(plan: Plan, request: ActionRequest, incident: Incident | None, context: Context) -> Plan:
     if not plan.consequence and incident is not None:
         plan = replace(plan, consequence=describe_consequence(request.action, incident))
-    elif plan.call:
-        plan = replace(plan, consequence=ACTIONS[request.action].consequence.format(call=plan.call))
+    elif plan.step is not None:
+        consequence = ACTIONS[request.action].consequence.format(call=plan.step.tool_name)
+        plan = replace(plan, consequence=f"{consequence} {plan.warning}".strip())
     if plan.risk and request.accept_risk:
         accepted = {
             ACCEPTED_RISK: plan.risk[:RISK_CHARACTERS_MAX],

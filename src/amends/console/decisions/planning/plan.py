@@ -9,6 +9,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Outcome
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.views.times import format_timestamp
+from amends.processors.model.state import ClosedBy, Step, UndoState
 from amends.schemas.commands import Incident
 from amends.schemas.facts import UNKNOWN_OFFSET, Resolution, WorkflowEvent
 from amends.schemas.rules.operator_actions import action_name
@@ -50,7 +51,7 @@ class Plan:
     risk: str = ""
     warning: str = ""
     risk_kinds: frozenset[str] = frozenset()  # `retry_risk.py` defines them
-    call: str = ""  # the tool that the text in the table names, if there is no incident
+    step: Step | None = None  # the subject, if it is a step without an incident
 
 
 def find_rival(decisions: Iterable[RecordedDecision], is_rival: RivalTest, now_ms: int) -> RecordedDecision | None:
@@ -77,14 +78,28 @@ def _describe(rival: RecordedDecision) -> str:
     return f"{rival.by} acted first, at {format_timestamp(rival.at_ms)} UTC ({what.replace('_', '-')}{reason})"
 
 
+def warn_of_attempt(step: Step | None) -> str:
+    """Return a warning for an operator who stops an undo of which an attempt may have taken effect, or ""."""
+    undo = None if step is None else step.undo
+    if undo is None:
+        return ""
+    has_just_succeeded = undo.state is UndoState.UNDONE and undo.closed_by is not ClosedBy.OPERATOR
+    if not (undo.doubt or undo.state is UndoState.OPEN or has_just_succeeded):
+        return ""
+    return "An attempt may already have undone the call. Check the service before you revert it by hand."
+
+
 def judge_written(plan: Plan, history: RunHistory, offset: int, now_ms: int) -> tuple[Outcome, str, str]:
     """Return the outcome, the message and the operator who acted first, for a plan whose first event is at `offset`."""
     history = history if plan.incident is None else history.about(plan.incident)
     earlier = [each for each in history.decisions if each.offset < offset]
     effect = next((each.effect for each in history.decisions if each.offset == offset), Effect.UNKNOWN)
     rival = find_rival(earlier, plan.is_rival, now_ms)
+    warning = ""
+    if plan.step is not None:  # an attempt may have started since the plan was made
+        warning = plan.warning or warn_of_attempt(history.step(plan.step.step_id))
     if effect is Effect.UNCONFIRMED:
-        return Outcome.NEEDS_SECOND, NEEDS_SECOND_MESSAGE, ""
+        return Outcome.NEEDS_SECOND, f"{NEEDS_SECOND_MESSAGE} {warning}".strip(), ""
     if effect is Effect.APPLIED and rival is not None:
         return Outcome.WRITTEN, f"Recorded, but {_describe(rival)}, and both decisions count. Check the result.", ""
     if effect is Effect.IGNORED and rival is None:  # such as the same operator's own decision, still unconfirmed
@@ -93,4 +108,6 @@ def judge_written(plan: Plan, history: RunHistory, offset: int, now_ms: int) -> 
         return Outcome.CONFLICT, str(lost_to(rival)), rival.by
     if effect is Effect.IGNORED:
         return Outcome.CONFLICT, "The workflow moved on before your decision arrived, so it had no effect.", ""
+    if plan.step is not None:
+        return Outcome.WRITTEN, f"Recorded. amends starts no new undo of {plan.step.tool_name}. {warning}".strip(), ""
     return Outcome.WRITTEN, f"Recorded. {plan.consequence}", ""

@@ -6,13 +6,13 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, ActionRequest
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RecordedDecision, RunHistory
-from amends.console.decisions.planning.plan import Conflict, Plan
+from amends.console.decisions.planning.plan import Conflict, Plan, warn_of_attempt
 from amends.console.decisions.planning.workflow_plans import checksum, find_run
 from amends.processors.model.state import UNDO_DUE, UNDO_OPEN, UNKNOWN, Step
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas.facts import Decision, Party, Resolution
-from amends.schemas.rules.incident_decisions import BEFORE_UNDO, DECISIONS
+from amends.schemas.rules.incident_decisions import BEFORE_UNDO, DECISIONS, IF_UNKNOWN
 
 STEP_ACTIONS = (Action.MARK_ABSENT, Action.MARK_UNDONE, Action.ACCEPT_LOSS)
 
@@ -69,11 +69,11 @@ def plan_step_decision(request: ActionRequest, context: Context) -> Plan:
         reason=request.reason,
         evidence=request.evidence,
         timestamp_ms=context.now_ms,
-        attributes={BEFORE_UNDO: "true"} if step.undo is None and not is_evidence else {},
+        attributes={IF_UNKNOWN if is_evidence else BEFORE_UNDO: "true"} if step.undo is None else {},
     )
 
     def is_rival(other: RecordedDecision) -> bool:
         is_new = other.offset > history.entries[-1].offset
         return is_new and isinstance(other.event, Resolution) and other.event.step_id == step.step_id
 
-    return Plan((event,), "", is_rival, *run.instance, version=version, call=step.tool_name)
+    return Plan((event,), "", is_rival, *run.instance, version=version, warning=warn_of_attempt(step), step=step)
