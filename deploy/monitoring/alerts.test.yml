@@ -109,6 +109,10 @@ tests:
   interval: 1m
   input_series:
   - {series: 'amends_dead_letters_open{lane="payments"}', values: 3x20}
+  - {series: 'amends_incidents_open{kind="unknown",tool="charge",lane="payments"}', values: 1x20}
+  - {series: 'amends_processor_incidents_open{kind="unknown",tool="charge",lane="payments",partition="1"}', values: 1x20}
+  - {series: 'amends_dead_letters_open{lane="shop"}', values: 1x20}
+  - {series: 'amends_incidents_open{kind="changed_since",tool="edit",lane="shop"}', values: 1x20}
   - {series: 'amends_dead_letters_open{lane="crm"}', values: '0x20'}
   alert_rule_test:
   - alertname: AmendsDeadLettersOpen

@@ -70,8 +70,8 @@ groups:
             ))
           ) > 0
           unless max without (instance, pod, job, container, endpoint, app_kubernetes_io_component, partition, kind, tool) (
-            amends_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}
-            or last_over_time(amends_processor_incidents_open{kind!~"approval|paused|blocked|breaker_open|child_waits"}[3m])
+            amends_incidents_open{kind=~"undo_failed|changed_since"}
+            or last_over_time(amends_processor_incidents_open{kind=~"undo_failed|changed_since"}[3m])
           ) > 0
         for: 15m
         labels: {severity: warning}

@@ -16,8 +16,8 @@ An `http` request has `method`, `url`, `query`, `headers`, and `json` or `form`.
 
 A string that is exactly one placeholder keeps the value's type. Values are escaped, including `/`. If a value is null,
 is empty outside a body, or would escape the path, amends sends nothing and opens an incident. An operator can supply
-another value with `--decision edit-args --arguments '{"output.number": 7}'`. If an undo lists an expression under
-`optional_arguments`, a field of the body that is exactly that placeholder is left out when it finds nothing.
+another value with `--decision edit-args --arguments '{"output.number": 7}'`. An undo's `optional_arguments` can list
+`input.*` placeholders that only the body uses. A field that is exactly one of them is left out if it is absent or null.
 
 An undo that sends `{key}` defaults to `idempotency: key` and may be re-sent. Declare `neither` if the service does not
 deduplicate by it. A compensator never re-sends a call whose undo is a request, so give its tool a probe.

@@ -71,7 +71,10 @@ def record_keys(step: Step, contract: Contract) -> set[str]:
 
 
 def name_record(step: Step, contract: Contract, path: Mapping[str, str] | None) -> RecordName:
-    """Name a call's record. `path` has the parameters in a request's URL. Without ids, only an equal call matches."""
+    """Name a call's record by its ids, which a tool and a request share even though their resources differ.
+
+    `path` has the parameters in a request's URL. Without ids, only an equal call matches.
+    """
     declared = sorted(declared_resources(step))
     if path is None:
         return RecordName(name_of(sorted(record_address(step, contract)) or declared or step.call_digest))

@@ -15,6 +15,7 @@ from amends.console.store.database import SHARED_ROWS, Reader, Transaction
 from amends.console.store.rows import LostEffect
 from amends.console.views.effects.footprint import RunId
 from amends.console.views.effects.lasting_writes import (
+    EFFECT,
     NEVER,
     LastingWrite,
     StepFacts,
@@ -34,22 +35,28 @@ SHOWN_MAX = 100
 _UNDONE_COLUMNS = ", ".join(("workflow_id, run, step_id, tool, from_ms, record, collection", *UndoneValue._fields[1:]))
 _OF_STEP = "workflow_id = ? AND run = ? AND step_id = ?"
 _SAME_VALUE = """
-    FROM lasting_writes k WHERE k.record = u.record AND replace(k.names, u.name, '') != k.names
+    lasting_writes k WHERE k.record = u.record AND replace(k.names, u.name, '') != k.names
     AND (k.collection = u.collection OR '' IN (k.collection, u.collection))"""
 # The undo of a later call is no conflict, because it has only restored this call's value.
+_TAKEN_BACK = f"""{_SAME_VALUE}
+    AND k.from_ms <= CASE WHEN u.is_undo THEN u.from_ms ELSE u.until_ms END
+    AND k.until_ms BETWEEN u.from_ms AND u.ended_by_ms AND (k.workflow_id, k.run) != (u.workflow_id, u.run)"""
 _MATCH = f"""
     UPDATE undone_values AS u SET (kept_id, kept_run, kept_step_id, kept_tool, kept_image) = (
-        SELECT k.workflow_id, k.run, k.step_id, k.tool, k.image {_SAME_VALUE}
-        AND k.from_ms <= CASE WHEN u.is_undo THEN u.from_ms ELSE u.until_ms END
-        AND k.until_ms BETWEEN u.from_ms AND u.ended_by_ms
-        AND (k.workflow_id, k.run) != (u.workflow_id, u.run) ORDER BY k.until_ms DESC LIMIT 1
+        SELECT k.workflow_id, k.run, k.step_id, k.tool, k.image FROM {_TAKEN_BACK} ORDER BY k.until_ms DESC LIMIT 1
     ) WHERE """
 _IS_RELIED_ON = "kept_id IS NOT NULL AND (image = '' OR image != kept_image)"
 # Only the two original tools can end an alert, because another tool's id 42 may belong to a different record.
 _IS_SET_AGAIN = f"""EXISTS (
-    SELECT 1 {_SAME_VALUE} AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms AND k.tool IN (u.tool, u.kept_tool)
+    SELECT 1 FROM {_SAME_VALUE}
+    AND k.until_ms > u.until_ms AND k.from_ms > u.until_ms AND k.tool IN (u.tool, u.kept_tool)
 )"""
 _LOST = f"FROM undone_values u WHERE {_IS_RELIED_ON} AND until_ms < {NEVER} AND (is_undo OR NOT {_IS_SET_AGAIN})"
+# A record holds only its last writer's value, but every workflow that has received an effect loses it.
+_LOSSES = f"""
+    SELECT kept_id, kept_run, kept_step_id, kept_tool, workflow_id, run, step_id, until_ms, is_undo {_LOST}
+    UNION ALL SELECT k.workflow_id, k.run, k.step_id, k.tool, u.workflow_id, u.run, u.step_id, u.until_ms, u.is_undo
+    FROM (SELECT * {_LOST} AND name = '{EFFECT}') u, {_TAKEN_BACK}"""
 
 _Rows = list[tuple[object, ...]]
 
@@ -131,6 +138,6 @@ def _select(db: Reader, condition: str, *parameters: object) -> tuple[LostEffect
     """Return one effect for each pair of workflows and tool."""
     sql = f"""
         SELECT kept_id, kept_run, min(kept_step_id), kept_tool, workflow_id, run, max(until_ms) AS at_ms,
-            max(CASE WHEN is_undo THEN step_id ELSE '' END) {_LOST} AND {condition}
+            max(CASE WHEN is_undo THEN step_id ELSE '' END) FROM ({_LOSSES}) losses WHERE {condition}
         GROUP BY kept_id, kept_run, kept_tool, workflow_id, run, is_undo ORDER BY at_ms DESC, kept_id LIMIT ?"""
     return tuple(LostEffect(*row) for row in db.each(sql, *parameters, SHOWN_MAX))

@@ -19,10 +19,11 @@ _READ_MAX = 20
 
 
 class LaterWriters(NamedTuple):
-    in_effect: list[LaterUse]  # without those whose values had been replaced when the undo read the record
+    in_effect: list[LaterUse]  # newest first, and only those that show the value that the undo found, if any does
     rolled_back: list[LaterUse]  # or being rolled back
     failed_before: list[LaterUse]  # failed earlier writers that had not been undone when the call was made
     is_final: bool  # All were found, and none is running or rolled back, so the value that the undo read will stay.
+    shows_value: bool = True  # whether one of `in_effect` may have written the value that the undo found
 
 
 def find_later_writers(store: Store, run: RunId, step: Step) -> LaterWriters:
@@ -44,23 +45,26 @@ def find_later_writers(store: Store, run: RunId, step: Step) -> LaterWriters:
             return is_same_record(step, names, list_written(claims))
 
         gaps: list[str] = []
+        written_at_ms: dict[LaterUse, int] = {}
         for other in (*read_calls(runs, rows), *scan_others(runs, [Candidate(rows[0], tree, None)], gaps, _OTHERS_MAX)):
             calls = [c for c in other.calls if c != own and c.at_ms >= own.at_ms and shares_record(c.claims)]
             undos = [u for u in other.reversals if u.called_at_ms > own.at_ms and shares_record(u.claims)]
             if undos or any(call.is_settled for call in calls):
                 found.rolled_back.append(other.use)
             elif calls:
-                found.in_effect.append(other.use)
+                written_at_ms[other.use] = max(call.at_ms for call in calls)
             is_other_run = (other.use.workflow_id, other.use.workflow_offset) != run
             earlier = (each for each in other.reversals if _was_in_effect(each, own.at_ms))
             if is_other_run and any(shares_record(each.claims + each.superseded) for each in earlier):
                 found.failed_before.append(other.use)
-        writers = runs.footprints([(use.workflow_id, use.workflow_offset) for use in found.in_effect]).values()
+        writers = runs.footprints([(use.workflow_id, use.workflow_offset) for use in written_at_ms]).values()
     # A child that has succeeded is still rolled back if its parent fails.
     may_fail = any(each.is_running or each.is_rolled_back or each.parent for each in writers)
     new_values = _list_new_values(events)
-    in_effect = [use for use in found.in_effect[:_READ_MAX] if _may_have_written(store, use, new_values)]
-    return found._replace(in_effect=in_effect, is_final=not (gaps or found.rolled_back or may_fail))
+    newest = sorted(written_at_ms, key=written_at_ms.__getitem__, reverse=True)[:_READ_MAX]
+    showing = [use for use in newest if _may_have_written(store, use, new_values)]
+    is_final = not (gaps or found.rolled_back or may_fail)
+    return found._replace(in_effect=showing or newest, is_final=is_final, shows_value=bool(showing))
 
 
 def _was_in_effect(write: Reversal, at_ms: int) -> bool:
@@ -77,7 +81,7 @@ def _list_new_values(events: list[StepEvent | UndoEvent]) -> set[str]:
 
 
 def _may_have_written(store: Store, writer: LaterUse, values: set[str]) -> bool:
-    """Return False if a workflow's calls show none of the values, as after a colleague's correction."""
+    """Return False if a workflow's calls show none of the values, as after a colleague's edit or a relative write."""
     try:
         events = [each.fact for each in store.ledger_entries(writer.workflow_id) if isinstance(each.fact, StepEvent)]
     except PayloadsUnavailableError:

@@ -256,17 +256,23 @@ def _with_undo(where: str, contract: Contract, described: Mapping[str, Any]) -> 
         terms = _undo_terms(where, contract.tool_name, options, sends_key=KEY_PLACEHOLDER in request.placeholders)
         arguments = {text: text for text in request.placeholders if text != KEY_PLACEHOLDER}
         later = terms.answers_later or "accepted_when" in request.cases
-        terms = replace(terms, arguments=arguments, optional_arguments=_optional_arguments(where, spec, arguments))
+        terms = replace(terms, arguments=arguments, optional_arguments=_optional_arguments(where, spec, request))
         return replace(without, undo=replace(terms, answers_later=later, **fields))
     options.setdefault("lane", contract.undo.lane)
     terms = _undo_terms(where, contract.tool_name, options, sends_key=contract.undo.idempotency is Idempotency.KEY)
     return replace(contract, undo=_overridden(contract.undo, terms, options))
 
 
-def _optional_arguments(where: str, spec: Mapping[str, Any], arguments: Mapping[str, str]) -> tuple[str, ...]:
+def _optional_arguments(where: str, spec: Mapping[str, Any], request: RequestSpec) -> tuple[str, ...]:
+    """Accept only fields of the input. Elsewhere, a null is a recorded value that a restore must not skip."""
     given = spec.get(_OPTIONAL, [])
-    if not isinstance(given, list) or not all(str(text) in arguments for text in given):
-        raise ContractError(f"{where}.{_OPTIONAL} must be a list of some of these: {', '.join(arguments)}.")
+    in_body = [text for text in request.placeholders if text not in request.placeholders_outside_body]
+    allowed = [text for text in in_body if {path[:1] for path in paths_read(text)} == {("input",)}]
+    if not isinstance(given, list) or not all(text in allowed for text in given):
+        raise ContractError(
+            f"{where}.{_OPTIONAL} must be a list of `input.*` placeholders that only the request's body uses, "
+            f"not its URL or headers. This request has: {', '.join(allowed) or 'none'}."
+        )
     return tuple(sorted(given))
 
 

@@ -117,6 +117,11 @@ class RequestSpec(Record):
         texts = (*self.placeholders, *conditions, self.output, self.written)
         return tuple(text for text in texts if text not in ("", KEY_PLACEHOLDER))
 
+    @property
+    def placeholders_outside_body(self) -> set[str]:
+        parts = [self.template.get(name) for name in ("url", "query", "headers")]
+        return set(_find_placeholders(self.kind, parts))
+
 
 def spec_keys(role: Role) -> tuple[str, ...]:
     """Return the keys that a specification for this role may have."""

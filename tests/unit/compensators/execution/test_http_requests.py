@@ -33,6 +33,7 @@ from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Decision, Resolution, UndoEvent
 from amends.tools import Absent, HandlerRegistry, Role, Unknown, compensable, unclassified
+from amends.tools.errors import ContractError
 from amends.tools.overrides.from_data import contract_from
 from amends.tools.overrides.precedence import ContractSources
 from amends.tools.overrides.request_spec import parse_request_spec
@@ -99,21 +100,30 @@ def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
     assert ends(pipeline)[0].verified
 
 
-@pytest.mark.parametrize(
-    ("request_", "bodies"),
-    [
-        ({"json": {"item": "{input.item}", "note": "{input.note}"}}, [{"item": "a cup"}]),
-        ({"query": {"n": "{input.note}"}}, []),
-    ],
-)
-def test_an_optional_argument_is_left_out_of_the_body_but_never_of_the_url(
-    pipeline: MemoryPipeline, remote: Remote, request_: dict[str, Any], bodies: list[object]
-) -> None:
-    overlay(undo={**UNDO, "http": DELETE | request_, "optional_arguments": ["input.note"]})
+def test_an_optional_argument_is_left_out_of_the_body(pipeline: MemoryPipeline, remote: Remote) -> None:
+    body = {"item": "{input.item}", "note": "{input.note}"}
+    overlay(undo={**UNDO, "http": DELETE | {"json": body}, "optional_arguments": ["input.note"]})
     remote.answers(reply(204))
     fail(pipeline)
-    assert [json.loads(seen.body) for seen in remote.seen] == bodies
-    assert (pipeline.end() == ["COMPENSATED"]) == bool(bodies)
+    assert [json.loads(seen.body) for seen in remote.seen] == [{"item": "a cup"}]
+    assert pipeline.end() == ["COMPENSATED"]
+
+
+@pytest.mark.parametrize(
+    ("request_", "optional"),
+    [
+        ({"json": {"note": "{output.note}"}}, "output.note"),
+        ({"json": {"note": "{captured.note}"}}, "captured.note"),
+        ({"json": {"note": "{input.note || output.note}"}}, "input.note || output.note"),
+        ({"url": "{base}/notes/{input.note}", "json": {"note": "{input.note}"}}, "input.note"),
+        ({"query": {"n": "{input.note}"}}, "input.note"),
+        ({"headers": {"X-Note": "{input.note}"}}, "input.note"),
+    ],
+)
+def test_only_an_input_in_the_body_can_be_optional(request_: dict[str, Any], optional: str) -> None:
+    undo = {**UNDO, "http": DELETE | request_, "optional_arguments": [optional]}
+    with pytest.raises(ContractError, match="only the request's body uses"):
+        contract_from("shop.order", {"effect": "compensable", "undo": undo})
 
 
 def test_an_undo_in_code_is_verified_by_a_request(pipeline: MemoryPipeline, remote: Remote) -> None:

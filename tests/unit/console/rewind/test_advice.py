@@ -587,3 +587,82 @@ def test_values_are_compared_as_the_service_has_stored_them(bench, routes, crm, 
     assert crm.contacts["ada"]["plan"] == "pro"
     undo(bench, "a")
     assert (crm.contacts["ada"], list_lost(bench)) == (dict(ADA, plan=old), lost)
+
+
+def declare_setter(bench, name, inputs, resources):
+    """Return a tool that sets one record. Its undo takes these inputs."""
+
+    @reversible(name, idempotency="natural", resources=resources)
+    def put(key: str, value: str, why: str) -> None:
+        bench.records[key] = value
+
+    @put.capture
+    def read(key: str) -> str:
+        return bench.records.get(key, "basic")
+
+    @put.restore(arguments={"value": "captured"} | {each: f"input.{each}" for each in inputs}, **UNDO)
+    def put_back(value: str, key: str = "ada", why: str = "") -> None:
+        bench.records[key] = value
+
+    bench.pipeline.tools.add(put)
+    return put
+
+
+@pytest.mark.parametrize(
+    ("inputs", "resources"),
+    [([["key", "why"]], ["input.key"]), ([["key"], ["key", "why"]], ["input.key"]), ([[]], [])],
+    ids=["the undo takes a reason", "two tools", "a setting without an id"],
+)
+def test_a_stale_restore_alerts_whatever_inputs_the_undos_take(bench, service, inputs, resources):
+    tools = [declare_setter(bench, f"shop.set{number}", each, resources) for number, each in enumerate(inputs)]
+    bench.run("a", (tools[0], "ada", "free", "ticket 1"))
+    bench.run("b", (tools[-1], "ada", "trial", "ticket 2"))
+    keep_newer(bench, service)
+    undo(bench, "b")
+    assert (bench.records, list_lost(bench)) == ({"ada": "free"}, [("a", "b")])
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_every_workflow_that_relies_on_an_undone_effect_is_reported(bench):
+    @compensable("shop.ensure", existed_when="output.existed")
+    def ensure(key: str) -> dict:
+        existed = key in bench.records
+        bench.records[key] = 1
+        return {"existed": existed}
+
+    @ensure.undo(arguments={"key": "input.key"}, idempotency="neither", **UNDO)
+    def drop(key: str) -> None:
+        del bench.records[key]
+
+    bench.pipeline.tools.add(ensure)
+    for name in "abcd":
+        bench.run(name, (ensure, "channel"))
+    undo(bench, "a")
+    assert list_lost(bench) == [("b", "a"), ("c", "a"), ("d", "a")]
+    undo(bench, "c")
+    assert list_lost(bench) == [("b", "a"), ("d", "a")]
+
+
+def test_the_last_of_many_later_writers_is_named(bench):
+    for number in range(1, 26):
+        bench.run(f"w{number:02}", (bench.set, "ada", number))
+        bench.pipeline.pass_by(1)
+    undo(bench, "w01")
+    assert "Written later bythe workflow w25" in text_of(bench, bench.open_incidents()[0])
+
+
+def test_a_later_writer_is_named_although_its_call_does_not_show_the_value(bench):
+    @compensable("shop.add", resources=["input.key"])
+    def add(key: str, suffix: str) -> None:
+        bench.records[key] += suffix
+
+    @add.undo(arguments={"key": "input.key"}, idempotency="neither", **UNDO)
+    def remove(key: str) -> None: ...
+
+    bench.pipeline.tools.add(add)
+    bench.run("a", (declare_setter(bench, "shop.plan", ["key"], ["input.key"]), "ada", "pro", ""))
+    bench.run("b", (add, "ada", " plus"))
+    undo(bench, "a")
+    text = text_of(bench, bench.open_incidents()[0])
+    assert "Written later bythe workflow b" in text
+    assert "none shows the value that the undo found" in text

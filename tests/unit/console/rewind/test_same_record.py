@@ -46,14 +46,14 @@ def test_a_created_record_has_only_its_own_later_writers(bench, crm, contacts, i
     assert ("the workflow b" in find_writers(bench)) == is_same
 
 
-@pytest.mark.parametrize(("found", "writer"), [(3, "the workflow w3"), (99, "probably a person")])
-def test_a_workflow_is_named_only_if_the_undo_found_its_value(bench, found, writer):
+@pytest.mark.parametrize(("found", "writer"), [(3, "the workflow w3"), (99, "a person may have changed it")])
+def test_only_the_workflow_whose_value_the_undo_found_is_named_if_there_is_one(bench, found, writer):
     for number in (1, 2, 3):
         bench.run(f"w{number}", (bench.set, "ada", number))
     bench.records["ada"] = found
     undo(bench, "w1")
     assert writer in find_writers(bench)
-    assert "w2" not in find_writers(bench)
+    assert ("w2" in find_writers(bench)) == (found == 99)
 
 
 @pytest.mark.parametrize("ids", [(ID, ID), (ID, str(ID)), (str(ID), ID)], ids=["uuid", "then text", "first text"])

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from amends.console.views.effects.claims import ROW, list_written, sets_value
 from amends.console.views.effects.written_values import WrittenValues, list_values
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.same_record import RecordName, declared_resources, name_of, name_record
+from amends.processors.model.same_record import RecordName, declared_resources, name_of, name_record, record_keys
 from amends.processors.model.state import (
     CLOSED_UNDO,
     PRESENT,
@@ -35,10 +35,11 @@ from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import PLAIN, Contract, is_restorable
 from amends.schemas.facts import Origin
 from amends.schemas.keys import digest
+from amends.schemas.rules.data_flow import UNKNOWN_ID
 from amends.schemas.rules.late_requests import LANDS_WITHIN_MS
 
 NEVER = 2**60
-_EFFECT = "effect"
+EFFECT = "effect"
 _KEPT_OVER = "kept over "
 
 
@@ -84,7 +85,7 @@ def list_kept(step: Step, contract: Contract | None, facts: StepFacts) -> Writes
     effect, is_exact = _name_effect(step)
     if step.origin is Origin.EXISTED or (is_exact and step.origin is not Origin.OWN):
         is_replay = is_exact and step.shared_key  # which can report an effect that is already gone
-        yield LastingWrite(effect, _EFFECT, 0 if is_replay else step.first_at_ms, ended_ms)
+        yield LastingWrite(effect, EFFECT, 0 if is_replay else step.first_at_ms, ended_ms)
     if (values := facts.values) and contract and is_restorable(contract) and step.origin is not Origin.EXISTED:
         relied_on, _ = list_values(step, contract, values)
         record = name_record(step, contract, values.path)
@@ -95,7 +96,7 @@ def list_undone(step: Step, undo: Undo, contract: Contract, facts: StepFacts) ->
     """Yield what a step's undo has taken back, or would if an operator ran it, and the undo as a write."""
     until_ms = facts.find_time(undo.over_offset) if undo.state in CLOSED_UNDO else NEVER
     if undo.state is UNDONE:
-        yield UndoneValue(_name_effect(step)[0], _EFFECT, until_ms, NEVER)
+        yield UndoneValue(_name_effect(step)[0], EFFECT, until_ms, NEVER)
     takes_back = undo.state in (UNDONE, UNDO_DEAD) and undo.closed_by is not ClosedBy.OPERATOR
     if takes_back and (values := facts.values) and is_restorable(contract):
         record = name_record(step, contract, values.path)
@@ -126,7 +127,8 @@ def _list_restores(step: Step, undo: Undo, contract: Contract, facts: StepFacts,
     unchecked = f"unchecked {scope}"  # If both undos compare and find their values, the calls wrote different fields.
     has_compared = contract.restores != PLAIN and not undo.forced
     has_written = undo.state is UNDONE
-    if sets_value(step, contract) and call_status(step) is PRESENT:
+    is_identified = record.ids != step.tool_name
+    if is_identified and sets_value(step, contract) and call_status(step) is PRESENT:
         has_found_own = has_compared and has_written and not facts.was_already_restored
         names = f"{restored} {raced}" if has_found_own else f"{restored} {raced} {unchecked}"
         yield LastingWrite(record, names, step.first_at_ms, closed_ms, image)
@@ -143,11 +145,16 @@ def _find_end_ms(step: Step, facts: StepFacts) -> int:
 
 
 def _list_restored(step: Step, contract: Contract, facts: StepFacts) -> list[RecordName]:
+    """Return the names of what an undo restores. Two calls need to share only one."""
     if facts.rows is not None:
         return [RecordName(name) for name in sorted(list_written(facts.rows)) if name.startswith(ROW)]
     if contract.restores == PLAIN and not is_restorable(contract):
         return []
-    return [name_record(step, contract, facts.values.path if facts.values else None)]
+    record = name_record(step, contract, facts.values.path if facts.values else None)
+    # That name matches a tool with a request, but changes with any input that the undo takes, such as a reason.
+    keys = record_keys(step, contract)
+    ids = " ".join(sorted(keys)) if keys and UNKNOWN_ID not in keys else step.tool_name
+    return [record, record._replace(ids=ids)]
 
 
 def _name_effect(step: Step) -> tuple[RecordName, bool]:
