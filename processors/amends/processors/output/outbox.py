@@ -27,6 +27,7 @@ from amends.processors.output import summaries
 from amends.processors.output.status import StatusSignature, build_status_record, status_signature
 from amends.processors.output.status_routes import route_status
 from amends.processors.planning.compensation_plan import Plan, entry, probe_name
+from amends.processors.steps.call_attempts import OUTCOME_KNOWN, PROVEN_ABSENT
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
 from amends.processors.transitions import approvals, child_side, parent_side, two_person_rule
 from amends.processors.transitions.acknowledgements import incident_version
@@ -220,7 +221,7 @@ class Outbox:
             folded_to=header.folded_to,
             opened_at_ms=incident.opened_at_ms,
             closed_at_ms=incident.closed_at_ms,
-            closed_by="" if incident.closed_at_ms is None else incident.closed_by,
+            closed_by=_closed_by(incident, by),
             attributes={**asked, **two_person_rule.attributes_of(waiting), **amount_attributes(step)},
         )
         self._send(self.config.topics.incidents, record, name, now_ms, None)
@@ -528,6 +529,14 @@ def open_incident_keys(workflow: Workflow) -> set[tuple[str, str]]:
 def _subject(step: Step | None) -> str:
     """Return an incident's subject: the step id, or "" for the workflow itself."""
     return "" if step is None else step.step_id
+
+
+def _closed_by(incident: StoredIncident, operator: str) -> str:
+    """Return who or what closed an incident. `operator` wrote the event that closed it, or is ""."""
+    if incident.closed_at_ms is None:
+        return ""
+    is_closed_by_evidence = incident.closed_by in (PROVEN_ABSENT, OUTCOME_KNOWN)
+    return operator if operator and is_closed_by_evidence else incident.closed_by
 
 
 def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) -> IncidentSignature:

@@ -81,6 +81,10 @@ _END: dict[StepStatus, AttemptState] = {
     StepStatus.NOT_EXECUTED: AttemptState.NOT_EXECUTED,
 }
 
+# The `closed_by` of an incident that was closed by evidence, whether from a probe, a callback or an operator.
+OUTCOME_KNOWN = "the outcome became known"
+PROVEN_ABSENT = "proven absent"
+
 _MISSING = "arguments_missing"
 _REASON_MAX = 500
 

@@ -10,7 +10,8 @@
 - `mark_undone` and `accept_loss` close the undo. While an attempt is open they wait for it to end, and UNDONE takes
   precedence.
 - `accept_loss` can also say that the call destroyed nothing, unless its contract says otherwise.
-- `retry` of an `unknown` incident closes it and resets the probe's limit. Reconciliation then begins again.
+- `retry` of an `unknown` incident resets the probe's limit, and reconciliation begins again. The incident stays open
+  until the outcome is known, and its page counts as acknowledged.
 - `retry_now` only moves the start of the attempt that is already granted, so it can never cause a second one.
 """
 
@@ -23,10 +24,10 @@ from amends.processors.model.state import (
     Undo,
     UndoState,
     replace,
+    truncate_text,
 )
 from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
-from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.outages import end_outage
 from amends.processors.steps.undo_attempts import (
     close_by_operator,
@@ -69,12 +70,15 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
     return close_by_operator(step, replace(undo, pending=event.decision.value, pending_by=event.by), offset, at_ms)
 
 
-def apply_probe_request(step: Step, event: Resolution, contract: Contract | None, at_ms: int) -> Step:
-    """Return the step as it was before its `unknown` incident, with all its probes left."""
-    if find_decided_undo(step, event) is None or not can_probe_again(step, contract):
+def apply_probe_request(step: Step, event: Resolution, contract: Contract | None) -> Step:
+    """Return the step with all its probes left, and with its `unknown` incident acknowledged in a new version."""
+    undo = find_decided_undo(step, event)
+    incident = find_open_incident(step.incidents, "unknown")
+    if undo is None or incident is None or not can_probe_again(step, contract):
         return step
-    step = replace(end_outage(step), undo=None, probes_before=step.probes)
-    return without_incident(step, "unknown", at_ms, event.by)
+    retried = replace(incident, version=undo.version + 1, closed_by=truncate_text(event.by))
+    incidents = tuple(retried if each is incident else each for each in step.incidents)
+    return replace(end_outage(step), undo=None, probes_before=step.probes, incidents=incidents)
 
 
 def can_probe_again(step: Step, contract: Contract | None) -> bool:

@@ -59,7 +59,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     if (
         step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
     ):  # the workflow was waiting for this
-        step = call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known")
+        step = call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN)
     if step.notes != NO_NOTES and abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
         step = abandoned_steps.review(workflow, step, offset, at_ms)
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
@@ -311,7 +311,7 @@ def _cancel_abandoned_undo(step: Step, at_ms: int) -> Step:
     if undo is None or undo.state is not UndoState.DEAD:
         return step
     for incident in step.incidents:
-        step = call_attempts.without_incident(step, incident.kind, at_ms, "proven absent")
+        step = call_attempts.without_incident(step, incident.kind, at_ms, call_attempts.PROVEN_ABSENT)
     if undo.started:
         return step
     if undo.generation == 0:
@@ -380,14 +380,14 @@ def _revived(step: Step, contract: Contract | None, offset: int, at_ms: int) -> 
         return step
     if (obstacle := _obstacle(step, contract, at_ms)) is not None:
         kind, reason = obstacle
-        known = call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known")
+        known = call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN)
         return (
             step
             if known is step or kind == "resend"
             else undo_attempts.with_undo_dead(known, kind, reason, offset, at_ms)
         )
     for incident in step.incidents:
-        step = call_attempts.without_incident(step, incident.kind, at_ms, "the outcome became known")
+        step = call_attempts.without_incident(step, incident.kind, at_ms, call_attempts.OUTCOME_KNOWN)
     return replace(step, undo=replace(undo, state=UndoState.DUE, not_before_ms=at_ms, version=undo.version + 1))
 
 

@@ -98,7 +98,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     is_reviewing = handled_requests.review(workflow, offset, at_ms) or (header.is_reviewing and _has_rechecks(workflow))
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
-            workflow.put(call_attempts.without_incident(step, "unknown", at_ms, "the outcome became known"))
+            workflow.put(call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN))
     _report_duplicates(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))

@@ -376,7 +376,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     elif action_of(event) is Action.RETRY_NOW:
         after = operator_decisions.apply_retry_now(step, event, workflow.contract_of(step), at_ms)
     elif is_probe_request(event):
-        after = operator_decisions.apply_probe_request(step, event, workflow.contract_of(step), at_ms)
+        after = operator_decisions.apply_probe_request(step, event, workflow.contract_of(step))
     elif event.decision is Decision.EDIT_ARGS:
         after = undo_edits.apply_edit(step, event, workflow.contract_of(step), offset, at_ms)
     elif IN_ADVANCE in event.attributes and step.undo is None:

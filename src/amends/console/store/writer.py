@@ -253,9 +253,13 @@ class Writer:
             at_ms = incident.opened_at_ms
             text = "opened: " + incident.detail.partition("\n")[0].removeprefix("Why: ")
         change = (incident.state.value, incident.version, truncate_text(text))
-        known = self._db.all("SELECT number, state, version, text FROM incident_changes WHERE id = ? ORDER BY 1", name)
+        known = self._db.all(
+            "SELECT number, state, version, text, at_ms FROM incident_changes WHERE id = ? ORDER BY 1", name
+        )
+        if any(row[3:] == (change[2], at_ms) for row in known[-1:]):  # a probe's retry changes only the version
+            return
         # Each partition reports a shared incident with its own version and text.
-        if known and (known[-1][1:] == change or (not incident.workflow_id and known[-1][1] == change[0])):
+        if known and (known[-1][1:4] == change or (not incident.workflow_id and known[-1][1] == change[0])):
             return
         self._db.insert("incident_changes", [(name, at_ms, *change, known[-1][0] + 1 if known else 0)])
         if len(known) >= HISTORY_MAX:

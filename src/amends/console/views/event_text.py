@@ -26,7 +26,7 @@ from amends.schemas.facts import (
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.approvals import is_withdrawal
-from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word
+from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word, is_probe_request
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
@@ -191,6 +191,8 @@ def _resolution(event: Resolution) -> str:
     action = action_of(event)
     name = decision_word(event) if action is None else action
     line = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")
+    if is_probe_request(event):
+        line = "ask the probe again"
     for text in (event.evidence, event.reason):
         line += f" ({text})" if text else ""
     return line + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)

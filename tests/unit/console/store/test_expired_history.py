@@ -1,4 +1,4 @@
-"""The history of a tool's or lane's incident, whose row outlasts the retention."""
+"""The history of an incident. That of a tool or lane has a row that outlasts the retention."""
 
 from amends.kafka.records import Record, TopicPartition
 from amends.schemas.commands import Incident, IncidentState
@@ -21,3 +21,11 @@ def test_old_notes_leave_with_the_ledger_but_that_of_the_current_pause_is_kept(o
 
     assert history_from(0) == ["opened: first note", "closed", "opened: second note"]
     assert history_from(1) == ["opened: second note"]
+
+
+def test_a_new_version_of_the_same_opening_adds_no_line(open_store):
+    store = open_store()
+    for version in (1, 2):
+        incident = Incident("u", "unknown", IncidentState.OPEN, version, "", "why", workflow_id="a", folded_to=version)
+        store.ingest([Record("amends.incidents", 0, version, 0, b"u", encode(incident))])
+    assert [change.text for change in store.incident("u").history] == ["opened: why"]

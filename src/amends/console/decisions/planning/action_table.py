@@ -71,7 +71,7 @@ _RETRIES_BY_KIND = {
     "window_closed": Wording(
         "Sends the undo of {call} although its time has ended. The service may reject it, or charge a fee."
     ),
-    "unknown": Wording("Asks the probe of {call} again. Without an answer, this incident reopens.", "Look again"),
+    "unknown": Wording("Asks the probe of {call} again. This incident stays open until it answers.", "Look again"),
     "child_waits": Wording("Asks the child workflow again to roll back. Its incidents still need decisions."),
 }
 _ON_TOOL_OR_LANE = {Target.TOOL: control_plans.plan_pause, Target.LANE: control_plans.plan_pause}

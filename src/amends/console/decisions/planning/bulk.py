@@ -40,11 +40,13 @@ from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, reason_to_skip, select_rollback_targets
 from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
-from amends.processors.model.state import CLOSED_UNDO, UNKNOWN, UndoState
+from amends.console.views.replay import index_open_incidents
+from amends.processors.model.state import ABSENT, CLOSED_UNDO, PRESENT, UNKNOWN, UndoState, truncate_text
 from amends.processors.model.step_queries import call_status
+from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
 from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.facts import StepEvent, WorkflowEvent
+from amends.schemas.facts import Resolution, StepEvent, WorkflowEvent
 from amends.schemas.rules import operator_actions
 from amends.schemas.rules.amounts import TENANT, money_of
 from amends.schemas.rules.incident_decisions import (
@@ -248,19 +250,40 @@ def advance_member(action: Action, member: BulkMember, context: Context) -> Bulk
     incident = context.state.incident(member.id)
     if action is Action.ACKNOWLEDGE or incident is None:  # a member of 0.4.0's bulk rollbacks is no incident
         return replace(member, state=MemberState.DONE) if member.state is MemberState.WRITTEN else member
-    if action in RETRIES and incident.workflow_id and incident.kind != "unknown":
+    if action in RETRIES and incident.kind == "unknown":
+        return _advance_probe(member, incident, context)
+    if action in RETRIES and incident.workflow_id:
         return _advance_retry(member, incident, context)
     if incident.state is IncidentState.CLOSED:
-        is_probing = action in RETRIES and _awaits_probe(incident, context)
-        return replace(member, state=MemberState.WRITTEN if is_probing else MemberState.DONE, note="")
+        return replace(member, state=MemberState.DONE, note="")
     if incident.version > member.version:
         return replace(member, state=MemberState.FAILED, note=incident.summary)
     return member
 
 
-def _awaits_probe(incident: Incident, context: Context) -> bool:
-    step = context.history_of(incident).step(incident.step_id)
-    return step is not None and step.undo is None and call_status(step) is UNKNOWN
+def _advance_probe(member: BulkMember, incident: Incident, context: Context) -> BulkMember:
+    """Follow the call in the ledger, because its published incident does not show whether a probe is left."""
+    history = context.history(incident.workflow_id, incident.workflow_offset)
+    workflow = history.workflow
+    step = history.step(incident.step_id)
+    if workflow is None or step is None:
+        return member
+    if call_status(step) in (PRESENT, ABSENT):
+        return replace(member, state=MemberState.DONE, note="")
+    if step.undo is not None and step.undo.state is not UndoState.DEAD:  # for example, an operator has closed it
+        return _advance_retry(member, incident, context)
+    if (step.step_id, incident.kind, member.version) in index_open_incidents(workflow):  # the retry has not applied
+        return member
+    contract = workflow.contract_of(step)
+    is_marked = step.number in workflow.marked
+    stage = next_reconciliation_stage(step, UNKNOWN, contract, marked=is_marked, now_ms=context.now_ms).stage
+    if step.undo is None and stage is not ReconciliationStage.INCIDENT:
+        return replace(member, state=MemberState.WRITTEN, note="")
+    events = (entry.fact for entry in reversed(history.entries) if isinstance(entry.fact, Resolution))
+    answers = (event for event in events if event.step_id == step.step_id and event.probe_number is not None)
+    error = next((answer.error for answer in answers), None)
+    why = "the probe cannot tell whether the call took effect" if error is None else f"{error.type}: {error.message}"
+    return replace(member, state=MemberState.FAILED, note=f"Failed again: {truncate_text(why)}")
 
 
 def _advance_retry(member: BulkMember, incident: Incident, context: Context) -> BulkMember:
