@@ -36,6 +36,8 @@ ECHO = "echo"
 STRICT = "strict"
 
 
+WHOLE_STEP = "whole_step"
+"""Contract attribute: the undo takes the whole `Step`. Without declared arguments, it then needs the outcome."""
 NO_RESEND = "no_resend"
 """Contract attribute: the reason why the call cannot be re-sent from its recorded input."""
 HAS_SECRETS = "an argument is secret"

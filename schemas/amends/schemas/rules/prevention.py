@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from amends.schemas.contract import COMPARE, DECLARED, NO_RESEND, Contract, Effect, Idempotency
+from amends.schemas.contract import COMPARE, DECLARED, NO_RESEND, PYTHON, WHOLE_STEP, Contract, Effect, Idempotency
 
 HTTP_REFUSAL = "amends.tools.HttpRefusal"
 
@@ -25,7 +25,10 @@ def list_advice(contract: Contract) -> Iterator[tuple[str, str]]:
         state = f"declared {declared} and has no undo" if declared else "unclassified"
         yield "unclassified", f"{name} is {state}: {_ON_ROLLBACK}. Declare its effect and its undo"
     if contract.effect is Effect.IRREVERSIBLE:
-        remedy = "Call it last, or, if its effect may stay, declare it `compensable` with an undo that does nothing"
+        remedy = (
+            "Calling it last makes that rarer. If its effect may stay, declare it `compensable` with an undo that does "
+            'nothing. Give that undo `idempotency="natural", commutes=True` and a `lane` that a compensator serves'
+        )
         yield "irreversible", f"{name} cannot be undone: {_ON_ROLLBACK}. {remedy}"
         if not contract.destroys_data:
             remedy = "If it deletes nothing, declare `destroys_data=False`"
@@ -38,6 +41,9 @@ def list_advice(contract: Contract) -> Iterator[tuple[str, str]]:
         yield "undo_failed", f"the undo of {name} {problem}. Give it a `verify`, {_KEY}, or {natural}"
     if undo is None or contract.probe is not None or compares:
         return
+    takes_nothing = undo.kind == PYTHON and not undo.arguments and WHOLE_STEP not in contract.attributes
+    if takes_nothing and undo.idempotency is Idempotency.NATURAL:
+        return  # a rollback runs this undo without knowing the call's outcome
     if contract.call.idempotency is Idempotency.NEITHER:
         problem = "takes no idempotency key and has no probe: a call with an unknown outcome needs an operator"
         to_resend = f', {_KEY}, or `idempotency="natural"` if a repeat is harmless'

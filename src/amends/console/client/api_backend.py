@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import cached_property
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -56,6 +56,7 @@ from amends.console.views.read_model import DeadLetterRow, IncidentFilter, Workf
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
 from amends.schemas.facts import Fact
+from amends.schemas.rules.amounts import money_attributes
 
 T = TypeVar("T")
 Answer = TypeVar("Answer", bound=Reply[Any] | Page[Any])
@@ -202,7 +203,7 @@ class ApiBackend(Backend):
     def find_incidents(self, wanted: IncidentFilter, limit: int | None) -> Listing[Incident]:
         query = asdict(wanted) | {"needs_attention": wanted.needs_attention or None}  # older consoles reject the name
         found = self._list(IncidentRow, "/incidents", limit, **query, full=True)
-        return Listing([row.incident for row in found.rows], found.total)
+        return Listing([_with_total(row) for row in found.rows], found.total)
 
     def dead_letter_lanes(self, *, configured_too: bool = False) -> list[str]:
         return [row.lane for row in self._one(list[LaneRow], "/lanes")]
@@ -241,3 +242,11 @@ class ApiBackend(Backend):
 
     def close(self) -> None:
         """Do nothing: each request has its own connection."""
+
+
+def _with_total(row: IncidentRow) -> Incident:
+    """Return an incident. That of a tool or lane gets the total that waits for it, which only a console knows."""
+    incident = row.incident
+    if incident.workflow_id or len(row.amounts) != 1:
+        return incident
+    return replace(incident, attributes={**incident.attributes, **money_attributes(row.amounts[0])})

@@ -13,7 +13,7 @@ from amends.console.views.run_detail import StepValues, Value, WaitingStep, find
 from amends.kafka.errors import AccessRefused
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.schemas.commands import Incident, IncidentState
-from amends.schemas.facts import StepEvent
+from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.rules.incident_decisions import DECISIONS
 from amends.schemas.text import format_count
 
@@ -29,6 +29,7 @@ class RecordedCall:
     undo_arguments: Value | None
     external_ids: dict[str, str]
     error: str = ""  # of its last attempt that had one
+    probe_error: str = ""  # "" unless its last probe failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +67,11 @@ def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
     values = StepValues()
     step = history.step(step_id)
     for entry in history.entries:
-        if isinstance(entry.fact, StepEvent) and entry.fact.step_id == step_id:
+        if isinstance(entry.fact, (StepEvent, Resolution)) and entry.fact.step_id == step_id:
             values.add(entry.fact, entry.appended_at_ms)
     undo_arguments = None if step is None else shorten_value(undo_arguments_for(step))
     error = next(reversed(values.errors.values()), "")
-    return RecordedCall(values.arguments, values.result, undo_arguments, values.resources, error)
+    return RecordedCall(values.arguments, values.result, undo_arguments, values.resources, error, values.probe_error)
 
 
 def show_call(call: RecordedCall, ledger_command: str) -> None:
@@ -86,6 +87,7 @@ def show_call(call: RecordedCall, ledger_command: str) -> None:
             ("arguments", text(call.arguments) or "not in the ledger"),
             ("result", text(call.result)),
             ("last error", " ".join(call.error.split())),
+            ("probe's last error", " ".join(call.probe_error.split())),
             ("external ids", ", ".join(f"{name}={value}" for name, value in call.external_ids.items())),
             ("undo arguments", text(call.undo_arguments)),
         ]

@@ -15,7 +15,6 @@ from amends.schemas.facts import UndoEvent, UndoStatus
 
 _RECOMMENDED = {
     "undo_failed": Action.RETRY,
-    "breaker_open": Action.RETRY,
     "unreadable_command": Action.REDRIVE,
     "changed_since": Action.ACCEPT_LOSS,
     "arguments_missing": Action.EDIT_ARGS,

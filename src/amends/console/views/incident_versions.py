@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from amends.schemas.commands import Incident, IncidentState
+from amends.schemas.rules.amounts import AMOUNT, CURRENCY
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, BREAKER_WAITING, SHARED_KINDS
 from amends.schemas.rules.retention import FOLDED_TO_HEADER
 from amends.schemas.text import escape_line
@@ -61,11 +62,9 @@ def combine_partition_records(records: Iterable[Incident]) -> Incident:
     summary = current.summary
     if current.kind == BREAKER_OPEN:
         summary = f"undos of {escape_line(current.tool_name)} keep failing: at least {waiting} waiting"
-    return replace(
-        current,
-        summary=summary,
-        attributes={**current.attributes, BREAKER_WAITING: str(total)},
-    )
+    # A record's amount is only its partition's share. Their sum would lack the partitions that have not reported.
+    attributes = {name: value for name, value in current.attributes.items() if name not in (AMOUNT, CURRENCY)}
+    return replace(current, summary=summary, attributes={**attributes, BREAKER_WAITING: str(total)})
 
 
 def _waiting(record: Incident) -> int | None:

@@ -19,6 +19,7 @@ from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import fate, find_awaited_step, find_sent_key
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
+from amends.schemas.rules.late_requests import AFTER_UNDO
 
 VALUE_BYTES_MAX = 4_000
 ATTEMPTS_MAX = 50
@@ -86,6 +87,7 @@ class StepDetail:
     number: int = 0  # its position in the workflow, from 1
     later_update: str = ""  # a warning that its undo may have taken back another writer's value, or a kept one
     recount: str = ""  # its undo's report that another writer had written a row with a counter
+    probe_error: str = ""  # "" unless its last probe failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,7 @@ class StepValues:
     resources: dict[str, str] = field(default_factory=dict)
     tables: tuple[RowCounts, ...] = ()
     errors: dict[str, str] = field(default_factory=dict)  # by call attempt
+    probe_error: str = ""
     undo_attempts: dict[tuple[int, int], AttemptDetail] = field(default_factory=dict)
 
     def add(self, event: Fact, at_ms: int) -> None:
@@ -120,6 +123,8 @@ class StepValues:
                 self.errors[event.attempt] = _error_text(event.error)
         elif isinstance(event, UndoEvent):
             self._add_undo_event(event, at_ms)
+        elif isinstance(event, Resolution) and event.probe_number is not None and AFTER_UNDO not in event.attributes:
+            self.probe_error = _error_text(event.error)
 
     def _add_undo_event(self, event: UndoEvent, at_ms: int) -> None:
         key = event.generation, event.attempt
@@ -191,13 +196,14 @@ def describe_step(
         residue=truncate_text(find_residue(step, contract)),
         next_retry_at_ms=find_next_retry_ms(step),
         window_closes_at_ms=None if is_closed else closes_at_ms(step, contract),
-        waits_for=describe_step_wait(workflow, step, obstacles),
+        waits_for=describe_step_wait(workflow, step, obstacles, values.probe_error),
         child_workflow_id="" if step.child is None else step.child.workflow_id,
         origin=step.origin.value,
         later_update=find_undo_warnings(step)[0],
         recount=find_undo_warnings(step)[1],
         tables=values.tables,
         number=step.number + 1,
+        probe_error=values.probe_error,
         waits_behind="" if later is None else later.step_id,
     )
 

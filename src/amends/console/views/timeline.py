@@ -6,7 +6,7 @@ read a few events earlier or later than the status record.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -14,6 +14,7 @@ from amends.console.views.decision_outcomes import IGNORED, UNCONFIRMED
 from amends.console.views.event_text import describe_ledger_event
 from amends.console.views.read_model import CLOSED_PHASES
 from amends.console.views.replay import replay_entries
+from amends.console.views.run_detail import StepValues
 from amends.console.views.steps import LedgerEntry, StepRow, build_step_rows
 from amends.console.views.times import format_timestamp
 from amends.console.views.waits import Obstacles, describe_step_wait, describe_workflow_wait, find_obstacles
@@ -26,6 +27,7 @@ from amends.schemas.facts import (
     PAUSED_UNTIL,
     UNKNOWN_OFFSET,
     Fact,
+    Resolution,
     StepEvent,
     StepStatus,
     WorkflowEvent,
@@ -103,7 +105,7 @@ def build_workflow_report(
     begin = status.workflow_offset if status is not None and status.workflow_offset >= 0 else _newest_start(entries)
     mine = [item for item in entries if _belongs(item, begin)]
     run = replay_entries(workflow_id, begin, entries, status)
-    effective = (item for item in mine if run.outcomes.get(item.offset) not in (IGNORED, UNCONFIRMED))
+    effective = [item for item in mine if run.outcomes.get(item.offset) not in (IGNORED, UNCONFIRMED)]
     warnings = {} if run.workflow is None else find_warnings(run.workflow)
     steps = build_step_rows(effective, run.workflow, needs_check=warnings)
     checks = [f"Check {s.tool} ({s.step_id[:8]}). {warnings[s.step_id]}." for s in steps if s.step_id in warnings]
@@ -125,7 +127,7 @@ def build_workflow_report(
         moments,
         tuple(steps),
         tuple(_open(run.workflow, steps, to_decide)),
-        (*_to_do(status, to_decide), *_waits(status, run.workflow, to_decide, obstacles), *checks),
+        (*_to_do(status, to_decide), *_waits(status, run.workflow, effective, to_decide, obstacles), *checks),
         len(mine) - len(shown),
         _parent(mine),
         _children(mine),
@@ -250,7 +252,11 @@ def _pause(status: WorkflowEcho) -> list[str]:
 
 
 def _waits(
-    status: WorkflowEcho | None, workflow: Workflow | None, to_decide: Sequence[Incident], obstacles: Obstacles
+    status: WorkflowEcho | None,
+    workflow: Workflow | None,
+    entries: Sequence[LedgerEntry],
+    to_decide: Sequence[Incident],
+    obstacles: Obstacles,
 ) -> list[str]:
     """Describe what the workflow waits for, apart from an operator's decision on its own incidents."""
     if status is None or status.phase in CLOSED_PHASES:
@@ -258,9 +264,13 @@ def _waits(
     if workflow is None:
         return [*_pause(status), "its events cannot be replayed, so its open steps and what they wait for are unknown"]
     asked = {incident.step_id for incident in to_decide}
+    values: defaultdict[str | None, StepValues] = defaultdict(StepValues)
+    for item in entries:
+        if isinstance(item.fact, Resolution):
+            values[item.fact.step_id].add(item.fact, item.appended_at_ms)
     lines = []
     for step in workflow.steps:
-        wait = describe_step_wait(workflow, step, obstacles)
+        wait = describe_step_wait(workflow, step, obstacles, values[step.step_id].probe_error)
         if wait and step.child is not None:
             lines.append(f"waiting for {wait}. See: {shell_command('amends workflows show', step.child.workflow_id)}")
         elif wait and step.step_id not in asked and find_awaited_step(workflow, step) is None:

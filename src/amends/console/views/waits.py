@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from amends.console.views.causes import simplify_error
 from amends.console.views.times import format_timestamp
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, OPEN, UNDO_DUE, UNKNOWN, Step
+from amends.processors.model.state import CLOSED_PHASES, OPEN, UNDO_DUE, UNKNOWN, Step, truncate_text
 from amends.processors.model.step_queries import call_status, lease_ends_ms, settles_at_ms
 from amends.processors.output.summaries import find_awaited_step
 from amends.schemas.commands import Phase
@@ -21,7 +22,7 @@ Obstacles = Mapping[tuple[str, str], str]
 """What the undos of a ("tool", name) or a ("lane", name) wait for."""
 
 OBSTACLES = {
-    BREAKER_OPEN: "a trial undo to succeed and close the circuit breaker of {}",
+    BREAKER_OPEN: "the service of {} to work again, while amends keeps trying",
     LANE_UNSERVED: "a compensator of lane {}, where no command is being picked up",
     PAUSED_KIND: "an operator to resume {}, which is paused",
 }
@@ -65,7 +66,7 @@ def describe_workflow_wait(workflow: Workflow) -> str:
     return f"{wait}; the workflow's deadline is {_utc(header.started_at_ms + header.deadline_ms)}"
 
 
-def describe_step_wait(workflow: Workflow, step: Step, obstacles: Obstacles) -> str:
+def describe_step_wait(workflow: Workflow, step: Step, obstacles: Obstacles, probe_error: str) -> str:
     """Return what a step waits for, or "" if it is not open."""
     open_kinds = {each.kind for each in step.incidents if each.closed_at_ms is None} - {"window_closing"}
     if open_kinds:
@@ -77,25 +78,47 @@ def describe_step_wait(workflow: Workflow, step: Step, obstacles: Obstacles) -> 
     if step.child is not None:
         return f"the child workflow {step.child.workflow_id} to be undone" if is_outstanding else ""
     if call_status(step) is UNKNOWN and step.undo is None and (is_outstanding or workflow.needs_outcome(step)):
-        settled = _utc(settles_at_ms(step, workflow.contract_of(step)))
-        if any(attempt.accepted and not attempt.absent for attempt in step.attempts):
-            return f"the service to complete the call that it accepted, until {settled}"
-        return f"evidence of whether the call took effect, which it may do until {settled}"
+        wait = _describe_outcome_wait(workflow, step, obstacles)
+        error = truncate_text(" ".join(simplify_error(probe_error).split()))
+        return f"{wait}; its last probe failed: {error}" if error else wait
     return _describe_undo_wait(workflow, step, obstacles) if is_outstanding else ""
 
 
+def _describe_outcome_wait(workflow: Workflow, step: Step, obstacles: Obstacles) -> str:
+    settled_ms = settles_at_ms(step, workflow.contract_of(step))
+    evidence = "evidence of whether the call took effect"
+    if obstacle := _find_obstacle(workflow, step, obstacles):
+        return f"{evidence}, and for {obstacle}"
+    if step.probed_at_ms >= settled_ms:
+        return evidence
+    if any(attempt.accepted and not attempt.absent for attempt in step.attempts):
+        return f"the service to complete the call that it accepted, until {_utc(settled_ms)}"
+    return f"{evidence}, which it may do until {_utc(settled_ms)}"
+
+
 def _describe_undo_wait(workflow: Workflow, step: Step, obstacles: Obstacles) -> str:
-    contract = workflow.contract_of(step)
-    lane = "" if contract is None else lane_of(contract)
+    lane = _find_lane(workflow, step)
     if (later := find_awaited_step(workflow, step)) is not None:
         return f"an operator to decide on {later.tool_name}, a later write to the same record"
-    if obstacle := obstacles.get(("tool", step.tool_name)) or obstacles.get(("lane", lane)):
+    if obstacle := _find_obstacle(workflow, step, obstacles):
         return obstacle
     if step.undo is not None and step.undo.accepted_until_ms > step.undo.opened_at_ms:
         return f"the service to complete the undo that it was sent, until {_utc(step.undo.accepted_until_ms)}"
     if (retry_ms := find_next_retry_ms(step)) is not None:
         return f"a compensator of lane {lane} to try its undo again, not before {_utc(retry_ms)}"
-    return f"a compensator of lane {lane} to start its undo, after the undos of the steps that depend on it"
+    number = step.number
+    if workflow.undo_order().held_by(number) or number in workflow.kept_back() or number in workflow.postponed():
+        return "the undo of a later call to finish first"
+    return f"a compensator of lane {lane} to start its undo"
+
+
+def _find_obstacle(workflow: Workflow, step: Step, obstacles: Obstacles) -> str | None:
+    return obstacles.get(("tool", step.tool_name)) or obstacles.get(("lane", _find_lane(workflow, step)))
+
+
+def _find_lane(workflow: Workflow, step: Step) -> str:
+    contract = workflow.contract_of(step)
+    return "" if contract is None else lane_of(contract)
 
 
 def _utc(at_ms: int) -> str:

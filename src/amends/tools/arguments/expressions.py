@@ -32,7 +32,7 @@ from jmespath.exceptions import JMESPathError
 from jmespath.parser import ParsedResult
 
 from amends.schemas._record import Record
-from amends.schemas.contract import COMPARE, READS, Contract, Reads, guess_reads
+from amends.schemas.contract import COMPARE, READS, WHOLE_STEP, Contract, Reads, guess_reads
 from amends.schemas.payload.codec import (
     Cut,
     Opaque,
@@ -52,8 +52,6 @@ from amends.tools.arguments.live_objects import LiveObject, id_class_in, leaves,
 ROOTS = ("input", "output", "captured", "external_resource_ids")
 OUTCOME_ROOTS = frozenset({"output", "external_resource_ids"})
 ARGUMENTS_BYTES_MAX = 4_096
-WHOLE_STEP = "whole_step"
-"""Contract attribute: the undo takes the whole `Step`. Without declared arguments, it then needs the outcome."""
 SEARCH_ERRORS = (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError)
 """The exceptions that an expression can raise on unexpected data."""
 # A name has at most one short number, at the end of a word: "s3_key", but not "sk_4eC39H".

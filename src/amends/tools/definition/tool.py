@@ -20,6 +20,7 @@ from amends.schemas.contract import (
     NO_BEFORE_IMAGE,
     NO_RESEND,
     PLAIN,
+    WHOLE_STEP,
     Contract,
     Effect,
     Idempotency,
@@ -41,7 +42,6 @@ from amends.schemas.payload.values import is_plain
 from amends.schemas.serialization.codec import encode
 from amends.tools.arguments.expressions import (
     MISSING,
-    WHOLE_STEP,
     Missing,
     Resolved,
     Unresolved,

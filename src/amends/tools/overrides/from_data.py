@@ -34,6 +34,7 @@ from amends.schemas.contract import (
     REQUESTS,
     RESULT,
     STRICT,
+    WHOLE_STEP,
     CallTerms,
     Contract,
     Effect,
@@ -46,7 +47,7 @@ from amends.schemas.contract import (
 from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.rules.retries import with_fixed_attempts
 from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
-from amends.tools.arguments.expressions import WHOLE_STEP, paths_read, with_parsed_reads
+from amends.tools.arguments.expressions import paths_read, with_parsed_reads
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo, with_landing_time
 from amends.tools.definition.expression_checks import find_resource_error
 from amends.tools.definition.handlers import Role

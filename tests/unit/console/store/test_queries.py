@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 from tests.support.console_pages import read_page
 from tests.support.partition_ledger import contract_of
 
+from amends.console.client.api_backend import ApiBackend
+from amends.console.decisions.model import Action
+from amends.console.decisions.recommendation import choose_leading
 from amends.console.store import (
     AuditQuery,
     DeadLetterQuery,
@@ -15,9 +21,12 @@ from amends.console.store import (
     workflow_queries,
 )
 from amends.console.views.causes import Cause
+from amends.console.views.read_model import IncidentFilter
 from amends.kafka.records import Record
+from amends.processors.throttling.circuit_breaker import Breaker, build_breaker_incident
 from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.facts import ApprovalTerms, Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowStatus
+from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.operator_actions import Target, build_pause, build_resume, destinations
 from amends.schemas.serialization.codec import encode
 
@@ -63,6 +72,22 @@ def test_a_step_counts_once_however_many_incidents_concern_it(ledger, read):
     overview = store.overview(ledger.now_ms)
     assert texts(overview.at_risk) == ["25.00 EUR"]
     assert [each.window_closes_at_ms for each in overview.closing_windows] == [1_004_001]
+
+
+def test_an_outage_shows_the_total_of_its_undos_and_asks_for_no_decision(ledger, read):
+    ledger.order("a", "25", end="FAILED")
+    ledger.order("b", "10", end="FAILED")
+    store = read()
+    outage = build_breaker_incident("pay", "default", Breaker(opened_at_ms=1), 1, 0, 1)
+    share = replace(outage, attributes={**outage.attributes, "amount": "10", "currency": "EUR"})
+    store.ingest([Record("amends.incidents", 1, 0, 0, outage.incident_id.encode(), encode(share))])
+    backend = SimpleNamespace(_list=lambda *_, **__: store.incidents())
+    (listed,) = ApiBackend.find_incidents(backend, IncidentFilter(), None).rows
+    assert str(money_of(listed.attributes)) == "35.00 EUR"
+    page = read_page(store, f"/incidents/{outage.incident_id}")
+    assert ("Up to a day" in page, "until it is resolved" in page, "EUR) now" in page) == (True, False, False)
+    retry = SimpleNamespace(action=Action.RETRY, risk="", unavailable="")
+    assert choose_leading(outage, [retry], is_supported=True) == ([retry], False)
 
 
 def test_a_call_that_waits_for_approval_puts_nothing_at_risk(ledger, read):

@@ -1,5 +1,7 @@
 """The CLI's report takes its open items and waits from the same replay as the pages."""
 
+from contextlib import suppress
+
 import pytest
 from tests.support.action_bench import ActionBench
 
@@ -14,7 +16,7 @@ from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.snapshots import build_snapshot_events
 from amends.processors.transitions import reducer
 from amends.schemas.facts import StepEvent, UndoEvent, UndoStatus
-from amends.tools import NotUndone
+from amends.tools import NotUndone, compensable
 
 
 @pytest.fixture
@@ -72,3 +74,31 @@ def test_an_error_in_the_replay_is_logged_without_its_message_and_leaves_no_stat
     assert replay_run("a", entries[0].offset, entries).workflow is None
     assert f"offset {entries[0].offset} of workflow 'a': the processor raised KeyError" in caplog.text
     assert "4242" not in caplog.text
+
+
+def test_a_refund_waits_for_the_undo_of_a_later_call_and_not_for_its_compensator(bench):
+    charge, label = bench.bank.tool("shop.charge"), bench.bank.tool("ship.label", attempts=3)
+    with bench.pipeline.failing(charge, label, id="a"):
+        charge("a")
+        label("a")
+    bench.pipeline.work(1)
+    refund, void = report(bench).to_do
+    assert refund.endswith("waiting for the undo of a later call to finish first")
+    assert "to try its undo again" in void
+
+
+def test_a_failing_probe_is_named_with_its_error_and_without_a_past_time(bench):
+    charge = compensable("shop.charge")(lambda: 1 / 0)
+    charge.undo(arguments={"id": "output.id"})(lambda id: None)
+
+    @charge.probe
+    def was_charged():
+        raise ConnectionRefusedError("refused\nby the bank")
+
+    with bench.pipeline.failing(charge, id="a"), suppress(ZeroDivisionError):
+        charge()
+    bench.pipeline.work(10)
+    error = "its last probe failed: ConnectionRefusedError: refused by the bank"
+    assert report(bench).to_do[0].endswith(f"waiting for evidence of whether the call took effect; {error}")
+    bench.pipeline.work(60)
+    assert report(bench).to_do[0].endswith(f"shop.charge to work again, while amends keeps trying; {error}")

@@ -16,7 +16,7 @@ from amends.kafka.records import Record
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
 from amends.testing import Sandbox
-from amends.tools import HttpRefusal, NotUndone, Secret, compensable, irreversible
+from amends.tools import HttpRefusal, NotUndone, Secret, Step, compensable, irreversible
 
 pytestmark = pytest.mark.usefixtures("no_public_certificates")
 
@@ -104,7 +104,7 @@ def test_an_undo_that_follows_the_advice_needs_no_operator():
         if failures:
             raise failures.pop()
 
-    assert (roll_back(charge), failures, charge.tool.problems()[1:]) == ({}, [], [])
+    assert (roll_back(charge), failures, charge.tool.problems()) == ({}, [], [])
 
 
 def test_the_error_has_no_secret():
@@ -116,3 +116,30 @@ def test_the_error_has_no_secret():
     page, values = roll_back(lambda: add_user("hunter2-hunter2"))["unknown"]
     assert "cannot set" in page
     assert "hunter2" not in page + values.call.error
+
+
+def test_an_email_that_follows_the_advice_gets_no_more_of_it():
+    page, _ = roll_back(irreversible("mail.send")(lambda: None))["irreversible"]
+    assert 'idempotency="natural", commutes=True and a lane' in find_advice(page)
+    send = compensable("mail.send")(lambda: 1 / 0)
+    send.undo(lane="hotel", idempotency="natural", commutes=True)(lambda: None)
+    assert (roll_back(send), send.tool.problems()) == ({}, [])
+
+
+def cancel_step(step: Step) -> None: ...
+
+
+@pytest.mark.parametrize(("arguments", "undo"), [({"id": "output.id"}, lambda id: None), ({}, cancel_step)])
+def test_a_natural_undo_that_needs_the_lost_output_still_gets_advice(arguments, undo):
+    book = compensable("hotel.book")(lambda: 1 / 0)
+    book.undo(arguments=arguments, idempotency="natural", commutes=True)(undo)
+    assert "Give it a probe" in find_advice(roll_back(book)["unknown"][0])
+
+
+def test_an_unknown_outcome_shows_the_last_error_of_its_probe():
+    book = compensable("hotel.book")(lambda: 1 / 0)
+    book.undo(arguments={"id": "output.id"})(lambda id: None)
+    book.probe(attempts=1)(lambda: {}["bookings"])
+    page, values = roll_back(book)["unknown"]
+    assert "bookings" in re.search(r'id="probe-error".*?</dd>', page, re.DOTALL)[0]
+    assert ("ZeroDivisionError" in values.call.error, "KeyError" in values.call.probe_error) == (True, True)
