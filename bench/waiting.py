@@ -10,6 +10,7 @@ import argparse
 import logging
 from collections import Counter
 from contextlib import suppress
+from unittest.mock import patch
 
 from amends.producers import workflow
 from amends.testing import Sandbox
@@ -56,7 +57,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--workflows", type=int, default=10_000)
     count = parser.parse_args(arguments).workflows
     logging.getLogger("amends").setLevel(logging.ERROR)
-    with Sandbox() as sandbox:
+    # Real time stands still, so that the counts do not depend on the machine's speed.
+    with patch("amends.producers.execution.clock.elapsed_ms", lambda: 0), Sandbox() as sandbox:
         for number in range(count):
             with suppress(TimeoutError), workflow(f"order-{number}", confirm_within="1ms"):
                 charge(loses_answer=number % 2 == 1)
