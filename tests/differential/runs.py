@@ -225,7 +225,7 @@ class Run:
 @contextlib.contextmanager
 def _holding_commands(sandbox):
     """Keep commands from the compensator, so that the second actor can act at known points of a rollback."""
-    processor, compensator, held = sandbox._parts.processor, sandbox.runtime._compensator, []
+    processor, compensator, held = sandbox._parts.processor, sandbox._parts.scheduler._compensator, []
     submit, processor.on_command = processor.on_command, lambda *command: held.append(command)
 
     def run_round():
