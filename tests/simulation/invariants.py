@@ -422,6 +422,8 @@ def _check_undo_order(case: Case, world: World, effect: AppliedEffect) -> list[V
         is_apart = policy.parallel_undos or bool(covering)  # covered steps leave the sequential order
         if is_apart and not (_depends_on(other, effect) or step_id in case.declared[later]):
             continue
+        if _may_overtake(case, workflow, effect, other):
+            continue
         if covering & given_up:
             continue  # it waits for an operator with its covering step, and blocks no more than that step
         if _waits_for_later_write(case, world, workflow, other, since):
@@ -435,6 +437,21 @@ def _check_undo_order(case: Case, world: World, effect: AppliedEffect) -> list[V
             message = f"effect {effect.number} ({effect.tool}) was undone before effect {other.number} ({other.tool})"
             violations.append(Violation(3, message))
     return violations
+
+
+def _may_overtake(case: Case, workflow: Workflow, effect: AppliedEffect, other: AppliedEffect) -> bool:
+    """Whether the undo of `other` waited for a reported outage, and no declaration ties it to that of `effect`."""
+    earlier, later = (workflow.find(case.steps[each.reference]) for each in (effect, other))
+    assert earlier is not None
+    assert later is not None
+    is_declared = all("input.account" in workflow.contract_of(step).resources for step in (earlier, later))
+    if earlier.step_id in case.declared[later.step_id] or (is_declared and effect.account == other.account):
+        return False
+    return any(
+        case.outages_ms[step.tool_name] <= effect.undone[0].at_ms
+        for step in workflow.steps
+        if step.tool_name in case.outages_ms and case.position_of(step.step_id) >= case.position_of(later.step_id)
+    )
 
 
 def _was_set_again(case: Case, effect: AppliedEffect, step_id: str, owner: str) -> bool:

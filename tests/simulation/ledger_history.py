@@ -105,6 +105,7 @@ class Case:
         self.undo_started: dict[str, list[tuple[int, str, int]]] = defaultdict(list)
         self.dead: dict[int, list[tuple[int, list[str]]]] = defaultdict(list)  # run -> (offset, dead steps)
         self._lost: dict[str, int] = {}  # step -> offset at which its loss was first accepted
+        self.outages_ms: dict[str, int] = {}  # tool -> when its outage was first reported
         self.declared: dict[str, frozenset[str]] = {}  # step -> its declared dependencies
         self.absent: dict[str, int] = {}  # attempt -> when it was proven absent
         self.operator_rollbacks: list[tuple[str, int]] = []  # runs that an operator asked to roll back

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from tests.simulation.decoding import decoded
 from tests.simulation.invariants import NO_PROGRESS, Violation
 from tests.simulation.ledger_history import Case
 from tests.simulation.pipeline import Pipeline
 
 from amends.console.views.read_model import LatestByKey
 from amends.schemas.commands import Incident, IncidentState, Phase
+from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 
 
 def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str]) -> list[Violation]:
@@ -35,6 +37,16 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
         if phases.count(Phase.SUCCEEDED) != 1:
             violations.append(Violation(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}"))
     return violations
+
+
+def find_reported_outages(pipeline: Pipeline) -> dict[str, int]:
+    """Return when operators were first told of each tool's outage."""
+    found: dict[str, int] = {}
+    for partition in range(pipeline.mix.partitions):
+        for record in pipeline.broker.whole(pipeline.topics.incidents, partition):
+            if record.value and (incident := decoded(record.value)).kind == BREAKER_OPEN:
+                found.setdefault(incident.tool_name, incident.opened_at_ms)
+    return found
 
 
 def _list_open_incidents(pipeline: Pipeline) -> list[Incident]:

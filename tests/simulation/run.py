@@ -34,7 +34,7 @@ from tests.simulation.pauses import PausingOperator, check_pauses
 from tests.simulation.pipeline import GROUP, LAG_MAX_MS, LANDS_MAX_MS, Pipeline
 from tests.simulation.policies import check_policies
 from tests.simulation.processors import SESSION_MS, ProcessorProcess
-from tests.simulation.progress import check_progress
+from tests.simulation.progress import check_progress, find_reported_outages
 from tests.simulation.random_faults import FastRandom, FaultMix, FaultsAt, RandomFaults
 from tests.simulation.schedule import Process, Schedule
 from tests.simulation.scripts import (
@@ -619,8 +619,10 @@ class Run:
             )
             for group in self.groups
         ]
+        outages_ms = find_reported_outages(pipeline)
         for case in cases:
             case.has_late_requests = mix.lands_late > 0
+            case.outages_ms = outages_ms
         knowledge_by_id: list[dict[str, AgentKnowledge]] = [{} for _ in self.groups]
         for workflow_id, knowledge in self.knowledge_by_id.items():
             knowledge_by_id[pipeline.partition_of(workflow_id)][workflow_id] = knowledge

@@ -11,6 +11,7 @@ import traceback
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from importlib.util import find_spec
 
 import pytest
@@ -29,6 +30,7 @@ else:
     from tests.support.partition_ledger import Entry
     from tests.support.pipeline import memory_pipeline
 
+    from amends.compensators.core.execute_command import decide
     from amends.schemas.serialization.codec import decode, encode
     from amends.schemas.serialization.downgrade import downgrader
 
@@ -174,6 +176,7 @@ def take_turn(world, steps, records_of=None):
             default_runtime().beside_older_agents = records_of == "0.2.0"
             default_runtime().is_beside_0_5 = kafka.is_beside_0_5
             default_runtime().is_beside_0_6 = kafka.is_beside_0_6
+            patch.setattr("amends.testing._executor.decide", partial(decide, is_beside_0_6=kafka.is_beside_0_6))
             add, downgrade = pipeline.add, downgrader(records_of)
             pipeline.add = lambda fact: add(decode(downgrade(encode(fact))))
         turn = Turn(pipeline, deepcopy(world), patch)

@@ -5,6 +5,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from tests.unit.console.actions.lost_payments import Shop, on_incident
 
 from amends.common.errors import SettingsWrong
 from amends.console.actions.kafka_ledger import KafkaLedger
@@ -15,42 +16,9 @@ from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Me
 from amends.kafka.settings import KafkaSettings
 from amends.producers import Unconfirmed, workflow
 from amends.testing import Sandbox
-from amends.tools import Absent, Present, Step, compensable, irreversible
+from amends.tools import compensable, irreversible
 
 MAY_BE_UNDONE = "An attempt may already have undone the call. Check the service"
-
-
-class Shop:
-    """Takes payments whose answers are lost. Its probe fails until `is_up` is set."""
-
-    def __init__(self, bench, **options):
-        self.bench, self.paid, self.is_up = bench, set(), False
-
-        @compensable("shop.pay", settles_in="1s", **options)
-        def pay(order: str) -> None:
-            self.paid.add(order)
-            raise TimeoutError("no answer")
-
-        @pay.undo(arguments={"order": "input.order"}, lane="shop")
-        def refund(order: str) -> None:
-            self.paid.remove(order)
-
-        @pay.probe(attempts=3)
-        def find(step: Step):
-            if not self.is_up:
-                raise ValueError("cannot tell")
-            return Present(evidence=step.key) if step.input["order"] in self.paid else Absent()
-
-        self.pay = pay
-
-    def fail(self, order, seconds=300):
-        with self.bench.pipeline.failing(self.pay, id=order), pytest.raises(TimeoutError):
-            self.pay(order)
-        self.bench.pipeline.work(seconds)
-
-
-def on_incident(action, incident):
-    return ActionRequest(action, Target.INCIDENT, incident.incident_id, "why", incident.version)
 
 
 def on_step(action, order="a"):

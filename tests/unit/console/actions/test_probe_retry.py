@@ -4,7 +4,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 import pytest
-from tests.unit.console.actions.test_fewer_decisions import Shop, on_incident
+from tests.unit.console.actions.lost_payments import Shop, on_incident
 
 from amends.console.decisions.model import Action, BulkFilter, MemberState
 from amends.console.notifier.incidents import shows_operator

@@ -1,6 +1,5 @@
 """An operator who presses whatever the incident's page recommends ends with the right records."""
 
-import html
 import random
 import re
 from contextlib import suppress
@@ -11,6 +10,7 @@ import pytest
 from tests.support.console_pages import read_page
 from tests.support.empty_stores import DATABASES
 from tests.support.rewind_bench import UNDO
+from tests.unit.console.rewind.operator_steps import list_lost, page_of, text_of, undo
 from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm, habit  # noqa: F401 - fixtures
 
 from amends.compensators.declarative.connections import Connection
@@ -43,15 +43,6 @@ def bench(bench):
     bench.set = put
     bench.pipeline.tools.add(put)
     return bench
-
-
-def page_of(bench, incident):
-    bench.sync()
-    return read_page(bench.store, f"/incidents/{incident.incident_id}")
-
-
-def text_of(bench, incident):
-    return " ".join(html.unescape(re.sub(r"<[^>]*>", "", page_of(bench, incident))).split())
 
 
 def recommended(bench, incident):
@@ -185,19 +176,6 @@ def test_a_single_rollback_warns_only_if_it_brings_back_a_failed_value(bench, se
         assert ("the failed workflow a." in result.warning) == is_kept
     assert is_page_warning(bench) == is_kept
     assert bench.records == {"ada": 1}
-
-
-def list_lost(bench):
-    bench.pipeline.work(1)
-    bench.sync()
-    return [(each.workflow_id, each.undone_by) for each in bench.store.lost_effects(bench.pipeline.now_ms)]
-
-
-def undo(bench, name):
-    bench.pipeline.pass_by(10)
-    assert bench.service().perform(ActionRequest(Action.UNDO, Target.WORKFLOW, name, "wrong"), "ann").ok
-    bench.pipeline.work(1)
-    bench.pipeline.pass_by(10)
 
 
 @pytest.mark.parametrize("database", DATABASES)

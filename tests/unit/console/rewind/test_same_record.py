@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 from tests.support.rewind_bench import UNDO
-from tests.unit.console.rewind.test_advice import list_lost, text_of, undo
+from tests.unit.console.rewind.operator_steps import list_lost, text_of, undo
 from tests.unit.integrations.catalog.declared_crm import TOKEN, client, crm  # noqa: F401 - fixtures
 
 from amends.compensators.declarative.connections import Connection

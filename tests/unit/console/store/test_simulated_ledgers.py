@@ -13,9 +13,10 @@ from amends.kafka.records import Record
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("database", "first"), [("postgres", ALL_LAYERS_FROM + 30), *(("sqlite", ALL_LAYERS_FROM + n) for n in (0, 10, 20))]
+    ("database", "first"), [("postgres", ALL_LAYERS_FROM + 33), *(("sqlite", ALL_LAYERS_FROM + n) for n in (0, 10, 20))]
 )
 def test_every_run_has_the_processors_phase_and_steps(database, first, open_store, monkeypatch):
+    """A replay of one run cannot see the partition's idle gaps, so no seed here has a timeout that a gap excuses."""
     compared = 0
     for seed in range(first, first + (10 if database == "sqlite" else 3)):
         monkeypatch.setattr(ledger_writer, "CACHED_MAX", 1_000 if seed % 3 else 1)
