@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import threading
 import uuid
+from functools import partialmethod
 
 import pytest
 from tests.contract.schema_registry_server import FakeSchemaRegistry
@@ -25,6 +26,7 @@ from amends.kafka.admin.topics import create_topics
 from amends.kafka.consume import base
 from amends.kafka.ledger_cache import workflow_reader
 from amends.kafka.ledger_cache.workflow_reader import SCAN_MAX
+from amends.kafka.schema_registry.cache import SchemaRegistry
 from amends.kafka.schema_registry.lifecycle import close_schema_registry, open_schema_registry
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.model.config import PartitionConfig
@@ -143,6 +145,7 @@ def test_with_a_schema_registry_the_cli_writes_a_lookup_in_its_format_or_scans(s
         if fault is None:  # on a busy machine, the default timeouts would make the registry count as unreachable
             monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__REQUEST_MS", "60s")
             monkeypatch.setenv("AMENDS_SCHEMA_REGISTRY__START_WITHIN_MS", "60s")
+            monkeypatch.setattr(SchemaRegistry, "try_learn", partialmethod(SchemaRegistry.try_learn, within_ms=60_000))
         stack.callback(close_schema_registry)
         open_schema_registry(learns=False)  # as the CLI does
         backend = stack.enter_context(contextlib.closing(KafkaBackend(settings)))
