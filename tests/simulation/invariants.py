@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, fields, replace
 
@@ -447,10 +448,12 @@ def _may_overtake(case: Case, workflow: Workflow, effect: AppliedEffect, other: 
     is_declared = all("input.account" in workflow.contract_of(step).resources for step in (earlier, later))
     if earlier.step_id in case.declared[later.step_id] or (is_declared and effect.account == other.account):
         return False
+    stalled = (
+        step for step in workflow.steps if case.outages_ms.get(step.tool_name, math.inf) <= effect.undone[0].at_ms
+    )
     return any(
-        case.outages_ms[step.tool_name] <= effect.undone[0].at_ms
-        for step in workflow.steps
-        if step.tool_name in case.outages_ms and case.position_of(step.step_id) >= case.position_of(later.step_id)
+        step.step_id in case.started and case.position_of(step.step_id) >= case.position_of(later.step_id)
+        for step in stalled
     )
 
 
