@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import urllib.error
 import urllib.request
 
 import aiohttp
@@ -64,6 +65,9 @@ CLIENTS = {
 def error_of(send, url):
     try:
         send(url)
+    except urllib.error.HTTPError as error:
+        error.close()  # it is also the open response
+        return error
     except Exception as error:
         return error
     raise AssertionError("the request has succeeded")
