@@ -107,7 +107,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
 
     Raises:
-        LedgerUnavailable: On entry, if the start could not be written, or `retry` has timed out.
+        LedgerUnavailable: On entry, if the start could not be written, or `retry` has timed out. If the processor is
+            overloaded, on entry with `retry` or `resume`, and otherwise on the first call.
         LedgerUncertain: On entry, if Kafka did not acknowledge the start.
         WorkflowTurned: On entry, if the resumed or enclosing workflow is being rolled back. On exit, if the workflow
             was rolled back instead of succeeding.
@@ -117,7 +118,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         AlreadyRunning: On the first call or on exit, if the id is in use and `on_existing` is `refuse`. On entry, if
             `retry` finds a run that is alive, is paused or needs an operator.
         AlreadyEnded: On entry, if `retry` finds a run that has succeeded or that an operator has ended.
-        NotConfirmed: On exit, if `confirm` is `raise` and no confirmation arrived in time.
+        NotConfirmed: On exit, if `confirm` is `raise` and no confirmation arrived in time. With `retry`, also if the
+            success could not be written, so that the work may be undone.
     """
 
     def __init__(
@@ -600,7 +602,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if flow is None or live is None:
             return flow
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)
-        return flow if self._gate is None else self._gate.opening(flow)
+        flow = flow if self._gate is None else self._gate.opening(flow)
+        if self._session.around_late_start is None and not live.runtime.starts.limited_until_ms:
+            return flow
+        return self._session.admit(flow, is_child=parent is not None)
 
     def _replace_inner_end(self, error: Exception) -> None:
         """Raise another error if `suppress(AlreadyEnded)` would take an inner job's end for this one's."""

@@ -405,9 +405,9 @@ class Timeout(Record):
 class Carry(Record):
     """A state snapshot of an open workflow, written before retention deletes its start from the ledger.
 
-    With an empty `workflow_id`, it has three other meanings. If it has a `state`, it is the snapshot of an operator's
-    pause or block. If it has only attributes, it asks the processor where a workflow's events are (`rules.lookups`). If
-    it has neither, it only advances the partition's time.
+    With an empty `workflow_id`, it has other meanings. If it has attributes, it asks the processor about a workflow
+    (`rules.lookups`), or reports a task to its thread (`rules.threads`). If it has only a `state`, it is the snapshot
+    of an operator's pause or block. If it has neither, it only advances the partition's time.
     """
 
     workflow_id: str

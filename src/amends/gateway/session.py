@@ -174,7 +174,8 @@ class Session:
     async def end(self, request: End) -> Ended:
         """End the run, and return the processor's decision with what the user must know."""
         ended = await self._end(request)
-        if ended.outcome != "unconfirmed":
+        outcome = self._run.outcome
+        if ended.outcome != "unconfirmed" or (isinstance(outcome, Unconfirmed) and not outcome.in_ledger):
             ended.notice = self._run.notice
         ended.failed = [call.tool for call in self._run.failed]
         ended.not_repeated = list(self._run.not_repeated)
@@ -194,10 +195,14 @@ class Session:
         except AlreadyRunning as error:
             return self._build_ended("unconfirmed", str(error))
         except AmendsError as error:
-            why = "A call waits for an operator's approval." if run.paused else error.message.partition("\n")[0]
+            is_waiting = run.paused and error.whose_fault is not Fault.LEDGER
+            why = "A call waits for an operator's approval." if is_waiting else error.message.partition("\n")[0]
         if run.report is not None:
             return self._build_ended("rolled_back", why, run.report)
-        if run.paused or isinstance(run.outcome, Succeeded):
+        # A task that has only talked or read has nothing that a missing confirmation could undo.
+        has_effects = self._handle is None or self._handle.has_started_call() or self._handle.is_resumed
+        is_done = isinstance(run.outcome, Succeeded) or (isinstance(run.outcome, Unconfirmed) and not has_effects)
+        if is_done or (run.paused and self._handle is not None and self._handle.status is not None):
             return self._build_ended("paused" if run.paused else "succeeded", why)
         return self._build_ended("unconfirmed", run.outcome.reason if isinstance(run.outcome, Unconfirmed) else why)
 

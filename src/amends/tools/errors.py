@@ -226,7 +226,11 @@ class GateRejected(Rejected):
 
 
 class NotConfirmed(AmendsError):
-    """The workflow reported success, but the processor did not confirm it in time. Only with `confirm="raise"`."""
+    """The workflow reported success, but the processor did not confirm it in time.
+
+    `confirm="raise"` asks for this. A job with `on_existing="retry"`, and a protected agent that is no chat, also get
+    it if Kafka has not acknowledged their success, because their work may then be undone.
+    """
 
     whose_fault = Fault.LEDGER
     effect = CallEffect.RECORDED

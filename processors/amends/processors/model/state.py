@@ -437,6 +437,7 @@ class Header(Record, array_like=True, gc=False):
     pause_kind: str = ""  # of its last pause, for its status (`schemas.rules.pauses`); "" from an older agent
     is_revoked: bool = False  # an operator has rolled it back although it had not failed (`schemas.rules.jobs`)
     undone_ids: str = ""  # the `UNDONE_IDS` of its job's earlier runs
+    thread: str = ""  # the key of the thread to which its status is reported (`schemas.rules.threads`)
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -40,6 +40,7 @@ from amends.schemas.commands import (
     ProbeCommand,
     ResendCommand,
     UndoCommand,
+    WorkflowEcho,
 )
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout, WorkflowEvent
@@ -47,6 +48,8 @@ from amends.schemas.keys import archive_key, digest, incident_id
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import OUTSTANDING_UNDO
+from amends.schemas.rules.late_requests import UNCHANGED
+from amends.schemas.rules.lookups import LOOKUP_KEY
 from amends.schemas.rules.operator_actions import (
     ACKNOWLEDGED_BY,
     DECIDED_BY,
@@ -56,10 +59,13 @@ from amends.schemas.rules.operator_actions import (
     OPENED_AT_MS,
 )
 from amends.schemas.rules.retention import RETENTION
+from amends.schemas.rules.threads import Task, build_report, partition_of_thread
 from amends.schemas.serialization.codec import Record, encode, encode_value
 from amends.schemas.serialization.headers import headers_of
 
 REQUEST_BACKOFF_MAX_MS = 300_000
+REPORTED_BYTES_MAX = 8_192
+"""A larger status record is not copied to its thread's index, so readers look it up."""
 
 
 class IncidentSignature(NamedTuple):
@@ -170,6 +176,18 @@ class Outbox:
         self._emissions += route_status(workflow, record, self.config)
         if workflow.guest_shards and not status.open_undos:  # a query may be waiting for the end of the rollback
             workflow.guest_shards = frozenset()
+        if header.thread and self.config.status_shards and not self.config.is_beside_0_3:
+            self._report_to_thread(header.thread, status, now_ms)
+
+    def _report_to_thread(self, thread: str, status: WorkflowEcho, now_ms: int) -> None:
+        """Report a task to its thread. A sub-agent matters there only if its returned errors are being rechecked."""
+        is_closed = status.phase in CLOSED_PHASES
+        if status.parent_workflow_id and not (is_closed and UNCHANGED in status.attributes):
+            return
+        data = encode(status) if is_closed else b""
+        task = Task(status.workflow_id, status.folded_to, data if len(data) <= REPORTED_BYTES_MAX else b"", now_ms)
+        partition = partition_of_thread(thread, self.config.partitions)
+        self._send(self.config.topics.ledger, build_report(thread, task), LOOKUP_KEY.decode(), now_ms, partition)
 
     # --- incidents and dead letters ---------------------------------------------------------------------------------
 

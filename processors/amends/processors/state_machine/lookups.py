@@ -1,4 +1,4 @@
-"""Answer lookups (`schemas.rules.lookups`). A lookup changes no state, and its reader scans if no answer arrives."""
+"""Answer lookups (`schemas.rules.lookups`), and keep the index of threads up to date. No workflow is changed."""
 
 from __future__ import annotations
 
@@ -8,9 +8,12 @@ from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.output.status import build_status_record
 from amends.processors.state_machine.routing import find_newest_run, has_pending_replay
 from amends.processors.store.status_archive import StatusArchive
+from amends.processors.store.thread_index import ThreadIndex
 from amends.processors.store.workflow_store import Slot, WorkflowStore
+from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.schemas.keys import record_key
 from amends.schemas.rules.lookups import ARCHIVED_AT, SKIPS, Lookup, format_skips, parse_lookup, with_skip
+from amends.schemas.rules.threads import THREAD_TASKS, Task, parse_report
 from amends.schemas.serialization.codec import UnreadableRecord, decode, encode_value
 from amends.schemas.serialization.headers import headers_of
 
@@ -21,22 +24,33 @@ ANSWER_WITHIN_MS = 60_000
 class Lookups:
     """The lookups of one partition that have been read and not answered yet."""
 
-    def __init__(self, config: PartitionConfig, slots: WorkflowStore, archive: StatusArchive) -> None:
+    def __init__(
+        self, config: PartitionConfig, slots: WorkflowStore, archive: StatusArchive, threads: ThreadIndex
+    ) -> None:
         self._config = config
+        self._threads = threads
         self._slots = slots
         self._archive = archive
         self.pending: list[tuple[Lookup, int]] = []
         """Each lookup with its append time."""
 
     def take(self, record: LedgerRecord) -> bool:
-        """Queue the lookup in a record that has `LOOKUP_KEY`, and return whether it is a valid one."""
+        """Take the lookup or the report in a record that has `LOOKUP_KEY`, and return whether it is a valid one."""
         try:
-            lookup = parse_lookup(decode(record.value, record))
+            event = decode(record.value, record)
         except UnreadableRecord:
             return False
-        if lookup is not None and lookup.shard < self._config.status_shards:
-            self.pending.append((lookup, record.appended_at_ms))
-        return lookup is not None
+        at_ms = record.appended_at_ms
+        if (report := parse_report(event, at_ms)) is not None:
+            self._threads.add(*report)
+            return True
+        if (lookup := parse_lookup(event)) is None:
+            return False
+        if lookup.thread and lookup.workflow_id:
+            self._threads.add(lookup.thread, Task(lookup.workflow_id, UNKNOWN_OFFSET, b"", at_ms), is_joining=True)
+        if lookup.shard < self._config.status_shards:
+            self.pending.append((lookup, at_ms))
+        return True
 
     def answer(self, folded_to: int, now_ms: int) -> tuple[list[OutputRecord], list[Slot]]:
         """Return the answers as of `folded_to`, and the runs that may have been decoded for them."""
@@ -47,6 +61,9 @@ class Lookups:
 
     def _build_answer(self, lookup: Lookup, folded_to: int, now_ms: int) -> OutputRecord:
         topic = self._config.topics.status
+        if lookup.thread:
+            tasks = self._threads.find(lookup.thread)
+            return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, ((THREAD_TASKS, b"true"),))
         key = record_key(lookup.workflow_id)
         workflow = self._find_run(key, folded_to)
         if workflow is None:

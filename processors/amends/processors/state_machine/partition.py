@@ -43,6 +43,7 @@ from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.run_storage import RunStorage
 from amends.processors.store.snapshots import SnapshotScan, build_snapshot_events
 from amends.processors.store.status_archive import StatusArchive, archive_period_ms
+from amends.processors.store.thread_index import ThreadIndex
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot, WorkflowStore, is_settled, may_unwind
 from amends.processors.throttling.admission import Admission
@@ -88,7 +89,8 @@ class Partition:
         self._is_evicting = False  # more runs may be due than the last outputs() call evicted
         self._archive = StatusArchive(archive_period_ms(config))
         self._backlog = BacklogCounter()
-        self._lookups = Lookups(config, self._slots, self._archive)
+        self._threads = ThreadIndex(archive_period_ms(config))
+        self._lookups = Lookups(config, self._slots, self._archive, self._threads)
         self._recalled = SnapshotScan()
         self._appended_at_ms = 0  # append time of the last record applied
         self._looked_at_ms = 0  # wall time of the last outputs() call
@@ -118,6 +120,8 @@ class Partition:
             self._lanes.incidents.restore(key, value)
         elif key.startswith(changelog.ARCHIVE_PREFIX):
             self._archive.restore(key, value)
+        elif key.startswith(changelog.THREAD_PREFIX):
+            self._threads.restore(key, value)
         elif key.startswith(changelog.CONTRACT_PREFIX) and value is not None:
             self._contracts.learn(key[len(changelog.CONTRACT_PREFIX) :].decode(), value)
 
@@ -144,6 +148,7 @@ class Partition:
         self._load_snapshots()
         self._lanes.restored(folded_to)
         self._archive.restored()
+        self._threads.restored()
 
     # --- applying records -------------------------------------------------------------------------------------------
 
@@ -481,6 +486,8 @@ class Partition:
         made.extend(self._admission.changes())
         made.extend(self._lanes.incidents.changes())
         made.extend(self._archive.changes())
+        self._threads.expire(self._appended_at_ms)
+        made.extend(self._threads.changes())
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
             self._kept_to = self.folded_to
             self._lanes_kept = set(self._outbox.lanes_missing)

@@ -70,6 +70,7 @@ from amends.schemas.rules.incident_decisions import IF_OPEN, IF_UNKNOWN, KIND, i
 from amends.schemas.rules.late_requests import AFTER_UNDO, PROVISIONAL, UNCHANGED
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
+from amends.schemas.rules.ownership import IF_BEGUN_BY
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 
 _STARTED: Final = StepStatus.STARTED
@@ -114,6 +115,8 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         if event.status is _WORKFLOW_STARTED:
             if child_side.may_begin(event) or _belongs(workflow, event, offset, at_ms):
                 apply_start(workflow, event, offset, at_ms)
+            return
+        if IF_BEGUN_BY in event.attributes and event.attributes[IF_BEGUN_BY] != header.scope:
             return
     elif type(event) is Resolution:
         if action_of(event) is Action.ACKNOWLEDGE:
@@ -225,6 +228,8 @@ def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
     if type(event) is WorkflowEvent and event.status is _WORKFLOW_STARTED:
         return child_side.may_resume(header.parent_link, event) and is_free_for(header, event, at_ms)
     if event.status is _CHILD_CLOSED:  # written by the child's agent, not the parent's
+        return False
+    if event.workflow_offset == UNKNOWN_OFFSET and IF_BEGUN_BY in event.attributes:  # its agent has given up
         return False
     if event.epoch == header.epoch:
         return True

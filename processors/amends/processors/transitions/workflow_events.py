@@ -54,7 +54,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.policy import FailedBy
-from amends.schemas.rules.abandoned_calls import RESOLVE
+from amends.schemas.rules.abandoned_calls import RESOLVE, UNDO_ABANDONED
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.jobs import UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
@@ -65,6 +65,7 @@ from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, PAUSED_BY, SILE
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import SHARED
+from amends.schemas.rules.threads import find_thread
 from amends.schemas.rules.unanswered_pauses import IF_UNANSWERED
 
 AGENT: Final = Party.AGENT
@@ -113,6 +114,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
             shards=status_shards.first_subscription(event),
             undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX] if UNDONE_IDS in event.attributes else "",
+            thread=find_thread(event) if UNDO_ABANDONED in event.attributes else "",
         )
     )
     if (unread := policy_error(workflow.header)) is not None:

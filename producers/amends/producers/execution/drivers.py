@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextvars
 from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from amends.producers.model.effects import Effect, Raised, Result, Returned
 
 R = TypeVar("R")
+
+
+async def in_own_thread(function: Callable[[], R]) -> R:
+    """Like `asyncio.to_thread`, for waits that would fill the application's executor while amends is down."""
+    context = contextvars.copy_context()
+    executor = ThreadPoolExecutor(1, "amends-wait")
+    try:
+        return await asyncio.get_running_loop().run_in_executor(executor, context.run, function)
+    finally:
+        executor.shutdown(wait=False)
 
 
 def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import itertools
+import logging
 import os
 import secrets
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import lru_cache, partial
 
 from amends.kafka.access.default_broker import check_dev_server
 from amends.kafka.consume.group_consumer import HEAD
 from amends.kafka.consume.offset_check import OffsetGuard
+from amends.kafka.consume.reader_pool import ReaderPool
 from amends.kafka.consume.recent_reader import RecentReader
 from amends.kafka.errors import AccessRefused, KafkaFault, NotWritten, RecordGone, TopicsWrong, WriteError
 from amends.kafka.ledger_cache.workflow_reader import WorkflowReader
@@ -23,7 +26,9 @@ from amends.kafka.signing.keyring import Keyring, load_keyring
 from amends.producers.execution import clock
 from amends.producers.execution.lane_watch import LaneWatch, find_lane_problem
 from amends.producers.execution.runtime import Runtime
+from amends.producers.execution.start_limit import StartLimit
 from amends.producers.execution.status_reader import StatusReader
+from amends.producers.execution.task_reader import CannotAskError, TaskReader
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.model.followers import is_answered
 from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten
@@ -39,13 +44,17 @@ from amends.schemas.serialization.headers import Headers, headers_of
 from amends.schemas.text import shell_command
 from amends.tools.errors import LedgerUnavailable, wrong_ledger
 
-HISTORY_FETCH_WAIT_MS = 10
+logger = logging.getLogger(__name__)
+
 CLOSE_WITHIN_MS = 3_000
 SHARD_LEAD_MS = 60_000
 """How far back a lookup reads the shards. They lead `amends.workflows` by a quarter of a second, or by a failover."""
 SHARD_LEAD_RECORDS = 2_000
 RECENT_MS = 15 * 60_000
-"""How far back `recent_statuses` reads. By default, it also reads at most `RECENT_RECORDS` of each partition."""
+"""How far back `recent_statuses` reads. By default, it also reads at most `RECENT_RECORDS` of each partition.
+
+Agents need that scan only during an upgrade from 0.6.0 or older, and without the status shards.
+"""
 RECENT_RECORDS = 2_000
 
 _STARTED = WorkflowStatus.STARTED
@@ -72,8 +81,10 @@ class KafkaLedger:
         self._topic = settings.topics.ledger
         self._partitions = settings.partitions
         self._publisher = Publisher(settings, deadline_ms=write_within_ms)
-        self._workflows = WorkflowReader(settings, self._publisher, self._count_shards)
+        self._readers = ReaderPool(settings)
+        self._workflows = WorkflowReader(settings, self._publisher, self._count_shards, self._readers)
         self._status_reader = StatusReader(settings, within_ms=write_within_ms, shard=status_shard)
+        self._tasks = TaskReader(settings, self._status_reader, self._workflows)
         self._offsets = OffsetGuard(settings)
         self._reads_shards: bool | None = None
         self._source = f"/amends/producers/{os.getpid()}"
@@ -158,7 +169,7 @@ class KafkaLedger:
         keys = key, archive_key(workflow_id)
         self._status_reader.give_up_waiting(key)
         try:
-            with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
+            with self._readers.borrow(RecentReader) as reader:
                 topic = self._settings.topics.workflows
                 tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))
                 if (status := self._workflows.find_status(reader, workflow_id, tp.partition)) is not None:
@@ -177,7 +188,7 @@ class KafkaLedger:
         found = list[WorkflowEcho]()
         records_max = sys.maxsize if however_many else RECENT_RECORDS
         try:
-            with RecentReader(self._settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS) as reader:
+            with self._readers.borrow(RecentReader) as reader:
                 recent = reader.read_since(self._settings.topics.workflows, clock.wall_ms() - RECENT_MS, records_max)
                 for batch in itertools.chain(self._shard_batches(reader), recent):
                     stored = (r for r in batch if r.key is not None and r.key.startswith(start))
@@ -185,6 +196,16 @@ class KafkaLedger:
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read ({error}).") from error
         return list({each.workflow_id: each for each in sorted(found, key=lambda status: status.folded_to)}.values())
+
+    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_optional: bool) -> WorkflowEcho | None:
+        with _looking_up(workflow_id):
+            return self._tasks.find_status(workflow_id, thread, within_ms, is_optional=is_optional)
+        return self.last_status(workflow_id)
+
+    def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
+        with _looking_up(joining):
+            return self._tasks.list_tasks(thread, joining, within_ms)
+        return None
 
     def count_interruptions(self) -> int:
         return self._publisher.interruptions
@@ -195,6 +216,7 @@ class KafkaLedger:
 
     def close(self) -> None:
         self._status_reader.close()
+        self._readers.close()
         self._publisher.close(CLOSE_WITHIN_MS)
 
     def _status_batches(self, reader: RecentReader, tp: TopicPartition) -> Iterator[list[Record]]:
@@ -265,6 +287,7 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     chosen = settings or ProducerSettings()
     keyring = None if chosen.mode == "off" else load_keyring(kafka)
     runtime = Runtime(chosen, lambda: KafkaLedger(kafka, write_within_ms=chosen.write_within_ms, keyring=keyring))
+    runtime.starts = StartLimit(kafka.partitions)
     runtime.signed_approvals = keyring is not None
     runtime.beside_older_agents = kafka.is_beside_0_2
     runtime.retention_ms = kafka.ledger_retention_ms
@@ -275,6 +298,17 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     if chosen.mode == "enforce":
         runtime._lane_watch = LaneWatch(partial(find_lane_problem, kafka))
     return runtime
+
+
+@contextmanager
+def _looking_up(workflow_id: str) -> Iterator[None]:
+    """Leave the block quietly if the processors cannot be asked."""
+    try:
+        yield
+    except CannotAskError as why:
+        logger.debug("scanning for workflow %r, because %s", workflow_id, why)
+    except KafkaFault as error:
+        raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
 
 
 @lru_cache(maxsize=4_096)

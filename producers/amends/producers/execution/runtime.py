@@ -15,6 +15,7 @@ from amends.producers.encryption import Encrypter
 from amends.producers.execution.heartbeat import HeartbeatThread
 from amends.producers.execution.overlay_file import read_overlay
 from amends.producers.execution.scope import Scope
+from amends.producers.execution.start_limit import StartLimit
 from amends.producers.flows.preflight import Preflight
 from amends.producers.model.ledger import Ledger
 from amends.schemas.payload.encrypted import EncryptionContext
@@ -67,6 +68,7 @@ class Runtime:
         self.signed_approvals = False
         self._lane_watch: LaneWatch | None = None
         self._given = ledger
+        self.starts = StartLimit()
         self._begin_instance()
         _RUNTIMES.add(self)
 
@@ -75,6 +77,7 @@ class Runtime:
         self._made: Ledger | None = None
         self._heartbeat_thread: HeartbeatThread | None = None
         self._attempts = itertools.count(1)
+        self.starts = StartLimit(self.starts.partitions)
         if self._lane_watch is not None:
             self._lane_watch.after_fork()
         self.instance = f"{os.getpid()}-{secrets.token_hex(6)}"

@@ -5,14 +5,15 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Literal
 
 from amends.common.monitoring.tracing import Span, find_tracer, start_span
 from amends.producers.execution import clock
 from amends.producers.execution.default_runtime import default_runtime
 from amends.producers.execution.drivers import drive
+from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import BareRunner, ObservingRunner, ScopeRunner
@@ -36,6 +37,8 @@ from amends.producers.flows.lifecycle import (
     observed_end_flow,
     open_flow,
     succeed_flow,
+    succeed_without_effects_flow,
+    withdrawal,
 )
 from amends.producers.flows.preflight import Preflight
 from amends.producers.flows.savepoints import (
@@ -52,6 +55,7 @@ from amends.producers.flows.savepoints import (
 from amends.producers.flows.verdict import FailFlow, ResolveFlow, fail_and_wait_flow, resolve_flow
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import Tracking
+from amends.producers.model.effects import StatusView
 from amends.producers.model.outcome import failure, redacted
 from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase
@@ -62,7 +66,7 @@ from amends.schemas.rules.retention import RETENTION, longest_wait_ms, why_wait_
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.durations import DefaultDuration, Duration, duration_ms
-from amends.tools.errors import AmendsError, NotConfirmed
+from amends.tools.errors import AmendsError, LedgerUnavailable, NotConfirmed
 from amends.tools.runner import Runner, mode, secrets_here
 
 logger = logging.getLogger(__name__)
@@ -140,6 +144,8 @@ class Session:
         self.span: Span | None = None
         self.joining: Joining | None = None
         self.exclusive: Exclusive | None = None
+        self.thread = ""
+        self.around_late_start: Callable[[], AbstractContextManager[None]] | None = None  # puts the start off
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
         self.shortens_waits = False  # an adapter sets this, because it must be able to leave any workflow open
         self._options = options
@@ -229,6 +235,7 @@ class Session:
             tracking=self.tracking,
             must_be_open=options.must_be_open,
             retries=options.retries and not observe,
+            thread=self.thread,
         )
         if opening.retries and parent is not None and parent.finished:  # a resumed parent has reached it again
             opening = replace(opening, on_existing=OnExisting.RESUME, retries=False)
@@ -241,6 +248,7 @@ class Session:
         scope = Scope(opening, runtime)
         self.live = _Live(scope, runtime, observe)
         scope.span = self.span
+        scope.starts = runtime.starts
         if runtime.on_scope is not None:
             runtime.on_scope(scope)
         if outer is not None:
@@ -248,6 +256,51 @@ class Session:
         self._secrets_around = secrets_here()
         scope.secrets.update(self._secrets_around)
         return open_flow(opening, None if observe else options.parent or parent)
+
+    def admit(self, flow: OpenFlow, *, is_child: bool) -> OpenFlow | None:
+        """Return the flow that opens the scope, or None if that is put off until its first side effect.
+
+        Raises:
+            LedgerUnavailable: The processor is overloaded, and the block cannot be entered without it.
+        """
+        assert self.live is not None
+        opening = self.scope.opening
+        if self.around_late_start is None:
+            continues_work = is_child or self._options.parent or opening.must_be_open or self.joining is not None
+            if continues_work or opening.observe or self.live.runtime.starts.admit(self.id, self.scope):
+                return flow
+            if opening.retries or opening.exclusive is not None or opening.on_existing is OnExisting.RESUME:
+                with self.opened():
+                    raise error_messages.overloaded(self.id)
+        self.scope.late_start = LateStart(self._require_admission, functools.partial(self._start_late, flow))
+        return None
+
+    def _require_admission(self) -> None:
+        assert self.live is not None
+        if not self.live.runtime.starts.admit(self.id, self.scope):
+            raise error_messages.overloaded(self.id)
+
+    def _start_late(self, flow: OpenFlow) -> None:
+        assert self.live is not None
+        scope = self.scope
+        try:
+            with (self.around_late_start or nullcontext)(), self.opened():
+                if not scope.is_closed:
+                    drive(flow, scope.perform)
+                if scope.is_closed:  # its caller was cancelled while this thread waited
+                    raise error_messages.left(self.id, scope.latest_status)
+        except LedgerUnavailable:
+            self.live.runtime.starts.note_timeout(self.id)
+            raise
+        scope.late_start = None
+
+    def _withdraw_start(self) -> None:
+        """End the run that this scope's STARTED will begin, if the scope has given up before it was confirmed."""
+        scope = self.scope
+        is_unanswered = scope.latest_status is None and scope.started_offset is not None
+        may_be_resumed = self.leave_lease_ms is not None or self.joining is not None
+        if is_unanswered and not (may_be_resumed or scope.opening.observe or scope.terms.is_beside_0_6):
+            scope.events.queue(withdrawal(scope.opening, clock.wall_ms()))
 
     def _instance_around(self, runtime: Runtime) -> str:
         """Return the instance id of an enclosing scope of the same workflow, or "" if there is none.
@@ -308,6 +361,7 @@ class Session:
         try:
             yield
         except BaseException as error:
+            self._withdraw_start()
             self.live.runtime.left(self.scope)
             self.scope.forget()
             self.end_span(error)
@@ -473,6 +527,7 @@ class Session:
             return None
         if self._failed is not None or self.joining is not None:
             self.outcome = self._failed or LeftOpen("the scope only joined the workflow")
+            self.live.runtime.run_outside_collection(self._withdraw_start)
             self.live.runtime.run_outside_collection(functools.partial(self.live.runtime.left, scope))
             return None
         scope.heartbeats.is_pausing = self.pause_reason is not None
@@ -488,7 +543,10 @@ class Session:
             scope.standing_within_ms = min(scope.standing_within_ms, FAILING_WAITS_MS)
         if self.leave_lease_ms is not None:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
-            return leave_flow(scope.terms, self.leave_lease_ms, reason, self._pause_attributes())
+            paused = self._pause_attributes()
+            return leave_flow(scope.terms, self.leave_lease_ms, reason, paused, is_unstarted=bool(scope.late_start))
+        if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
+            return succeed_without_effects_flow(scope.terms, status)
         if error is None:
             ending = succeed_flow(
                 scope.terms,
@@ -502,6 +560,16 @@ class Session:
                 replies_within_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
             ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
         return self._with_rollback(scope, ending)
+
+    def _find_status_of_idle_task(self) -> StatusView | None:
+        """Return the status of a protected agent's task that this scope has begun, if it has recorded no work."""
+        scope = self.scope
+        status = scope.latest_status
+        if status is None or status.parent_id or self._options.confirm == "raise":
+            return None
+        has_work = scope.heartbeats.has_started_call() or scope.has_referred
+        is_own = status.own and not status.is_foreign and status.known and status.phase is Phase.RUNNING
+        return status if is_own and not has_work else None
 
     def _with_rollback(self, scope: Scope, ending: EndFlow) -> EndFlow:
         """Run `ending` and, if the workflow has failed with something to undo, wait for its rollback."""
@@ -585,11 +653,13 @@ class Session:
             if error is None:
                 raise
         except BaseException as interruption:
-            self.outcome = self.outcome or Unconfirmed(f"interrupted while ending: {type(interruption).__name__}")
+            why = f"interrupted while ending: {type(interruption).__name__}"
+            self.outcome = self.outcome or Unconfirmed(why, in_ledger=False)
             raise
         finally:
+            if (status := self.live.scope.status.latest) is None:
+                self._withdraw_start()
             self.live.runtime.left(self.scope)
-        status = self.scope.latest_status
         if self.pause_reason is not None and status is not None and OUTLASTED in status.attributes:
             logger.warning(
                 "workflow %r: its pause outlasts the undo window of %s. A rollback after that window needs an "
@@ -608,9 +678,17 @@ class Session:
         outcome = self.outcome
         if isinstance(outcome, Turned):
             raise error_messages.workflow_rolled_back(self.id, outcome.standing, "its success was not accepted.")
-        if isinstance(outcome, Unconfirmed):
-            if self._options.confirm == "raise":
-                raise NotConfirmed(f"workflow {self.id!r}: {outcome.reason}.")
+        if not isinstance(outcome, Unconfirmed):
+            return
+        may_be_undone = not outcome.in_ledger and self.scope.may_need_undo()
+        if may_be_undone:
+            error = error_messages.success_not_written(self.id, outcome.reason)
+            if self._options.confirm == "raise" or self._options.retries:
+                raise error
+            logger.warning("%s", error.message)
+        elif self._options.confirm == "raise":
+            raise NotConfirmed(f"workflow {self.id!r}: {outcome.reason}.")
+        elif self.around_late_start is None or self.scope.late_start is None:  # or else its start has warned
             logger.warning("workflow %s: its success is not confirmed yet: %s", self.id, outcome.reason)
 
 

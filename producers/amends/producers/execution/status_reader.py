@@ -1,7 +1,8 @@
 """One consumer per process that reads the status records of the workflows that the process follows.
 
 It tails the process's shard of the status topic, and those partitions of `amends.workflows` to which followers have
-fallen back (see `model.followers`). Each scope decides for itself which records to accept.
+fallen back (see `model.followers`). Each scope decides for itself which records to accept. The answers to the process's
+lookups arrive on the shard too.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import logging
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import partial
 
 from amends.kafka.access.acls import AclRole, Operation, required_acls
@@ -77,6 +79,9 @@ class StatusReader:
         self._lock = threading.Lock()  # guards the followers and the activation
         self._wake = threading.Event()
         self._followers = Followers(settings.partitions)
+        self._awaited: dict[bytes | None, Callable[[Record], None]] = {}  # by the key of a lookup's answer
+        self.has_heard_shard = False
+        """Whether a processor has been seen to write to the shard."""
         self._activation: Future[None] | None = None  # the pending request to start reading
         self._is_active = False
         self._used_at = self._busy_at = 0.0
@@ -107,10 +112,7 @@ class StatusReader:
             LedgerUnavailable: The end offsets of the status records could not be determined.
         """
         if not self._is_active:
-            try:
-                self._request_activation().result(timeout=self._within_s)
-            except Exception as error:
-                raise _unavailable(workflow_id, error) from error
+            self._await_activation(workflow_id, self._within_s)
         return self._listen(workflow_id, listener)
 
     async def follow_async(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
@@ -123,6 +125,25 @@ class StatusReader:
             except Exception as error:
                 raise _unavailable(workflow_id, error) from error
         return self._listen(workflow_id, listener)
+
+    def find_shard(self, workflow_id: str, within_ms: int) -> int | None:
+        """Return `shard`, and read it for at least a minute. Raises as `follow` does."""
+        with self._lock:
+            self._used_at = time.monotonic()
+        if not self._is_active:
+            self._await_activation(workflow_id, within_ms / 1000)
+        return self.shard
+
+    @contextmanager
+    def awaiting(self, keys: list[bytes], listener: Callable[[Record], None]) -> Iterator[None]:
+        """Give `listener` the shard's records with these keys, which are the answers to lookups."""
+        self._awaited.update(dict.fromkeys(keys, listener))
+        self.rouse()
+        try:
+            yield
+        finally:
+            for key in keys:
+                del self._awaited[key]
 
     def rouse(self) -> None:
         """Have waiting records delivered now. Call it before each write, so that a call's fence sees all of them."""
@@ -149,6 +170,12 @@ class StatusReader:
             self._thread.join(timeout=5)
 
     # --- registration -----------------------------------------------------------------------------------------------
+
+    def _await_activation(self, workflow_id: str, within_s: float) -> None:
+        try:
+            self._request_activation().result(timeout=within_s)
+        except Exception as error:
+            raise _unavailable(workflow_id, error) from error
 
     def _request_activation(self) -> Future[None]:
         with self._lock:
@@ -370,11 +397,14 @@ class StatusReader:
                 status := _readable(record)
             ) is not None:
                 heard.append((record, status))
+            elif self._awaited and (listener := self._awaited.get(record.key)) is not None:
+                listener(record)
         if heard:
             self._deliver(heard)
         last = {(record.topic, record.partition): record.offset for record in records}
         for tp, offset in last.items():
             self._next[TopicPartition(*tp)] = offset + 1
+            self.has_heard_shard |= tp[0] != self._topic
 
     def _deliver(self, heard: list[tuple[Record, WorkflowEcho]]) -> None:
         followers = self._followers

@@ -12,7 +12,7 @@ client. import-linter keeps integrations and the sandbox from importing the prod
 
 from amends.producers.execution import clock
 from amends.producers.execution.condition import SharedCondition
-from amends.producers.execution.drivers import drive, unwrap_result
+from amends.producers.execution.drivers import drive, in_own_thread, unwrap_result
 from amends.producers.execution.session import (
     OBSERVING_WAITS_MS,
     WORKFLOW_ID_BYTES_MAX,
@@ -20,6 +20,7 @@ from amends.producers.execution.session import (
     check_id,
     recording_runtime,
 )
+from amends.producers.execution.task_lookup import TaskLookup
 from amends.producers.execution.tool_runner import BareRunner
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.extension.hosting import HostedRuntime, HostedWorkflow, ToolBody
@@ -49,6 +50,7 @@ __all__ = [
     "HostedWorkflow",
     "Joining",
     "SharedCondition",
+    "TaskLookup",
     "ToolBody",
     "WorkflowHandle",
     "check_id",
@@ -59,6 +61,7 @@ __all__ = [
     "find_interceptor",
     "follow",
     "handle_of",
+    "in_own_thread",
     "mark_as_run",
     "pause_for_message",
     "recording_runtime",

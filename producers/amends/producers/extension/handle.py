@@ -81,6 +81,14 @@ class WorkflowHandle:
         """Whether the workflow existed before this block was entered."""
         return self._scope.status.is_resumed()
 
+    def may_need_undo(self) -> bool:
+        """Return whether a rollback may have anything to undo, in this workflow or in its children."""
+        return self._scope.may_need_undo()
+
+    def has_pending_writes(self) -> bool:
+        """Return whether the block has events that Kafka has not acknowledged yet."""
+        return bool(self._scope.events.count_pending_writes())
+
     def require_open(self) -> None:
         """Raise an `AmendsError` if the block has ended, or belongs to the process from which this one was forked."""
         self._scope.require_open()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+
 from amends.producers.execution.session import Joining
 from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
 from amends.producers.extension.handle import WorkflowHandle
@@ -23,6 +26,8 @@ def configure(
     joining: Joining | None = None,
     exclusive: Exclusive | None = None,
     shortens_waits: bool = False,
+    thread: str = "",
+    around_late_start: Callable[[], AbstractContextManager[None]] | None = None,
 ) -> None:
     """Set the options of a workflow that only integrations have. Call this before the workflow is entered.
 
@@ -33,7 +38,12 @@ def configure(
         exclusive: Keeps the block from taking the workflow from a live owner, unless the workflow is a child.
         shortens_waits: Makes `pause` and `leave_open` shorten a wait that would outlast the ledger's retention, with a
             warning, instead of raising. Ask `why_cannot_pause` first where the user can be given an error.
+        thread: The key of the thread whose index lists the workflow (`schemas.rules.threads`).
+        around_late_start: Puts the workflow's start off until its first side effect, and wraps that start. An error
+            from it refuses this and every later side effect.
     """
+    new._session.thread = thread or new._session.thread
+    new._session.around_late_start = around_late_start
     new._session.shortens_waits |= shortens_waits
     new._session.exclusive = exclusive or new._session.exclusive
     if tracking is not None:

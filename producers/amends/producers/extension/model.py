@@ -23,7 +23,14 @@ from amends.producers.model.effects import (
     Unwritten,
     Write,
 )
-from amends.producers.model.error_messages import TURNED_PHASES, has_live_owner, not_written, workflow_rolled_back
+from amends.producers.model.error_messages import (
+    TURNED_PHASES,
+    has_live_owner,
+    not_written,
+    overloaded,
+    success_not_written,
+    workflow_rolled_back,
+)
 from amends.producers.model.interceptor import CallInterceptor, CallObserver
 from amends.producers.model.ledger import (
     NEWEST,
@@ -36,7 +43,7 @@ from amends.producers.model.ledger import (
     filter_by_run,
 )
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure
-from amends.producers.model.rollback_report import build_workflow_story, is_rollback_over
+from amends.producers.model.rollback_report import build_workflow_report, build_workflow_story, is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.tools.definition.handlers import qualified_name
 
@@ -79,6 +86,7 @@ __all__ = [
     "Tracking",
     "Unwritten",
     "Write",
+    "build_workflow_report",
     "build_workflow_story",
     "failure",
     "filter_by_run",
@@ -86,9 +94,11 @@ __all__ = [
     "is_rollback_over",
     "is_rolled_back",
     "not_written",
+    "overloaded",
     "probe_flow",
     "qualified_name",
     "resolve_flow",
+    "success_not_written",
     "workflow_event",
     "workflow_rolled_back",
 ]

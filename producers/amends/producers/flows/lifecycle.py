@@ -8,6 +8,7 @@ open     Follow -> (announce to the parent, see `child_workflows`) -> WriteEvent
          A scope that `retries` learns that on entry, and may wait for its turn (see `next_attempt`).
 succeed  AwaitStatus -> AwaitPendingWrites -> (a child notifies its parent) -> WriteEvent(SUCCEEDED) -> AwaitEnd
          The agent gets the processor's decision or "not confirmed", never an assumed success.
+         A protected agent's task without effects queues its success instead, and waits only briefly.
 fail     AwaitStatus -> WriteEvent(FAILED), queued if the write fails. The agent's exception propagates either way.
          If there is anything to undo, it first waits for the rollback (AwaitRollback).
 leave    WriteEvent(HEARTBEAT) with the lease for which the workflow stays open. A pause then waits for a status.
@@ -62,8 +63,9 @@ from amends.schemas.rules.abandoned_calls import ABANDONED, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
 from amends.schemas.rules.jobs import RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
-from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, PAUSED_BY, SILENT_SINCE
+from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, IF_BEGUN_BY, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
+from amends.schemas.rules.threads import THREAD
 from amends.tools.errors import AlreadyRunning
 
 SUPERSEDED = "another scope has resumed the workflow, and only that scope can report its success or failure"
@@ -112,9 +114,12 @@ class Unconfirmed:
 
     Attributes:
         reason: Why there is no confirmation.
+        in_ledger: Whether Kafka has acknowledged the report of success, so that it counts once a processor reads it.
+            Otherwise the work is undone, unless this process reaches Kafka before the workflow's lease expires.
     """
 
     reason: str
+    in_ledger: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,10 +167,16 @@ class Opening(Record):
     exclusive: Exclusive | None = None
     acquires: bool = False  # it is exclusive and resumes, and the processors know `acquire`
     retries: bool = False  # it begins a new run once its id's failed run is undone (`schemas.rules.jobs`)
+    thread: str = ""  # the key of a task's thread (`schemas.rules.threads`)
 
 
 OpenFlow = Generator[Effect, Any, int]
 EndFlow = Generator[Effect, Any, Outcome]
+
+
+def brief_wait_ms(within_ms: int) -> int:
+    """Return how long a turn without side effects waits for amends, given how long a side effect would."""
+    return within_ms // 5
 
 
 def owns_workflow(opening: Opening, started_offset: int, status: StatusView) -> bool:
@@ -282,6 +293,17 @@ def _require_open(workflow_id: str) -> Generator[Effect, Any, WorkflowEcho]:
     return last
 
 
+def succeed_without_effects_flow(config: ScopeConfig, status: StatusView) -> EndFlow:
+    """Report the success of a running workflow that has nothing to lose, and wait only briefly for the decision."""
+    now: Instant = yield ReadClock()
+    yield QueueEvent(workflow_event(config, status, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=config.instance))
+    within_ms = brief_wait_ms(config.confirm_within_ms)
+    end: StatusView | None = yield AwaitEnd(status.epoch, within_ms)
+    if end is None:
+        return Unconfirmed(f"it had no side effects, and was not confirmed within {within_ms} ms", in_ledger=False)
+    return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
+
+
 def succeed_flow(
     config: ScopeConfig, *, undo_abandoned: bool = False, handled: tuple[str, ...] = (), is_prompt: bool = False
 ) -> EndFlow:
@@ -293,7 +315,7 @@ def succeed_flow(
     """
     status: StatusView | None = yield AwaitStatus()
     if status is None:
-        return Unconfirmed(f"no processor confirmed the start of the workflow within {config.standing_within_ms} ms")
+        return Unconfirmed("no processor confirmed the start of the workflow, so it called nothing", in_ledger=False)
     if status.phase in error_messages.TURNED_PHASES:
         return Turned(status)
     if not status.known:
@@ -320,7 +342,7 @@ def succeed_flow(
         if why:
             yield QueueEvent(event)  # keeps its order after the pending writes
     if why:
-        return Unconfirmed(why)
+        return Unconfirmed(why, in_ledger=False)
     end: StatusView | None = yield AwaitEnd(status.epoch)
     if end is None and status.superseded:
         return Unconfirmed(SUPERSEDED)
@@ -378,9 +400,19 @@ def await_rollback_flow(config: ScopeConfig, outcome: Failed | Turned) -> Genera
         yield AwaitRollback(status.epoch, offset, config.confirm_within_ms, whole=True)
 
 
-def leave_flow(config: ScopeConfig, lease_ms: int, reason: str, paused: Mapping[str, str] | None = None) -> EndFlow:
-    """Leave the workflow open with a lease of `lease_ms`. If `paused` is given, it has the attributes of a pause."""
-    status: StatusView | None = yield AwaitStatus()
+def leave_flow(
+    config: ScopeConfig,
+    lease_ms: int,
+    reason: str,
+    paused: Mapping[str, str] | None = None,
+    *,
+    is_unstarted: bool = False,
+) -> EndFlow:
+    """Leave the workflow open with a lease of `lease_ms`. If `paused` is given, it has the attributes of a pause.
+
+    A workflow whose start was put off starts now, because nothing could resume it otherwise.
+    """
+    status: StatusView | None = yield AwaitStatus(is_required=is_unstarted)
     if status is None or status.phase is not Phase.RUNNING:
         return LeftOpen(reason)
     now: Instant = yield ReadClock()
@@ -419,6 +451,14 @@ def unanswered_heartbeat(config: ScopeConfig, instance: str, wall_ms: int) -> Wo
     return workflow_event(config, nowhere, WorkflowStatus.HEARTBEAT, wall_ms, instance=instance)
 
 
+def withdrawal(opening: Opening, wall_ms: int) -> WorkflowEvent:
+    """Return the event that ends the run which an unconfirmed STARTED may yet begin, so that it is in nobody's way."""
+    beat = unanswered_heartbeat(opening.terms, opening.instance, wall_ms)
+    reason = "no processor confirmed its start in time, so it called nothing"
+    attributes = {IF_BEGUN_BY: opening.mark + SALT_SUFFIX}
+    return replace(beat, status=WorkflowStatus.FAILED, reason=reason, attributes=attributes)
+
+
 def heartbeat(config: ScopeConfig, status: StatusView, instance: str, wall_ms: int) -> WorkflowEvent:
     """Return a heartbeat that renews the agent's lease."""
     return workflow_event(
@@ -439,6 +479,7 @@ def _build_started_event(
         attributes["mode"] = "observe"
     elif opening.undo_abandoned:
         attributes[UNDO_ABANDONED] = "true"
+        attributes[THREAD] = opening.thread
     if config.tenant:
         attributes[TENANT] = config.tenant
     if config.release:

@@ -164,12 +164,14 @@ class AwaitStatus(Record):
     """Wait, with a timeout, for the processor to confirm this scope's STARTED. Result: `StatusView` or None."""
 
     is_required: bool = False  # None would end the flow with an error, so a known cause may be raised instead
+    # Only a required wait starts a workflow whose start was put off. Any other returns at once then.
 
 
 class AwaitEnd(Record):
     """Wait, with a timeout, until the workflow has closed or left `epoch`. Result: `StatusView` or None."""
 
     epoch: int
+    within_ms: int | None = None  # by default, `confirm_within_ms`
 
 
 class AwaitRollback(Record):

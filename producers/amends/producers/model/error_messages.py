@@ -42,6 +42,27 @@ def no_processor(workflow_id: str, waited_ms: int) -> AmendsError:
     )
 
 
+def no_answer(workflow_id: str, waited_ms: int) -> AmendsError:
+    return still_waiting(
+        f"workflow {workflow_id!r}: no processor answered a lookup within {waited_ms} ms. Nothing was called. "
+        "Check that `amends processor` is running, keeps up with the ledger and has the ACLs of `amends acls`."
+    )
+
+
+def overloaded(workflow_id: str) -> AmendsError:
+    return still_waiting(
+        f"workflow {workflow_id!r} was not started, because its processor is overloaded or down: earlier starts have "
+        "timed out, and others are still waiting. Nothing was called."
+    )
+
+
+def success_not_written(workflow_id: str, reason: str) -> NotConfirmed:
+    return NotConfirmed(
+        f"workflow {workflow_id!r}: its success is not in the ledger: {reason}. Its work will be undone, unless this "
+        "process reaches Kafka before the workflow's lease expires."
+    )
+
+
 def ledger_replaced(workflow_id: str, problem: str) -> AmendsError:
     return wrong_ledger(f"workflow {workflow_id!r}: no processor confirmed it, and nothing was called: {problem}.")
 

@@ -59,6 +59,19 @@ class ChecksOffsets(Protocol):
         ...
 
 
+@runtime_checkable
+class AsksProcessors(Protocol):
+    """A ledger client that gets the statuses of tasks from the processors. Use it through `TaskLookup`."""
+
+    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_optional: bool) -> WorkflowEcho | None:
+        """See `TaskLookup.find`."""
+        ...
+
+    def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
+        """See `TaskLookup.list_thread`. Return None if the processors keep no complete index of threads."""
+        ...
+
+
 class Ledger(Protocol):
     """A thread-safe ledger client. The events of one workflow are written in the order of the method calls."""
 

@@ -11,8 +11,9 @@ sources:
   also lists those of about fifty descendants, including the range before each one's start.
 
 A lookup is an empty snapshot under the key of pauses (a NUL byte and `paused`), which 0.3.0 ignores. Resuming,
-`look_up`, protected agents and the CLI write one whenever a scan would exceed 1,000 records. A rollback request has its
-skips in the attribute `amends-skips`.
+`look_up` and the CLI write one whenever a scan would exceed 1,000 records. Protected agents always do, also for the
+tasks of a thread (`rules.threads`), and take the processor's answer as final. A rollback request has its skips in the
+attribute `amends-skips`.
 
 The processor stores a run's 64 longest skips of at least 256 records. Heartbeats count as events, so the active periods
 of a run with more than 64 events are partly scanned, while its long pauses are skipped.
@@ -35,6 +36,7 @@ from typing import NamedTuple
 from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact, Party, Resolution, WorkflowEvent
 from amends.schemas.keys import PAUSE_SNAPSHOT_KEY, digest
 from amends.schemas.rules.status_shards import STATUS_SHARD
+from amends.schemas.rules.threads import KEY_LENGTH, THREAD
 
 OffsetRange = tuple[int, int]
 """The first and the last offset."""
@@ -71,11 +73,15 @@ _DIGITS_MAX = 18
 
 
 class Lookup(NamedTuple):
-    """A request for one workflow's status record and skips."""
+    """A request for one workflow's status record and skips or, if it names a `thread`, for that thread's index.
+
+    In a thread's lookup, `workflow_id` is the task to add to the index, or "".
+    """
 
     workflow_id: str
     shard: int  # where to send the answer
     name: str  # unique, so that the reader recognises its answer
+    thread: str = ""
 
     @property
     def answer_key(self) -> bytes:
@@ -84,6 +90,8 @@ class Lookup(NamedTuple):
     def as_event(self, now_ms: int) -> Carry:
         """Return the ledger event for this lookup."""
         attributes = {_NAME: self.name, _WORKFLOW: self.workflow_id, STATUS_SHARD: str(self.shard)}
+        if self.thread:
+            attributes[THREAD] = self.thread
         return Carry("", UNKNOWN_OFFSET, UNKNOWN_OFFSET, b"", now_ms, attributes)
 
 
@@ -94,7 +102,8 @@ def parse_lookup(event: object) -> Lookup | None:
     name = event.attributes.get(_NAME, "")
     shard = event.attributes.get(STATUS_SHARD, "")
     is_valid = 0 < len(name) <= _NAME_MAX and _is_number(shard)
-    return Lookup(event.attributes[_WORKFLOW], int(shard), name) if is_valid else None
+    thread = event.attributes.get(THREAD, "")[:KEY_LENGTH]
+    return Lookup(event.attributes[_WORKFLOW], int(shard), name, thread) if is_valid else None
 
 
 def with_skip(skips: Skips, after: int, before: int) -> Skips:

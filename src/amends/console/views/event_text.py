@@ -30,6 +30,7 @@ from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
+from amends.schemas.rules.threads import parse_report
 
 _STEP = {
     StepStatus.REQUESTED: "is waiting for approval",
@@ -118,7 +119,9 @@ def describe_ledger_event(event: Fact, tools: Mapping[str, str]) -> tuple[str, s
             subject = f"{tools.get(event.step_id, event.step_id[:8])}: " if event.step_id else ""
             return "processor", f"timeout proposed: {subject}{_TIMEOUT[event.kind]}"
         case Carry() if lookup := parse_lookup(event):
-            return "reader", f"lookup of workflow {lookup.workflow_id!r}"
+            return "reader", "lookup of a thread" if lookup.thread else f"lookup of workflow {lookup.workflow_id!r}"
+        case Carry() if report := parse_report(event, 0):
+            return "processor", f"status of workflow {report[1].workflow_id!r} reported to its thread"
         case Carry():
             return "processor", "state snapshot written"
         case _:

@@ -7,8 +7,9 @@ dies during that message, and the resend then starts an unrelated conversation. 
 makes a call whose late undo could revert the work of the resend.
 
 amends finds a task even if the framework has saved nothing of it. From another process, that takes a workflow id that
-contains the thread id and the task id, as the default does, and a status record from the last 15 minutes that is among
-the last 2,000 of its partition. Reading those records delays the start of a task in a thread by about 30 to 150 ms.
+contains the thread id and the task id, as the default does. The processors remember a thread's open tasks and its last
+20 closed ones. They do so for at least 15 minutes after its last change, and then for up to 15 days, as long as the
+thread is among the latest 10,000 of its partition.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
+from amends.schemas.rules.threads import name_thread
 
 Chosen = str | Callable[[str | None, str | None], str] | None
 
@@ -36,6 +38,11 @@ class IdForm:
     prefix: str
     suffix: str
     task_length: int | None  # without it, `chat-1-` would also match the tasks of the thread `1-2`
+
+    @property
+    def key(self) -> str:
+        """The key under which the processors list the thread's tasks."""
+        return name_thread(self.prefix + self.suffix)
 
     def find_task(self, workflow_id: str) -> str:
         """Return the task id in an id that has this form."""

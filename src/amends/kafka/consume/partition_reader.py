@@ -110,6 +110,11 @@ class PartitionReader(PartitionConsumer):
                 self._replace_client()
             raise
 
+    def release(self) -> None:
+        """Stop fetching, and let another thread use the reader."""
+        self._owned_consumer().unassign()
+        self._owner = None
+
     def ends(self, topic: str, partitions: Iterable[int], deadline_ms: int = REQUEST_MS) -> dict[TopicPartition, int]:
         """Return the next offset to be written in each partition. Raises ReadTimedOut."""
         observed = self.observe_ends([TopicPartition(topic, p) for p in partitions], deadline_ms)

@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, closing
 from typing import NamedTuple
 
 from amends.kafka.consume.base import HEAD, REQUEST_MS, TAIL
 from amends.kafka.consume.offset_reader import OffsetReader
 from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.consume.reader_pool import Reader, ReaderPool
 from amends.kafka.errors import KafkaFault, RecordGone, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack, Record, TopicPartition
@@ -51,9 +53,17 @@ class WorkflowReader:
     Args:
         publisher: Writes the lookups. The caller closes it.
         count_shards: Returns how many status shards this client may read, or raises KafkaFault.
+        readers: The caller closes them too. Without a pool, each read has a client of its own.
     """
 
-    def __init__(self, settings: KafkaSettings, publisher: Publisher, count_shards: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        settings: KafkaSettings,
+        publisher: Publisher,
+        count_shards: Callable[[], int],
+        readers: ReaderPool | None = None,
+    ) -> None:
+        self._readers = readers
         self._count_shards = count_shards
         self._settings = settings
         self._publisher = publisher
@@ -78,9 +88,28 @@ class WorkflowReader:
         answer = self._ask(reader, workflow_id, partition) if end - oldest > SCAN_MAX else Answer()
         if answer.archived_at_ms is None or not archived_too:
             return answer.status
-        start = reader.offset_at(tp, answer.archived_at_ms - ARCHIVE_LEAD_MS)
-        copies = (_decode_status(record) for record in _select(reader, tp, archive_key(workflow_id), start, end - 1))
-        return next((copy for copy in copies if copy and copy.timestamp_ms == answer.archived_at_ms), None)
+        return self.read_archived(workflow_id, partition, answer.archived_at_ms)
+
+    def read_archived(self, workflow_id: str, partition: int, at_ms: int) -> WorkflowEcho | None:
+        """Return the status record that was archived at `at_ms`. Raises KafkaFault."""
+        tp = TopicPartition(self._settings.topics.workflows, partition)
+        with self._borrow(PartitionReader) as reader:
+            start = reader.offset_at(tp, at_ms - ARCHIVE_LEAD_MS)
+            with closing(_select(reader, tp, archive_key(workflow_id), start, _newest(reader, tp))) as records:
+                copies = map(_decode_status, records)
+                return next((copy for copy in copies if copy and copy.timestamp_ms == at_ms), None)
+
+    def send_lookup(self, lookup: Lookup, partition: int, on_done: Callable[[Ack | WriteError], None]) -> None:
+        """Write a lookup to a ledger partition, without waiting."""
+        event = lookup.as_event(int(time.time() * 1000))
+        self._publisher.send(
+            self._settings.topics.ledger,
+            key=LOOKUP_KEY,
+            value=encode_value(event),
+            headers=headers_of(event, source="/amends/lookups", event_id=lookup.name, time_ms=event.timestamp_ms),
+            partition=partition,
+            on_done=on_done,
+        )
 
     def read_records(self, workflow_id: str, partition: int, first: int, last: int | None = None) -> list[Record]:
         """Return a workflow's ledger records in an inclusive offset range.
@@ -100,7 +129,7 @@ class WorkflowReader:
         key = record_key(workflow_id)
         if first == HEAD or (last is not None and last - first < SCAN_MAX):
             return self._scan(tp, key, first, last)
-        with OffsetReader(self._settings) as reader:
+        with self._borrow(OffsetReader) as reader:
             last = _newest(reader, tp) if last is None else last
             if last - first < SCAN_MAX:
                 return list(_select(reader, tp, key, first, last))
@@ -108,6 +137,9 @@ class WorkflowReader:
             is_covered = status is not None and skips and first >= status.workflow_offset
             found = self._read_around(reader, tp, key, first, last, skips) if is_covered else None
         return self._scan(tp, key, first, last) if found is None else found
+
+    def _borrow(self, kind: type[Reader]) -> AbstractContextManager[Reader]:
+        return kind(self._settings) if self._readers is None else self._readers.borrow(kind)
 
     def _recall(self, workflow_id: str, last: int) -> Answer | None:
         """Return the latest answer if it is about this workflow and its skips reach near `last`. They stay true."""
@@ -124,7 +156,7 @@ class WorkflowReader:
         try:
             found = [record for record in reader.read_ranges(tp, short) if record.key == key]
             if long:
-                with PartitionReader(self._settings) as scanner:  # it prefetches
+                with self._borrow(PartitionReader) as scanner:  # it prefetches
                     found += [record for a, b in long for record in _select(scanner, tp, key, a, b)]
         except RecordGone:
             return None
@@ -133,7 +165,7 @@ class WorkflowReader:
         return sorted(found, key=lambda record: record.offset) if is_consistent else None
 
     def _scan(self, tp: TopicPartition, key: bytes, first: int, last: int | None) -> list[Record]:
-        with PartitionReader(self._settings) as reader:
+        with self._borrow(PartitionReader) as reader:
             return list(_select(reader, tp, key, first, _newest(reader, tp) if last is None else last))
 
     def _ask(self, reader: PartitionReader, workflow_id: str, partition: int) -> Answer:
@@ -142,7 +174,7 @@ class WorkflowReader:
         if settings.is_beside_0_3 or not settings.wanted_shards or time.monotonic() < self._ask_from:
             return Answer()
         try:
-            answer = self._latest = _parse_answer(self._exchange(reader, workflow_id, partition))
+            answer = self._latest = parse_answer(self._exchange(reader, workflow_id, partition))
         except (KafkaFault, TimeoutError) as error:
             logger.info("scanning for workflow %r, because a lookup failed: %s", workflow_id, error)
             self._shards = 0
@@ -164,18 +196,9 @@ class WorkflowReader:
         lookup = Lookup(workflow_id, secrets.randbelow(shards), secrets.token_hex(12))
         shard = TopicPartition(topics.status, lookup.shard)
         written = list[Ack | WriteError]()
-        event = lookup.as_event(int(time.time() * 1000))
-        headers = headers_of(event, source="/amends/lookups", event_id=lookup.name, time_ms=event.timestamp_ms)
         reader.replace({shard: TAIL}, within_ms)
         try:
-            self._publisher.send(
-                topics.ledger,
-                key=LOOKUP_KEY,
-                value=encode_value(event),
-                headers=headers,
-                partition=partition,
-                on_done=written.append,
-            )
+            self.send_lookup(lookup, partition, written.append)
             give_up_at = time.monotonic() + ANSWER_WITHIN_S
             while time.monotonic() < give_up_at:
                 for record in reader.poll_batch(50).records:
@@ -192,12 +215,13 @@ def _newest(reader: PartitionReader, tp: TopicPartition) -> int:
     return reader.ends(tp.topic, [tp.partition])[tp] - 1
 
 
-def _select(reader: PartitionReader, tp: TopicPartition, key: bytes, first: int, last: int) -> Iterator[Record]:
+def _select(reader: PartitionReader, tp: TopicPartition, key: bytes, first: int, last: int) -> Generator[Record]:
     for batch in reader.read({tp: first}, {tp: last + 1}, idle_max_ms=REQUEST_MS):
         yield from [record for record in batch if record.key == key]
 
 
-def _parse_answer(record: Record) -> Answer:
+def parse_answer(record: Record) -> Answer:
+    """Return the answer to the lookup of a workflow."""
     archived_at = record.header(ARCHIVED_AT) or b""
     skips = parse_skips((record.header(SKIPS) or b"").decode(errors="replace"))
     return Answer(_decode_status(record), skips, int(archived_at) if archived_at.isdigit() else None)

@@ -12,10 +12,13 @@ from typing import Any
 
 from amends.common.monitoring.tracing import Span
 from amends.producers.execution import clock
-from amends.producers.execution.drivers import LATER
+from amends.producers.execution.drivers import LATER, in_own_thread
+from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.scope.events import EventTracker, Process
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
+from amends.producers.execution.start_limit import StartLimit
+from amends.producers.execution.task_lookup import TaskLookup
 from amends.producers.flows.child_workflows import STOPPED_LEASE_MS, ReferenceFlow, reference_flow
 from amends.producers.flows.lifecycle import (
     Opening,
@@ -54,6 +57,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.ledger import ChecksOffsets, History
 from amends.producers.model.outcome import not_executed
+from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import SALT_SUFFIX, digest
@@ -85,9 +89,12 @@ class Scope:
     """The state of one `with workflow(...)` block. Any number of threads and tasks may use it concurrently."""
 
     is_closed = False  # the block has ended, or could not be entered
+    has_referred = False  # a child may have started
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
     on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
+    late_start: LateStart | None = None  # set while the start is put off, or has failed then
+    starts: StartLimit | None = None  # is told if no processor confirms the start
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
@@ -143,6 +150,8 @@ class Scope:
             return self.events.admit(effect)
         if type(effect) is AwaitStatus:
             status = self.status.latest
+            if self.late_start is not None:
+                return LATER if effect.is_required else self._wait_result(effect, status)
             if status is None:
                 return LATER
             return status if status.own and not status.is_foreign else self._wait_result(effect, status)
@@ -174,6 +183,8 @@ class Scope:
         if isinstance(effect, Follow):
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.events.observe_status)
             return None
+        if self.late_start is not None and isinstance(effect, AwaitStatus):
+            self.late_start.run()
         if isinstance(effect, _LOOKS):
             found = self.status.changed.wait(*self._looked_for(effect))
             if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
@@ -186,7 +197,7 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
         assert isinstance(effect, ReadLastStatus), effect
-        return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
+        return self._read_last_status(effect)
 
     async def perform_async(self, effect: Effect) -> Any:
         """Perform an effect for which `at_once_or_later` returned LATER."""
@@ -199,6 +210,8 @@ class Scope:
         if isinstance(effect, Follow):
             self._unfollow = await self._ledger.follow_async(self.terms.workflow_id, self.events.observe_status)
             return None
+        if self.late_start is not None and isinstance(effect, AwaitStatus):
+            await in_own_thread(self.late_start.run)
         if isinstance(effect, _LOOKS):
             found = await self.status.changed.wait_async(*self._looked_for(effect))
             if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
@@ -209,7 +222,7 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect.check)
         if isinstance(effect, ReadLastStatus):
-            return await asyncio.to_thread(self._ledger.last_status, effect.workflow_id or self.terms.workflow_id)
+            return await in_own_thread(lambda: self._read_last_status(effect))
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
 
@@ -240,8 +253,16 @@ class Scope:
 
     def _require_known_ledger(self) -> None:
         """Raise if processors refuse this ledger. Asking only after their silence keeps the check off every start."""
+        if self.starts is not None:
+            self.starts.note_timeout(self.terms.workflow_id)
         if problem := self._find_offset_problem():
             raise error_messages.ledger_replaced(self.terms.workflow_id, problem)
+
+    def _read_last_status(self, effect: ReadLastStatus) -> WorkflowEcho | None:
+        if effect.workflow_id or self.opening.exclusive is None:
+            return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
+        # This raises if the processor is down. A STARTED would end the task's pause later, with nobody to continue.
+        return TaskLookup(self._ledger, self.standing_within_ms).find(self.terms.workflow_id, self.opening.thread)
 
     def _read_history(self, effect: ReadHistory) -> History:
         return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)
@@ -265,7 +286,7 @@ class Scope:
             as_of = self.events.acknowledged_to if effect.offset is None else effect.offset
             closed = self.status.if_rollback_finished if effect.whole else self.status.if_plan_closed
             return (lambda: closed(epoch, as_of)), effect.within_ms
-        return (lambda: self.status.if_ended(epoch)), self.terms.confirm_within_ms
+        return (lambda: self.status.if_ended(epoch)), effect.within_ms or self.terms.confirm_within_ms
 
     def _wait_result(self, effect: Effect, found: Any) -> Any:
         if isinstance(effect, AwaitPendingWrites):
@@ -279,6 +300,7 @@ class Scope:
     def build_reference_flow(self, child_id: str | None = None) -> ReferenceFlow:
         """Return the flow that builds a parent reference for one child, or for any if `child_id` is None."""
         with self._lock:
+            self.has_referred = True
             self.events.call_log.replay.note(None)
             finished = self.events.call_log.children.offset_range(child_id)
         return reference_flow(self.terms, finished, self.events.deletion or self.events.deletion_before)

@@ -3,9 +3,8 @@
 Left alone, such a task is rolled back when its lease expires, and its undos can then revert what the new task has done.
 
 The earlier tasks come from three sources, because a framework may have saved nothing of a task that was stopped: the
-task that the framework names, the tasks that this process has run, and the recent status records whose ids have the
-thread's form. The last source misses a task if the `workflow_id` function leaves out the thread or the task id, or if
-its latest status record is older than `Ledger.recent_statuses` reads.
+task that the framework names, the tasks that this process has run, and the processors' index of the thread. The last
+source misses a task if the `workflow_id` function leaves out the thread or the task id, or if the thread has expired.
 
 A stopped task is failed in the name of the instance that ran it. The processor ignores that if a process has resumed
 the task in the meantime, so a running task is never rolled back.
@@ -29,7 +28,7 @@ from amends.integrations.agents.conversation.task_state import TaskEvents, TaskS
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.identity import IdForm
 from amends.producers import Story
-from amends.producers.extension import WorkflowHandle, clock
+from amends.producers.extension import TaskLookup, WorkflowHandle, clock
 from amends.producers.extension.model import (
     NEWEST,
     TURNED_PHASES,
@@ -51,6 +50,7 @@ logger = logging.getLogger(__name__)
 
 THREADS_MAX = 10_000
 TASKS_PER_THREAD_MAX = 100
+RECENT_MS = 15 * 60_000
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
@@ -86,6 +86,7 @@ class EarlierTasks:
     def __init__(self, handle: WorkflowHandle, ledger: Ledger, thread: str | None, within: Duration) -> None:
         self._handle = handle
         self._ledger = ledger
+        self._lookup = TaskLookup(ledger, handle.config.standing_within_ms)
         self._thread = thread
         self._within_ms = duration_ms(within)
         self._id = handle.config.workflow_id
@@ -112,7 +113,7 @@ class EarlierTasks:
         self._is_closed = True
 
     def forget(self) -> None:
-        """Note that the run has succeeded, so that later tasks need not look it up."""
+        """Note that the run has succeeded or was never recorded, so that later tasks need not look it up."""
         _forget(self._thread, self._id)
 
     @property
@@ -129,12 +130,12 @@ class EarlierTasks:
         """
         self._previous_id = previous_id
         if form is not None:
-            for status in self._ledger.recent_statuses(form.prefix):
+            for status in self._lookup.list_thread(form.key, form.prefix, joining=self._id):
                 if form.matches(status.workflow_id) and not status.parent_workflow_id:
                     self._statuses[status.workflow_id] = status
                 elif status.parent_workflow_id:
                     self._children.append(status)
-        if (own := self._statuses.get(self._id)) is not None:  # a resumed task has not seen those that began later
+        if (own := self._handle.status) is not None:  # a resumed task has not seen those that began later
             self._overlapping.update(
                 id for id, it in self._statuses.items() if it and it.started_at_ms > own.started_at_ms
             )
@@ -167,6 +168,11 @@ class EarlierTasks:
             if each.steps and self._is_of_conversation(each)
         }
 
+    @property
+    def has_undone_work(self) -> bool:
+        """Whether `settle` has found or caused a rollback that has undone any agent's work."""
+        return any(each and each.steps for each in map(self._statuses.get, (*self._undone, *self.ended_pauses)))
+
     def _is_of_conversation(self, status: WorkflowEcho | None) -> bool:
         """Return whether a task belongs to this conversation. Another agent may use the same thread id."""
         if status is None:
@@ -177,7 +183,7 @@ class EarlierTasks:
     def read_rechecked(self) -> Iterator[object]:
         """Yield the events of the tasks and sub-agents whose returned errors are still being rechecked."""
         for status in (*self._statuses.values(), *self._children):
-            if status is not None and UNCHANGED in status.attributes:
+            if status is not None and UNCHANGED in status.attributes and is_recent(status):
                 with suppress(HistoryGone):
                     for _, event in self._ledger.history(status.workflow_id, status.workflow_offset, NEWEST):
                         yield event
@@ -212,7 +218,7 @@ class EarlierTasks:
             )
 
     def _read_running(self, id: str) -> None:
-        status = self._statuses.get(id) or self._running_statuses.get(id) or self._ledger.last_status(id)
+        status = self._statuses.get(id) or self._running_statuses.get(id) or self._lookup.find(id)
         if status is not None and not status.parent_workflow_id:
             self._running_statuses[id] = status
             self.paused_calls.read(self._ledger, status, "running", overlaps=True)
@@ -227,11 +233,11 @@ class EarlierTasks:
             self.settle_running()
         if is_oldest:  # a task that has withdrawn is nothing to tell the model
             self._undone = [id for id in self._undone if id not in ids or id in self.list_undone()]
-        statuses = ((id, self._ledger.last_status(id)) for id in ids if id != self._id)
+        statuses = ((id, self._lookup.find(id)) for id in ids if id != self._id)
         return next((id for id, status in statuses if status is not None and status.phase is Phase.RUNNING), None)
 
     def _is_oldest(self, ids: Collection[str]) -> bool:
-        statuses = filter(None, map(self._ledger.last_status, (self._id, *ids)))
+        statuses = filter(None, map(self._lookup.find, (self._id, *ids)))
         oldest = min(statuses, key=lambda each: (each.started_at_ms, each.workflow_id), default=None)
         return oldest is not None and oldest.workflow_id == self._id
 
@@ -257,7 +263,8 @@ class EarlierTasks:
         return None if id in self._watched else self._read_status(id)
 
     def _describe_rollbacks(self, previous: WorkflowEcho | None) -> str:
-        if previous is not None and previous.phase in TURNED_PHASES:
+        # A task that was refused before its first call must not hide the rollback that it was refused for.
+        if previous is not None and previous.phase in TURNED_PHASES and (previous.steps or not self.has_undone_work):
             return f"The previous {_FAILED} {previous.story}"
         if not self._undone:
             return ""
@@ -269,7 +276,7 @@ class EarlierTasks:
 
     def _read_status(self, id: str) -> WorkflowEcho | None:
         if id not in self._statuses:
-            self._statuses[id] = self._ledger.last_status(id)
+            self._statuses[id] = self._lookup.find(id)
         return self._statuses[id]
 
     def _settle(self, id: str, events: TaskEvents | None) -> None:
@@ -344,7 +351,7 @@ class EarlierTasks:
         paused = self._read_status(id)
         until_ms = clock.elapsed_ms() + self._within_ms
         while True:
-            status = self._statuses[id] = self._ledger.last_status(id)
+            status = self._statuses[id] = self._lookup.find(id)
             if status is None or paused is None:
                 return
             if status.owner != paused.owner:  # another run has resumed it
@@ -369,7 +376,7 @@ class EarlierTasks:
         with ExitStack() as following:
             observe(self._statuses[id])
             following.callback(self._ledger.follow(id, observe))
-            observe(self._ledger.last_status(id))  # it may have changed before `follow`
+            observe(self._lookup.find(id))  # it may have changed before `follow`
             began_ms = clock.elapsed_ms()
             within_ms = self._within_ms
             poll_ms = POLL_MIN_MS
@@ -436,6 +443,11 @@ class EarlierTasks:
             f"workflow {self._id!r} was not continued: the thread's earlier task {id!r} {why}. Its undos could revert "
             "the work of this task."
         )
+
+
+def is_recent(status: WorkflowEcho) -> bool:
+    """Return whether a task's events are worth reading. Those of a task that has been evicted would take a scan."""
+    return not status.timestamp_ms or clock.wall_ms() - status.timestamp_ms <= RECENT_MS
 
 
 def list_unfinished(thread: str | None) -> list[str]:

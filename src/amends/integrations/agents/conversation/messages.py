@@ -12,9 +12,9 @@ the message with `answering`, the task's id is derived from that name, and a fur
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
 | was not entirely undone, or was rolled back by an operator | raises `RolledBack` |
 
-A message is remembered for as long as `look_up` finds its task. One that continued a task that was kept open is
-remembered while that task is the thread's last, and for 15 minutes after its end, or less on a busy cluster. The lookup
-of a new id reads one partition of `amends.workflows`.
+A message is remembered for the processor's `grace_ms` (an hour by default), and then for as long as its thread's index
+lists its task. One that continued a task that was kept open is remembered for 15 minutes after that task's end, or for
+`grace_ms` while that task is the thread's last.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from amends.integrations.agents.conversation.notices import Notice, join_notices
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
 from amends.producers import Story
 from amends.producers.extension.model import HistoryGone, Ledger, build_workflow_story
-from amends.schemas.commands import Phase
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.pauses import is_kept_open
@@ -113,12 +113,18 @@ def name_tasks(message: str) -> Iterator[str]:
 
 
 def find_next_task(
-    ledger: Ledger, message: str, name: Callable[[str], str], end_dead: Callable[[str], Story], may_regenerate: bool
+    ledger: Ledger,
+    message: str,
+    name: Callable[[str], str],
+    find: Callable[[str], WorkflowEcho | None],
+    end_dead: Callable[[str], Story],
+    may_regenerate: bool,
 ) -> str:
     """Return the id of the first try at a message that has not begun or is kept open. Blocks.
 
     Args:
         name: Returns the workflow id of a task.
+        find: Returns the status of a task.
         end_dead: Rolls back a running workflow, and raises `AlreadyRunning` if its owner is alive.
         may_regenerate: A try that has succeeded without a step is not in the way.
 
@@ -129,7 +135,7 @@ def find_next_task(
     while True:
         task = next(tasks)
         id = name(task)
-        status = ledger.last_status(id)
+        status = find(task)
         if status is None or is_kept_open(status.attributes):
             return task
         if may_regenerate and status.phase is Phase.SUCCEEDED:

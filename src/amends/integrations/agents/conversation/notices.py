@@ -30,6 +30,7 @@ class Notice:
     refusal: BaseException | None = None  # why the run was not started
     report: Story | None = None  # of the run's own rollback
     done_before: str = ""  # the tools that had succeeded in the stopped task that the run resumes
+    may_be_undone: bool = False  # the run's success or pause is not in the ledger
     is_unjudged: bool = False  # the run has started, and has neither its answer nor its end
 
     def note_successes(self, tools: set[str]) -> None:
@@ -46,6 +47,7 @@ class Notice:
         self.undone_alone |= inner.undone_alone
         self.replaced += inner.replaced
         self.not_repeated += inner.not_repeated
+        self.may_be_undone |= inner.may_be_undone
 
     def list_sentences(self) -> list[str]:
         """Return the sentences, some of which may be empty or repeated."""
@@ -64,6 +66,8 @@ class Notice:
             sentences.append(f"{call.tool} {outcome}.")
         sentences += [f"One try of {tool} failed, and a different one succeeded." for tool in self.replaced]
         sentences += [f"{tool} was asked for again, and was not repeated." for tool in self.not_repeated]
+        if self.may_be_undone:
+            sentences.append("What was done for this request could not be confirmed, so it may be undone.")
         return sentences
 
 

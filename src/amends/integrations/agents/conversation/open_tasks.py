@@ -26,14 +26,14 @@ from collections.abc import Container, Mapping
 from typing import NamedTuple
 from uuid import uuid4
 
-from amends.integrations.agents.conversation.earlier_tasks import list_unfinished
+from amends.integrations.agents.conversation.earlier_tasks import is_recent, list_unfinished
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState
 from amends.integrations.agents.errors import build_answered_error, build_busy_error, with_advice
 from amends.integrations.agents.identity import IdForm
 from amends.integrations.agents.options import Settings
 from amends.producers import Runtime, Story, workflow
-from amends.producers.extension import Exclusive, clock, configure
+from amends.producers.extension import Exclusive, TaskLookup, clock, configure
 from amends.producers.extension.model import NEWEST, Acknowledged, HistoryGone, filter_by_run, not_written
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
@@ -57,18 +57,19 @@ class OpenTasks:
 
     def __init__(self, runtime: Runtime, running: list[str]) -> None:
         self._ledger = runtime.ledger
+        self._lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
         self._must_claim = not runtime.can_acquire
         self._running = running
 
     def search(self, thread: str, form: IdForm, agent: str, *, is_only_source: bool = False) -> dict[str, str]:
-        """Return the task id for each open workflow of this agent and thread that is recent, or that ran here.
+        """Return the task id for each open workflow of this agent and thread that is listed, or that ran here.
 
         Args:
             is_only_source: Nothing else may name the task, so a busy cluster must not shorten the search.
         """
-        recent = self._ledger.recent_statuses(form.prefix, however_many=is_only_source)
+        recent = self._lookup.list_thread(form.key, form.prefix, is_vital=is_only_source)
         statuses = {status.workflow_id: status for status in recent}
-        local = (self._ledger.last_status(id) for id in list_unfinished(thread) if id not in statuses)
+        local = (self._lookup.find(id) for id in list_unfinished(thread) if id not in statuses)
         found = reversed([*filter(None, local), *statuses.values()])
         open_ids = (each.workflow_id for each in found if each.phase is Phase.RUNNING and each.agent_id == agent)
         return {id: form.find_task(id) for id in open_ids if form.matches(id)}
@@ -84,7 +85,7 @@ class OpenTasks:
         # A task that has succeeded cannot be continued, but it may have answered this message.
         phases = (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED) if message else (Phase.RUNNING,)
         others = () if form is None or not message else self._list_continued(form, tasks)
-        for status in itertools.chain(others, map(self._ledger.last_status, tasks)):
+        for status in itertools.chain(others, map(self._lookup.find, tasks)):
             if status is None:
                 continue
             if status.phase not in phases or status.parent_workflow_id:
@@ -105,7 +106,7 @@ class OpenTasks:
         return None
 
     def _list_continued(self, form: IdForm, known: Container[str]) -> list[WorkflowEcho]:
-        recent = self._ledger.recent_statuses(form.prefix)
+        recent = filter(is_recent, self._lookup.list_thread(form.key, form.prefix))
         continued = (each for each in recent if each.resumptions and form.matches(each.workflow_id))
         return [each for each in continued if each.workflow_id not in known]
 
@@ -116,7 +117,7 @@ class OpenTasks:
             EarlierTaskOpen: A run is continuing the task.
             Rejected: The task has succeeded, or waits at an interrupt although it `must_be_kept`.
         """
-        status = self._ledger.last_status(id)
+        status = self._lookup.find(id)
         if status is not None and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             what = "there is nothing to accept" if must_be_kept else "the application cannot roll it back"
             how = "succeeded" if status.phase is Phase.SUCCEEDED else "reported its success"

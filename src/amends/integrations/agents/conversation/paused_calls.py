@@ -28,7 +28,7 @@ from typing import Any, Literal
 from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
 from amends.integrations.agents.toolbox import declares_effects
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, Ledger, filter_by_run
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import ALLOW, COMPARE, HANDLER, Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
@@ -75,8 +75,9 @@ class PausedCalls:
         calls: list[_EarlierCall] = []
         for status in statuses:  # The list grows.
             first = status.workflow_offset
+            last = status.folded_to if status.phase is Phase.SUCCEEDED else NEWEST
             try:
-                history = filter_by_run(ledger.history(status.workflow_id, first, NEWEST), first)
+                history = filter_by_run(ledger.history(status.workflow_id, first, last), first)
             except HistoryGone:
                 continue
             started: dict[str, StepEvent] = {}

@@ -25,6 +25,7 @@ from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, current_run_id, look_up, workflow
 from amends.producers.extension import Exclusive, configure, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
+from amends.schemas.rules.threads import name_thread
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 from amends.tools.calling.blocks import Binding, find_owner
 from amends.tools.definition.durations import Duration
@@ -138,13 +139,23 @@ class RunContext:
         """Return the workflow id of one of the thread's tasks."""
         return task_workflow_id(self.settings.workflow_id, self.request.thread, task, "")
 
-    def build_workflow(self, id: str, paused_by: str | None = None) -> workflow:
-        """Return a workflow with the run's options. With `paused_by`, it only ends that pause."""
+    def find_thread_key(self, id: str, task: str | None) -> str:
+        """Return the key of the index that lists a task, or "". A message without a thread gets one of its own."""
+        if self.is_child and self.outer is not None:
+            return self.outer.find_thread_key(self.outer.workflow.id, self.outer.task)
+        form = find_id_form(id, self.request.thread, task)
+        if form is not None:
+            return form.key
+        return name_thread(id) if self.message else ""
+
+    def build_workflow(self, id: str, paused_by: str | None = None, task: str | None = None) -> workflow:
+        """Return a workflow with the run's options. With `paused_by`, it only ends that pause, of that `task`."""
         gate = None if self.is_sub_agent else self.toolbox.build_gate()
         options = self.options if paused_by is None else {**self.options, "on_existing": "resume_only"}
         built = workflow(id, undo_abandoned=True, gate=gate, **options)
         exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message))
-        configure(built, tracking=Tracking.UNLESS_ABANDONED, exclusive=exclusive, shortens_waits=True)
+        thread = self.find_thread_key(id, task or self.task)
+        configure(built, tracking=Tracking.UNLESS_ABANDONED, exclusive=exclusive, shortens_waits=True, thread=thread)
         return built
 
     def move(self, state: State) -> None:
@@ -198,10 +209,21 @@ class RunContext:
     def may_continue(self) -> bool:
         """Whether the thread may have a task that is kept open for this run. A child continues none."""
         may_follow_task = self.is_new_task and self.request.thread and not self.request.is_first
-        if self.settings.keep_open is None or not may_follow_task:
-            return False
+        return self.settings.keep_open is not None and bool(may_follow_task) and self.is_root
+
+    @property
+    def is_root(self) -> bool:
+        """Whether its workflow will have no parent. Ask before the start."""
         is_enclosed = not self.options.get("detached") and find_owner(of_workflow=True) is not None
         return not self.options.get("parent") and (not is_enclosed or self.options.get("parent") == "")
+
+    @property
+    def may_run_ahead(self) -> bool:
+        """Whether the run can begin without amends, because it has no earlier work to continue or to decide on."""
+        settings = self.settings
+        is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
+        is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
+        return self.is_new_task and settings.keep_open is None and not is_job and self.is_root
 
     @property
     def previous_id(self) -> str | None:

@@ -47,7 +47,7 @@ from amends.integrations.agents.run.states import Kind, State
 from amends.integrations.agents.subagents.credits import find_credits
 from amends.producers import Story, Succeeded, Unconfirmed
 from amends.producers.extension import why_cannot_pause
-from amends.producers.extension.model import TURNED_PHASES
+from amends.producers.extension.model import TURNED_PHASES, success_not_written
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.keys import CREDIT_PREFIX
@@ -60,7 +60,7 @@ logger = logging.getLogger(__name__)
 Cause = BaseException | str | None
 """The exception that a run ends with, why it has failed without one, or None if it succeeds or pauses."""
 
-# Less than the 15 minutes for which `Ledger.recent_statuses` finds a task.
+# Less than the 15 minutes for which the processors are sure to remember a thread.
 _UNSAVED_PAUSE = "10m"
 _PLAIN_NAME = re.compile(r"[\w-]+")
 
@@ -134,6 +134,10 @@ class _End:
             self._write_notice(cause)
             self._notify()
         self._raise_for(cause)
+        if run.notice.may_be_undone and isinstance(workflow.outcome, Unconfirmed) and not settings.is_chat:
+            unwritten = success_not_written(workflow.id, workflow.outcome.reason)
+            run.stop_parent(unwritten)
+            raise unwritten
         if cause is None and self._is_judged():
             credits = self._hand_over()
             if credits:
@@ -447,6 +451,7 @@ class _End:
             notice.failed.append(CallRecord(name, False, False, f"it {self._describe_invalid()}"))
         notice.failed += journal.not_run.values()
         notice.not_repeated += journal.not_repeated
+        notice.may_be_undone |= self._may_lose_work(cause)
         if isinstance(cause, AlreadyRunning):
             notice.refusal = cause
         elif cause is not None and not run.is_paused:
@@ -456,6 +461,16 @@ class _End:
             for step in () if notice.report is None else notice.report.steps:
                 took_effect = None if step.is_open else False
                 run.outer.notice.failed.append(CallRecord(name_step(step), False, took_effect, "its sub-agent failed"))
+
+    def _may_lose_work(self, cause: Cause) -> bool:
+        """Return whether the run has effects, and its success or pause is not in the ledger."""
+        handle = self._calls.handle
+        outcome = self._workflow.outcome
+        if handle is None or not handle.may_need_undo():
+            return False
+        if isinstance(outcome, Unconfirmed):
+            return cause is None and not outcome.in_ledger
+        return self._run.is_paused and handle.has_pending_writes()
 
     def _list_undone_alone(self) -> set[str]:
         status = None if self._calls.handle is None else self._calls.handle.status
@@ -468,6 +483,8 @@ class _End:
         id = self._workflow.id
         if run.earlier is not None:
             run.earlier.close()
+            if self._calls.handle is not None and self._calls.handle.started_offset is None:
+                run.earlier.forget()
         if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded):
             run.earlier.forget()
             if run.note and not self._reports.has_read_note:

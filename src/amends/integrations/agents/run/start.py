@@ -21,17 +21,24 @@ The new task also stops before a call that the rollback of a paused or running t
 have the same target. Whenever it stops or its time runs out, it raises `EarlierTaskOpen`, whose `retry_safe` says
 whether to send the request again. If a process died inside a tool, its rollback waits for that call's own lease.
 
-A resume makes the same checks, and also stops before a call that a task has made during the last 15 minutes of its
-pause; the resumed task is then rolled back. A running task does not know of a newer one, so without `overlap="refuse"`
-it can repeat that task's call, and in LangGraph either task can hide the other's checkpoints. amends logs a warning
-when tasks overlap.
+A resume makes the same checks, and also stops before a call that a task has made during its pause; the resumed task is
+then rolled back. A running task does not know of a newer one, so without `overlap="refuse"` it can repeat that task's
+call, and in LangGraph either task can hide the other's checkpoints. amends logs a warning when tasks overlap.
+
+If Kafka or the processor does not answer within two seconds, a new task runs ahead without a workflow. Its first side
+effect or pause then waits for the start and for the checks above. It raises `EarlierTaskOpen` if they find a rollback,
+because the model has not been told of that. A turn that only talks or reads leaves no record. These runs wait at their
+start instead, because their end decides on earlier work: a resume, a sub-agent, and an agent with `keep_open`,
+`requires`, `on_existing` or a fixed `workflow_id`.
 """
 
 from __future__ import annotations
 
 import logging
 from asyncio import CancelledError
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import takewhile
 
 from amends.integrations._modes import Mode
@@ -55,13 +62,20 @@ from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end
 from amends.integrations.agents.run.states import Kind, State
-from amends.producers import Runtime, Story, look_up
-from amends.producers.extension import Exclusive, handle_of, unbind
-from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, has_live_owner
-from amends.schemas.commands import Phase
+from amends.producers import Runtime, Story
+from amends.producers.extension import Exclusive, TaskLookup, configure, handle_of, in_own_thread, unbind
+from amends.producers.extension.model import (
+    NEWEST,
+    TURNED_PHASES,
+    HistoryGone,
+    build_workflow_report,
+    has_live_owner,
+    overloaded,
+)
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.pauses import KEPT_OPEN_REASON
-from amends.tools.errors import AlreadyRunning, LedgerUnavailable, Rejected, WorkflowTurned
+from amends.tools.errors import AlreadyRunning, AmendsError, LedgerUnavailable, Rejected, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
@@ -78,7 +92,7 @@ async def start(run: RunContext, mode: Mode) -> None:
         may_begin_next_task = run.reports.approves_nothing and run.settings.is_chat and run.outer is None
         if may_begin_next_task:
             await mode.blocking(_leave_ended_task, run)
-        await _open_workflow(run, mode, running)
+        is_ahead = await _open_workflow(run, mode, running)
     except BaseException as error:
         run.move(State.REFUSED)
         run.notice.refusal = error
@@ -99,9 +113,7 @@ async def start(run: RunContext, mode: Mode) -> None:
         await mode.exit(run.workflow, _leave_as_found(run, error))
         raise
     try:
-        has_thread = run.is_new_task and run.request.thread and not run.request.is_first
-        may_have_earlier_tasks = has_thread or run.previous
-        if run.open_calls().is_enforced and may_have_earlier_tasks:  # observe mode must not change the prompt
+        if _may_have_earlier_tasks(run) and not is_ahead:
             await mode.blocking(_meet_earlier_tasks, run, running)
     except BaseException as error:
         run.notice.refusal = error
@@ -110,17 +122,29 @@ async def start(run: RunContext, mode: Mode) -> None:
     run.notice.is_unjudged = run.open_calls().is_enforced
 
 
+def _may_have_earlier_tasks(run: RunContext) -> bool:
+    has_thread = run.is_new_task and run.request.thread and not run.request.is_first
+    return bool(has_thread or run.previous) and run.open_calls().is_enforced  # observe mode must not change the prompt
+
+
+def _find_status(run: RunContext, runtime: Runtime, id: str, task: str | None, **how: bool) -> WorkflowEcho | None:
+    """Return the status of one of the thread's tasks. Blocks."""
+    lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
+    return lookup.find(id, run.find_thread_key(id, task), **how)
+
+
 def _leave_ended_task(run: RunContext) -> None:
     """Begin a new task if the one to resume has ended or was stopped, or its chat could never go on. Blocks."""
     runtime = run.find_runtime()
     if runtime is None or runtime.settings.mode != "enforce":
         return
     id = run.workflow.id
-    status = runtime.ledger.last_status(id)
+    status = _find_status(run, runtime, id, run.task)
     if status is not None and status.phase not in TURNED_PHASES:
         events = TaskEvents(status.workflow_offset)
         with suppress(HistoryGone):
-            events.add(runtime.ledger.history(id, status.workflow_offset, NEWEST))
+            last = status.folded_to if status.phase is Phase.SUCCEEDED else NEWEST
+            events.add(runtime.ledger.history(id, status.workflow_offset, last))
         if status.phase is Phase.RUNNING:
             if events.judge() is not TaskState.STOPPED:
                 return
@@ -132,20 +156,31 @@ def _leave_ended_task(run: RunContext) -> None:
     run.begin_next_task(run.turn_message if run.reports.is_message else next(name_tasks(id)))
 
 
-async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> None:
-    """Enter the task that is kept open for this run, or else its own. Add the thread's `running` tasks to that list."""
-    may_continue = run.may_continue
-    discards = run.reports.discards_pause and run.previous
-    depends_on_other_tasks = run.message or may_continue or discards
-    runtime = run.find_runtime() if depends_on_other_tasks else None
+async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> bool:
+    """Enter the task that is kept open for this run, or else its own. Add the thread's `running` tasks to that list.
+
+    Return whether the run has gone ahead of its workflow's start.
+    """
+    runtime = run.find_runtime()
     if runtime is not None and runtime.settings.mode == "enforce":
-        if run.message:
-            await mode.blocking(_choose_try, run, runtime)
-        kept = await mode.blocking(_find_kept_task, run, runtime, running) if may_continue else None
-        if discards:  # only now is the message known to be new
-            await mode.blocking(_discard_pause, run)
+        is_optional = run.may_run_ahead
+        try:
+            if is_optional and runtime.starts.limited_until_ms and not runtime.starts.admit(run.workflow.id):
+                raise overloaded(run.workflow.id)
+            if run.message or is_optional:
+                choose = partial(_choose_try, run, runtime, is_optional=is_optional)
+                await in_own_thread(choose) if mode.is_async else choose()
+        except LedgerUnavailable as error:
+            if not is_optional:
+                raise
+            logger.warning("a run goes on without amends until its first side effect: %s", error.message)
+            await _enter_ahead(run, mode, runtime)
+            return True
+        kept = await mode.blocking(_find_kept_task, run, runtime, running) if run.may_continue else None
+        if run.reports.discards_pause and run.previous:  # only now is the message known to be new
+            await mode.blocking(_discard_pause, run, runtime)
         if kept is not None:
-            resumed = run.build_workflow(kept.workflow_id, kept.paused_by)
+            resumed = run.build_workflow(kept.workflow_id, kept.paused_by, kept.task)
             try:
                 await mode.enter(resumed)
             except (AlreadyRunning, Rejected):
@@ -157,12 +192,62 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> Non
                 run.kind = Kind.NEXT_TURN
                 run.task = kept.task
                 run.previous = None
-                return
+                return False
+    await mode.enter(run.workflow)
+    return False
+
+
+async def _enter_ahead(run: RunContext, mode: Mode, runtime: Runtime) -> None:
+    """Enter a workflow that starts at its first side effect. It cannot take a task over then."""
+    run.options["on_existing"] = "refuse"
+    run.workflow = run.build_workflow(run.workflow.id)
+    catching_up = partial(_catching_up, run, runtime)
+    configure(run.workflow, exclusive=Exclusive(awaits_status=True), around_late_start=catching_up)
     await mode.enter(run.workflow)
 
 
-def _choose_try(run: RunContext, runtime: Runtime) -> None:
-    """Give the run the id of the next try at its message. Blocks."""
+@contextmanager
+def _catching_up(run: RunContext, runtime: Runtime) -> Iterator[None]:
+    """Make the checks of a start around the late start of a run that has gone ahead. Blocks."""
+    assert run.earlier is not None
+    outdated = EarlierTaskOpen(
+        f"workflow {run.workflow.id!r} began while amends was unavailable, so its model was not told of an earlier "
+        "task that has failed or is unfinished. Nothing was called."
+    )
+    outdated.what_to_do = "Send the request again."
+    try:
+        if run.message:
+            is_new = _find_next_try(run, runtime) == run.task
+        else:
+            is_new = _find_status(run, runtime, run.workflow.id, run.task) is None
+        if not is_new:
+            raise outdated
+        if run.reports.discards_pause and run.previous:
+            _discard_pause(run, runtime)
+        yield
+        if _may_have_earlier_tasks(run):
+            _meet_earlier_tasks(run, [])
+        if run.earlier.has_undone_work:
+            raise outdated
+        run.note = ""
+    except AmendsError as error:
+        run.notice.refusal = None if error is outdated else error
+        run.open_calls().stop(error)
+        raise
+
+
+def _choose_try(run: RunContext, runtime: Runtime, *, is_optional: bool) -> None:
+    """Give the run the id of the next try at its message. Without one, only see whether amends answers. Blocks."""
+    if not run.message:
+        _find_status(run, runtime, run.workflow.id, run.task, is_optional=is_optional)
+        return
+    run.task = _find_next_try(run, runtime, is_optional=is_optional)
+    run.workflow = run.build_workflow(run.name_task(run.task))
+
+
+def _find_next_try(run: RunContext, runtime: Runtime, *, is_optional: bool = False) -> str:
+    def find(task: str) -> WorkflowEcho | None:
+        return _find_status(run, runtime, run.name_task(task), task, is_optional=is_optional)
 
     def end_dead(id: str) -> Story:
         if not runtime.can_acquire:  # a live owner would lose the task too
@@ -172,21 +257,19 @@ def _choose_try(run: RunContext, runtime: Runtime) -> None:
         except WorkflowTurned:
             raise EarlierTaskOpen(f"workflow {id!r}, an earlier try at this message, has just failed.") from None
 
-    run.task = find_next_task(runtime.ledger, run.message, run.name_task, end_dead, run.reports.may_regenerate)
-    run.workflow = run.build_workflow(run.name_task(run.task))
+    return find_next_task(runtime.ledger, run.message, run.name_task, find, end_dead, run.reports.may_regenerate)
 
 
-def _discard_pause(run: RunContext) -> None:
+def _discard_pause(run: RunContext, runtime: Runtime) -> None:
     """Roll back the previous task if it is paused. Its effects would stand beside those of the new task. Blocks."""
     # If the ledger is down, the new run fails to start. If the pause has just ended, that task is met as any other.
     with suppress(LedgerUnavailable, WorkflowTurned, AlreadyRunning, Rejected):
         id = run.previous_id
         if id is None or id == run.workflow.id:
             return
-        found = look_up(id, runtime=run.options.get("runtime"))
-        if found is None or found.pause_reason is None:
-            return
-        if found.rolled_back:
+        status = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms).find(id)
+        found = None if status is None else build_workflow_report(status)
+        if found is None or found.pause_reason is None or found.rolled_back:
             return
         # In a chat, `EarlierTasks` ends a task that waits at an interrupt, and keeps its work.
         is_undone = run.reports.discards_kept_task if found.is_kept_open else not run.settings.is_chat

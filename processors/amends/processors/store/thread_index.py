@@ -1,0 +1,107 @@
+"""The latest tasks of the threads whose keys belong to one partition (`schemas.rules.threads`).
+
+A thread is kept for at least 15 minutes after its last change, and then while it is among the partition's latest
+10,000. Threads whose last change was a rollback or left a task open are counted apart, so that a busy fleet's successes
+do not displace what a conversation has yet to be told.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import suppress
+
+from amends.processors.store.changelog import THREAD_PREFIX
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.rules.threads import Task, decode_tasks, encode_tasks
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+
+THREADS_MAX = 10_000
+KEPT_AT_LEAST_MS = 15 * 60_000
+CLOSED_TASKS_MAX = 20
+OPEN_TASKS_MAX = 100
+
+_Threads = OrderedDict[str, tuple[int, bytes]]  # the time of the last change and the encoded entries, oldest first
+
+
+class ThreadIndex:
+    """The threads of one partition.
+
+    Args:
+        period_ms: No entry outlasts this, because it may quote a rollback's reason.
+    """
+
+    def __init__(self, period_ms: int) -> None:
+        self._kept_ms = period_ms // 2  # once for a thread, and once for its oldest entry
+        self._succeeded: _Threads = OrderedDict()
+        self._others: _Threads = OrderedDict()
+        self._changed: dict[str, None] = {}
+
+    def find(self, thread: str) -> bytes | None:
+        """Return a thread's encoded entries, or None if it is unknown."""
+        found = self._succeeded.get(thread) or self._others.get(thread)
+        return None if found is None else found[1]
+
+    def add(self, thread: str, task: Task, *, is_joining: bool = False) -> None:
+        """Apply a report, unless it is old or repeated. A task that `is_joining` counts as open whatever was known."""
+        data = self.find(thread)
+        tasks = {} if data is None else {each.workflow_id: each for each in decode_tasks(data)}
+        if (known := tasks.pop(task.workflow_id, None)) is not None:
+            if is_joining:
+                task = task._replace(folded_to=known.folded_to)
+            elif task.folded_to < known.folded_to or (task.folded_to == known.folded_to and known.status):
+                return
+        since_ms = task.changed_at_ms - self._kept_ms
+        recent = [each for each in tasks.values() if each.changed_at_ms > since_ms] + [task]
+        closed = [each for each in recent if each.status]
+        opened = [each for each in recent if not each.status]
+        displaced = {*closed[:-CLOSED_TASKS_MAX], *opened[:-OPEN_TASKS_MAX]}
+        self._put(thread, [each for each in recent if each not in displaced])
+        self._changed[thread] = None
+
+    def _put(self, thread: str, tasks: list[Task]) -> None:
+        self._remove(thread)
+        threads = self._succeeded if _has_succeeded(tasks[-1]) else self._others
+        threads[thread] = tasks[-1].changed_at_ms, encode_tasks(tasks)
+
+    def _remove(self, thread: str) -> None:
+        self._succeeded.pop(thread, None)
+        self._others.pop(thread, None)
+
+    def expire(self, now_ms: int) -> None:
+        """Drop the threads that are too old or exceed the limit."""
+        for threads in (self._succeeded, self._others):
+            while threads:
+                thread = next(iter(threads))
+                age_ms = now_ms - threads[thread][0]
+                is_displaced = len(threads) > THREADS_MAX and age_ms > KEPT_AT_LEAST_MS
+                if age_ms <= self._kept_ms and not is_displaced:
+                    break
+                del threads[thread]
+                self._changed[thread] = None
+
+    def restore(self, key: bytes, value: bytes | None) -> None:
+        """Load one changelog record."""
+        thread = key.removeprefix(THREAD_PREFIX).decode()
+        if value is None:
+            self._remove(thread)
+        else:
+            self._put(thread, decode_tasks(value))
+
+    def restored(self) -> None:
+        """Finish the restore. An engine may load the records in any order."""
+        for threads in (self._succeeded, self._others):
+            for thread in sorted(threads, key=threads.__getitem__):
+                threads.move_to_end(thread)
+
+    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the changelog records of the threads that changed since the last call."""
+        changed, self._changed = self._changed, {}
+        for thread in changed:
+            yield THREAD_PREFIX + thread.encode(), self.find(thread)
+
+
+def _has_succeeded(task: Task) -> bool:
+    with suppress(UnreadableRecord):
+        return bool(task.status) and decode_as(WorkflowEcho, task.status).phase is Phase.SUCCEEDED
+    return False

@@ -1,0 +1,77 @@
+"""How a protected agent finds the other tasks of its thread, at a cost that does not depend on the fleet.
+
+A thread's tasks are on different partitions, because their ids differ. One partition therefore keeps an index of the
+thread:
+
+1. A task's STARTED names its thread's key.
+2. Whenever the task's processor publishes a status record, it also writes a *report* to the ledger partition of that
+   key. The report of a closed task contains the status record, so a later rollback reaches the thread too.
+3. A new task writes a lookup (`rules.lookups`) to that partition, which lists the task in the index and returns the
+   others. Of two tasks that start together, the one with the later lookup therefore finds the other.
+4. It then looks up the tasks that the index does not show as closed.
+
+A report has the key and the form of a pause's snapshot, and releases 0.3.0 to 0.6.0 ignore it. Their processors leave
+gaps in the index, so agents scan the recent status records instead while `RECORDS_OF` names one of them.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+from zlib import crc32
+
+from msgspec import msgpack
+
+from amends.schemas.facts import UNKNOWN_OFFSET, Carry, WorkflowEvent
+from amends.schemas.keys import digest
+
+THREAD = "thread"
+"""The attribute of a STARTED, a report or a lookup that has the thread's key."""
+THREAD_TASKS = "amends-thread"
+"""The header of an answer whose value is a thread's index."""
+KEY_LENGTH = 32
+_TASK = "task"
+
+
+class Task(NamedTuple):
+    """An entry of a thread's index."""
+
+    workflow_id: str
+    folded_to: int  # of the latest status record that was reported
+    status: bytes  # that record, or nothing if the task is open and a reader must look it up
+    changed_at_ms: int
+
+
+encode_tasks = msgpack.Encoder().encode
+decode_tasks = msgpack.Decoder(list[Task]).decode
+"""The entries are in the order of their last change."""
+
+
+def name_thread(common_text: str) -> str:
+    """Return the key of a thread, given the text that the ids of its tasks have in common."""
+    return digest(common_text.encode(errors="backslashreplace"))[:KEY_LENGTH]
+
+
+def partition_of_thread(thread: str, partitions: int) -> int:
+    """Return the ledger partition that has a thread's index."""
+    return crc32(thread.encode()) % partitions
+
+
+def find_thread(started: WorkflowEvent) -> str:
+    """Return the key of a task's thread, or "". Agents of 0.6.0 name none, but their default ids show it."""
+    if THREAD in started.attributes:
+        return started.attributes[THREAD][:KEY_LENGTH]
+    thread, slash, _ = started.workflow_id.rpartition("/")
+    return name_thread(thread + slash) if thread and started.parent_workflow_id is None else ""
+
+
+def build_report(thread: str, task: Task) -> Carry:
+    """Return the ledger event that puts an entry into a thread's index."""
+    attributes = {THREAD: thread, _TASK: task.workflow_id}
+    return Carry("", UNKNOWN_OFFSET, task.folded_to, task.status, task.changed_at_ms, attributes)
+
+
+def parse_report(event: object, at_ms: int) -> tuple[str, Task] | None:
+    """Return the thread and the entry in a ledger event that was appended at `at_ms`, or None if it is no report."""
+    if not isinstance(event, Carry) or THREAD not in event.attributes or _TASK not in event.attributes:
+        return None
+    return event.attributes[THREAD][:KEY_LENGTH], Task(event.attributes[_TASK], event.folded_to, event.state, at_ms)

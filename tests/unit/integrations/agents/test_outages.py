@@ -1,0 +1,194 @@
+"""While amends is down, only a side effect waits for it, and a success that is not in the ledger is no success."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from tests.support.processed_ledger import processed_runtime
+
+from amends.integrations import EarlierTaskOpen, answering
+from amends.integrations.tool_loop import protect
+from amends.producers import Succeeded, workflow
+from amends.schemas.commands import Phase
+from amends.tools import LedgerUnavailable, NotConfirmed, Rejected, compensable, read_only
+
+booked = []
+
+
+@compensable("book")
+def book(item: str) -> dict:
+    booked.append(item)
+    return {"id": item}
+
+
+@book.undo(arguments={"item": "output.id"}, lane="default")
+def cancel(item: str) -> None: ...
+
+
+@read_only("look")
+def look(item: str) -> str:
+    return "free"
+
+
+BOOK = ("book", {"item": "room"}, "c1")
+LOOK = ("look", {"item": "room"}, "c2")
+
+
+@pytest.fixture
+def ledger():
+    booked.clear()
+    with processed_runtime() as processed:
+        yield processed.ledger
+        processed.ledger.up()
+
+
+def turn(*steps, message="m1", thread="chat", **options):
+    """Run a turn. Each step is a call, or a function that changes the world meanwhile."""
+    with (
+        answering(message),
+        protect([book, look], **{"chat": True, "report_within": "3s", **options}).task(thread=thread) as task,
+    ):
+        for step in steps:
+            step() if callable(step) else task.call_tools([step])
+        task.finish("Done.")
+    return task
+
+
+@pytest.mark.parametrize("is_chat", [True, False])
+@pytest.mark.parametrize("thread", ["chat", None])
+def test_a_turn_that_only_reads_is_answered_and_leaves_no_record(ledger, is_chat, thread):
+    ledger.down()
+    run = turn(LOOK, chat=is_chat, thread=thread).run
+    ledger.up()
+    assert (run.notice, run.outcome.in_ledger, ledger.all_facts()) == ("", False, [])
+
+
+def test_an_outage_in_the_middle_of_such_a_turn_changes_nothing_for_its_user(ledger):
+    assert turn(ledger.down, LOOK, chat=False).run.notice == ""
+
+
+def test_a_side_effect_is_refused_and_the_message_can_be_sent_again(ledger):
+    ledger.down()
+    with pytest.raises(LedgerUnavailable) as refused:
+        turn(LOOK, BOOK)
+    assert (refused.value.retry_safe, booked) == (True, [])
+    ledger.up()
+    assert (turn(BOOK).run.outcome, booked) == (Succeeded(), ["room"])
+
+
+def test_parallel_side_effects_start_the_workflow_once_when_amends_is_back(ledger):
+    async def main():
+        async with protect([book], chat=True).task(thread="chat") as task:
+            ledger.up()
+            await task.call_tools_async([("book", {"item": item}, item) for item in "abc"], parallel=True)
+            task.finish("Done.")
+        return task.run
+
+    ledger.down()
+    run = asyncio.run(main())
+    assert (run.outcome, sorted(booked)) == (Succeeded(), list("abc"))
+    assert ledger.statuses(run.workflow_id).count("workflow STARTED") == 1
+
+
+def test_a_duplicate_that_has_run_ahead_has_no_effect(ledger):
+    first = turn(BOOK).run
+    ledger.down()
+    with pytest.raises(Rejected, match="already"):
+        turn(ledger.up, BOOK)
+    assert (booked, ledger.phase(first.workflow_id), ledger.incidents) == (["room"], Phase.SUCCEEDED, {})
+
+
+def test_a_side_effect_is_refused_if_its_model_has_missed_a_rollback(ledger):
+    with suppress(ZeroDivisionError):
+        turn(BOOK, lambda: 1 / 0)
+    ledger.down()
+    turn(message="greeting")
+    with pytest.raises(EarlierTaskOpen, match="was not told"):
+        turn(ledger.up, BOOK, message="m2")
+    assert booked == ["room"]
+    assert "It had called book" in turn(BOOK, message="m2").note
+    assert booked == ["room", "room"]
+
+
+def test_a_pause_is_recorded_late_so_that_it_can_be_resumed(ledger):
+    tools = protect([book], chat=True)
+    ledger.down()
+    with tools.task(thread="chat") as task:
+        ledger.up()
+        task.pause("confirm?")
+    with tools.task(resume=task.state) as resumed:
+        resumed.call_tools([BOOK])
+        resumed.finish("Booked.")
+    assert (resumed.run.outcome, booked) == (Succeeded(), ["room"])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"on_existing": "retry"}, {"keep_open": lambda ending: True}, {"workflow_id": "job-1"}, {"requires": ["book"]}],
+    ids=lambda options: next(iter(options)),
+)
+def test_a_run_whose_end_decides_on_other_work_waits_at_its_start(ledger, options):
+    ledger.down()
+    with pytest.raises(LedgerUnavailable), protect([book], **options).task(thread="chat"):
+        pytest.fail("it has run ahead")
+
+
+def test_a_chat_says_that_its_work_may_be_undone(ledger):
+    assert "may be undone" in turn(BOOK, ledger.down).run.notice
+
+
+def test_so_does_a_pause(ledger):
+    with protect([book], chat=True).task(thread="chat") as task:
+        task.call_tools([BOOK])
+        task.pause("confirm?")
+        ledger.down()
+    assert "may be undone" in task.run.notice
+
+
+def test_any_other_agent_raises(ledger):
+    with pytest.raises(NotConfirmed, match="not in the ledger"):
+        turn(BOOK, ledger.down, chat=False)
+
+
+def test_so_does_a_job(ledger):
+    @workflow.run("job", on_existing="retry")
+    def job():
+        book("room")
+        ledger.down()
+
+    with pytest.raises(NotConfirmed, match="not in the ledger"):
+        job()
+
+
+def test_a_plain_workflow_warns(ledger, caplog):
+    with workflow("order") as flow:
+        book("room")
+        ledger.down()
+    assert not flow.outcome.in_ledger
+    assert "will be undone" in caplog.text
+
+
+@pytest.mark.parametrize("is_chat", [True, False])
+def test_a_success_that_kafka_has_acknowledged_stays_quiet(ledger, caplog, is_chat):
+    run = turn(BOOK, lambda: setattr(ledger, "answering", False), chat=is_chat).run
+    assert (run.notice, run.outcome.in_ledger, ledger.phase(run.workflow_id)) == ("", True, Phase.SUCCEEDED)
+    assert "undone" not in caplog.text
+
+
+@pytest.mark.parametrize("on_existing", ["refuse", "retry", "resume"])
+def test_a_refused_start_ends_its_own_workflow(ledger, on_existing):
+    ledger.answering = False
+    with pytest.raises(LedgerUnavailable), workflow("order", on_existing=on_existing):
+        book("room")
+    assert (ledger.phase("order"), ledger.incidents) == (Phase.COMPENSATED, {})
+
+
+@pytest.mark.parametrize("on_existing", ["refuse", "retry", "resume"])
+def test_a_refused_start_does_not_end_the_work_of_another(ledger, on_existing):
+    with workflow("order") as flow:
+        book("room")
+        flow.leave_open("1h")
+    ledger.answering = False
+    with pytest.raises(LedgerUnavailable), workflow("order", on_existing=on_existing):
+        book("car")
+    assert (ledger.phase("order"), ledger.undone, ledger.incidents) == (Phase.RUNNING, [], {})

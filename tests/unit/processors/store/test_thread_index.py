@@ -1,0 +1,82 @@
+"""The index of threads keeps each task's latest report, within its limits and across a restore."""
+
+import pytest
+
+from amends.processors.store import thread_index
+from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ThreadIndex
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.rules.threads import Task, decode_tasks
+from amends.schemas.serialization.codec import decode, encode
+
+DAY_MS = 86_400_000
+
+
+def report(id, folded_to, phase=None, at_ms=0):
+    return Task(id, folded_to, b"" if phase is None else encode(WorkflowEcho(id, 0, 0, phase, folded_to)), at_ms)
+
+
+def listed(index, thread="t"):
+    data = index.find(thread)
+    return data and {each.workflow_id: each.status and decode(each.status).phase for each in decode_tasks(data)}
+
+
+@pytest.fixture
+def index():
+    return ThreadIndex(30 * DAY_MS)
+
+
+def test_a_late_or_repeated_report_changes_nothing(index):
+    index.add("t", report("a", 5, Phase.SUCCEEDED))
+    index.add("t", report("b", 1))
+    before = index.find("t")
+    index.add("t", report("a", 1, at_ms=9))
+    index.add("t", report("a", 5, Phase.SUCCEEDED, at_ms=9))
+    assert index.find("t") == before
+
+
+def test_a_task_that_joins_again_is_open_until_its_next_report(index):
+    index.add("t", report("a", 5, Phase.COMPENSATED))
+    index.add("t", report("a", -1), is_joining=True)
+    assert listed(index) == {"a": b""}
+    index.add("t", report("a", 9, Phase.SUCCEEDED))
+    assert listed(index) == {"a": Phase.SUCCEEDED}
+
+
+def test_a_long_thread_keeps_its_open_tasks_and_learns_of_an_old_turns_rollback(index):
+    index.add("t", report("paused", 1))
+    for number in range(2 * CLOSED_TASKS_MAX):
+        index.add("t", report(f"turn-{number}", 2, Phase.SUCCEEDED))
+    assert len(listed(index)) == CLOSED_TASKS_MAX + 1
+    assert "turn-0" not in listed(index)
+    index.add("t", report("turn-0", 3, Phase.COMPENSATED))
+    assert (listed(index)["paused"], listed(index)["turn-0"]) == (b"", Phase.COMPENSATED)
+
+
+def test_successes_displace_neither_a_recent_thread_nor_a_rollback(index, monkeypatch):
+    monkeypatch.setattr(thread_index, "THREADS_MAX", 2)
+    index.add("undone", report("a", 1, Phase.COMPENSATED))
+    for thread in "xyz":
+        index.add(thread, report("a", 1, Phase.SUCCEEDED))
+    index.expire(KEPT_AT_LEAST_MS)
+    assert index.find("x")
+    index.expire(KEPT_AT_LEAST_MS + 1)
+    assert [thread for thread in ("undone", *"xyz") if index.find(thread)] == ["undone", "y", "z"]
+
+
+def test_no_entry_outlasts_the_period_even_in_an_active_thread(index):
+    for day in (0, 14, 28):
+        index.add("t", report(f"day-{day}", 1, Phase.SUCCEEDED, day * DAY_MS))
+    assert list(listed(index)) == ["day-14", "day-28"]
+    index.expire(44 * DAY_MS)
+    assert dict(index.changes()) == {b"\x00thread\x00t": None}
+
+
+def test_a_restored_index_expires_its_oldest_thread_first(index):
+    for thread, day in (("old", 0), ("new", 10)):
+        index.add(thread, report("a", 1, Phase.SUCCEEDED, day * DAY_MS))
+    restored = ThreadIndex(30 * DAY_MS)
+    for key, value in reversed(list(index.changes())):
+        restored.restore(key, value)
+    restored.restored()
+    restored.expire(16 * DAY_MS)
+    assert (restored.find("old"), restored.find("new")) == (None, index.find("new"))

@@ -1,0 +1,88 @@
+"""After a start has timed out, a process refuses new workflows while its earlier starts are still waiting."""
+
+from contextlib import ExitStack
+
+import pytest
+from tests.support.processed_ledger import processed_runtime
+
+from amends.producers import Succeeded, workflow
+from amends.producers.execution import clock
+from amends.producers.execution.start_limit import LAG_MAX_MS, LIMITED_FOR_MS, WAITING_MAX, StartLimit
+from amends.tools import LedgerUnavailable, compensable
+
+
+@compensable("limit.charge")
+def charge() -> None: ...
+
+
+@charge.undo()
+def refund() -> None: ...
+
+
+@pytest.fixture
+def skip(monkeypatch):
+    """A function that advances the clock, which stands still otherwise."""
+    now_ms = [clock.elapsed_ms()]
+    monkeypatch.setattr(clock, "elapsed_ms", lambda: now_ms[0])
+    return lambda ms: now_ms.append(now_ms.pop() + ms)
+
+
+class Waiting:
+    is_closed = False
+    latest_status = None
+
+
+def fill(limit, id="w"):
+    scopes = [Waiting() for _ in range(WAITING_MAX)]
+    assert all(limit.admit(id, scope) for scope in scopes)
+    return scopes
+
+
+def test_nothing_is_refused_before_a_timeout(skip):
+    limit = StartLimit()
+    fill(limit)
+    skip(9 * LAG_MAX_MS)
+    fill(limit)
+
+
+def test_a_burst_is_admitted_and_a_backlog_is_not(skip):
+    limit = StartLimit()
+    limit.note_timeout("w")
+    scopes = fill(limit) + fill(limit)
+    skip(LAG_MAX_MS + 1)
+    assert not limit.admit("w")
+    for scope in scopes:
+        scope.latest_status = "running"
+    assert limit.admit("w")
+
+
+def test_other_partitions_are_not_limited_and_the_limit_ends(skip):
+    limit = StartLimit(64)
+    limit.note_timeout("w")
+    fill(limit)
+    skip(LAG_MAX_MS + 1)
+    assert (limit.admit("w"), limit.admit("other")) == (False, True)
+    skip(LIMITED_FOR_MS)
+    assert limit.admit("w")
+    assert not limit.limited_until_ms
+
+
+def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
+    with processed_runtime(standing_within_ms=10, confirm_within_ms=10) as processed, ExitStack() as waiting:
+        ledger = processed.ledger
+        ledger.answering = False
+        with pytest.raises(LedgerUnavailable, match="no processor"), workflow("first"):
+            charge()
+        for number in range(WAITING_MAX):
+            waiting.enter_context(workflow(f"waiting-{number}", detached=True))
+        skip(LAG_MAX_MS + 1)
+        with pytest.raises(LedgerUnavailable, match="overloaded"), workflow("job", on_existing="retry", detached=True):
+            pytest.fail("a job has run ahead")
+        with workflow("late", detached=True) as late:
+            with pytest.raises(LedgerUnavailable, match="overloaded"):
+                charge()
+            assert ledger.facts("late") == ledger.facts("job") == []
+            ledger.answering = True
+            skip(LIMITED_FOR_MS)
+            charge()
+        assert late.outcome == Succeeded()
