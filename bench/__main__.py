@@ -1,7 +1,8 @@
 """Measure the standard workload at several loads, next to bare Kafka baselines from the same run.
 
 In the standard workload, each workflow makes three successful calls and one that fails, and is then rolled back. Each
-component runs in its own process. A load is a number of workflows in flight, or a rate such as `200/s`.
+component runs in its own process. A load is a number of workflows in flight, or a rate such as `200/s`. A rate
+may exceed the engine's capacity, so workflows that amends refuses are counted.
 
 python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--warm 60] [--json FILE]
     [--engine transactions|faust]
@@ -11,6 +12,7 @@ python -m bench drain [--workflows 10000]: a mass rollback while new work contin
 python -m bench fleet [--jobs 2500] [--outage 2m|1h]: the same day with and without amends (`bench/fleet/`)
 python -m bench gateway [--rounds 5]: the CPU of a call through the gateway, as ratios to Python (`bench/gateway/`)
 python -m bench outage [--workflows 100000]: killed agents, and a processor killed in their rollback (`bench/outage/`)
+python -m bench overload [--engine faust] [--chat]: a processor at twice its capacity (`bench/overload/`)
 python -m bench peers [--peers restate,dbos] [--jobs S,H] [--rounds 3]: ratios to other engines (`bench/peers/`)
 python -m bench postgres [--undo-rows 10000,100000]: the cost of logging and undoing SQL writes (`bench/postgres.py`)
 python -m bench protect [--only overhead|tasks]: what `protect` costs and prevents (`bench/protect/`)
@@ -20,6 +22,7 @@ python -m bench rewind [--workflows 10000]: rewinding evicted workflows, as a ra
 python -m bench scale [steps open split foreign traffic footprint]: how costs grow (`bench/scale/`)
 python -m bench sizing [--write]: the sizing guide's tables, from saved results (`bench/scale/sizing.py`)
 python -m bench takeover: processor failover time (`bench/takeover.py`)
+python -m bench turns [--others 0,10000,100000]: the cost of a chat turn beside other agents (`bench/turns/`)
 python -m bench waiting [--workflows 10000]: what waiting for an unavailable service costs (`bench/waiting.py`)
 python -m bench compare BEFORE.json AFTER.json
 """
@@ -41,12 +44,15 @@ from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover, waiting
+from bench.agent import OVERLOADED_WITHIN_S
+from bench.catch_up import await_processor
 from bench.compression import command as compression
 from bench.environment import ENGINE
 from bench.fleet import command as fleet
 from bench.gateway import command as gateway
 from bench.loads import Agent
 from bench.outage import command as outage
+from bench.overload import command as overload
 from bench.peers import command as peers
 from bench.processes import cpu_s, memory_mb
 from bench.protect import command as protect
@@ -54,6 +60,7 @@ from bench.report import Figures, comparison, percentile, table
 from bench.scale import command as scale
 from bench.scale import sizing
 from bench.tools import LANE
+from bench.turns import command as turns
 
 COMMANDS = {
     "compression": compression.main,
@@ -62,6 +69,7 @@ COMMANDS = {
     "fleet": fleet.main,
     "gateway": gateway.main,
     "outage": outage.main,
+    "overload": overload.main,
     "peers": peers.main,
     "postgres": postgres.main,
     "protect": protect.main,
@@ -71,10 +79,10 @@ COMMANDS = {
     "scale": scale.main,
     "sizing": sizing.main,
     "takeover": takeover.main,
+    "turns": turns.main,
     "waiting": waiting.main,
 }
 LOADS = "1,32,256,200/s,400/s"
-FAUST_LOADS = "1,32,256"  # the fixed rates overload Faust until agents cannot start their workflows
 
 
 class Processes:
@@ -95,12 +103,13 @@ def measure(
 ) -> Figures:
     """Run one load and return its row of the report."""
     floor = asyncio.run(floors.confirmed_produce(settings, 1 if load.endswith("/s") else int(load), 1.0))
-    agent = Agent(parts, f"bench{number}", load, seconds, warm_s=3.0)
+    agent = Agent(parts, f"bench{number}", load, seconds, warm_s=3.0, may_overload=True)
     agent.wait_for("measuring", 60)
     since, before, began = recovery.ends_of(settings), Processes({**pids, "agent": agent.part.pid}), time.monotonic()
     time.sleep(seconds)
     to, spent, took_s = recovery.ends_of(settings), before.spent(), time.monotonic() - began
-    report = json.loads(agent.wait_for("{", 90))
+    report = json.loads(agent.wait_for("{", OVERLOADED_WITHIN_S + 30))
+    await_processor(settings)  # the next load must not inherit a backlog
     window = recovery.read(settings, since, to)
     # Some workflows straddle the ends of the window, so count undos instead: three undos are one workflow.
     workflows = window.undone / recovery.UNDOS
@@ -110,6 +119,7 @@ def measure(
     recoveries_ms = window.recoveries_ms
     return {
         "workflows_s": workflows / took_s,
+        "refused": report["refused"],
         "samples": len(steps_ms),
         "step_p50_ms": percentile(steps_ms, 0.5),
         "step_p99_ms": percentile(steps_ms, 0.99),
@@ -190,15 +200,13 @@ def main() -> int:
         return 0
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("--seconds", type=float, default=6.0)
-    parser.add_argument("--loads", help=f"default: {LOADS}, or {FAUST_LOADS} for Faust")
+    parser.add_argument("--loads", default=LOADS)
     parser.add_argument("--only", choices=("kafka", "embedded"), help="embedded: start the downloaded servers")
     parser.add_argument("--engine", choices=(TRANSACTIONS, FAUST), default=TRANSACTIONS, help="processor engine")
     parser.add_argument("--warm", type=float, default=60.0, help="seconds of load before the first measurement")
     parser.add_argument("--partitions", type=int, default=8)
     parser.add_argument("--json", type=Path, default=Path("bench/results/latest.json"))
     options = parser.parse_args()
-    if options.loads is None:
-        options.loads = FAUST_LOADS if options.engine == FAUST else LOADS
     figures = run(options)
     options.json.parent.mkdir(parents=True, exist_ok=True)
     options.json.write_text(json.dumps(figures, indent=1), encoding="utf-8")

@@ -1,7 +1,7 @@
 """The load generator: runs the standard workload in a closed loop (fixed concurrency) or an open loop (fixed rate).
 
 A workflow is in flight until its status record shows that it is closed. At the end, the process prints one JSON object
-with the number of finished workflows and the duration of each step in microseconds.
+with the numbers of finished and refused workflows and the duration of each step in microseconds.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ import uvloop
 from amends.producers import workflow
 from amends.producers.execution.default_runtime import default_runtime
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.tools import AmendsError
 from bench.tools import StepRefusedError, step
 from bench.workload.jobs import JOBS, Job, S
 
-CLOSED_WITHIN_S = 60
+CLOSED_WITHIN_S, OVERLOADED_WITHIN_S = 60, 240
 _CLOSED = (Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
 
 
-async def run_workflow(job: Job, workflow_id: str, fails: bool) -> list[int]:
+async def run_workflow(job: Job, workflow_id: str, fails: bool, within_s: float = CLOSED_WITHIN_S) -> list[int]:
     """Run a workflow until it is closed, and return the duration of each step in microseconds."""
     if not fails:  # the scope itself waits until the processor has closed the workflow
         return await _run_steps(job, workflow_id, fails)
@@ -40,13 +41,14 @@ async def run_workflow(job: Job, workflow_id: str, fails: bool) -> list[int]:
 
     # Reuse the runtime's status reader, because the cost of an extra consumer would be attributed to amends.
     unfollow = await default_runtime().ledger.follow_async(workflow_id, on_status)
-    step_us = await _run_steps(job, workflow_id, fails)
     try:
-        async with asyncio.timeout(CLOSED_WITHIN_S):
+        step_us = await _run_steps(job, workflow_id, fails)
+        async with asyncio.timeout(within_s):
             await closed
     except TimeoutError:
-        raise SystemExit(f"STUCK {workflow_id} was not closed within {CLOSED_WITHIN_S} s") from None
-    unfollow()
+        raise SystemExit(f"STUCK {workflow_id} was not closed within {within_s} s") from None
+    finally:
+        unfollow()
     return step_us
 
 
@@ -65,17 +67,27 @@ async def _run_steps(job: Job, workflow_id: str, fails: bool) -> list[int]:
 
 @dataclass
 class Load:
-    """Runs workflows and records the duration of their steps."""
+    """Runs workflows and records the duration of their steps. An error of amends is fatal unless `may_overload`."""
 
     name: str
     job: Job
+    may_overload: bool = False
     step_us: list[int] = field(default_factory=list)
     done: int = 0
+    refused: int = 0
     measuring: bool = False
 
     async def one(self, number: int) -> None:
         measured = self.measuring
-        step_us = await run_workflow(self.job, f"{self.name}-{number}", self.job.fails(number))
+        within_s = OVERLOADED_WITHIN_S if self.may_overload else CLOSED_WITHIN_S
+        try:
+            step_us = await run_workflow(self.job, f"{self.name}-{number}", self.job.fails(number), within_s)
+        except AmendsError:
+            if not self.may_overload:
+                raise
+            self.refused += measured
+            await asyncio.sleep(0.1)  # a closed loop would otherwise spin on immediate refusals
+            return
         if measured:
             self.step_us += step_us[1:]  # the first step waits for the first status record
         self.done += 1
@@ -103,7 +115,7 @@ class Load:
 
 
 async def run(options: argparse.Namespace) -> None:
-    load = Load(options.name, JOBS[options.job])
+    load = Load(options.name, JOBS[options.job], options.may_overload)
     until = time.monotonic() + options.warm_s + options.seconds
 
     def measure() -> None:
@@ -115,7 +127,8 @@ async def run(options: argparse.Namespace) -> None:
         await load.open_loop(options.per_second, until, random.Random(options.seed))
     else:
         await load.closed_loop(options.in_flight, until)
-    print(json.dumps({"done": load.done, "step_us": load.step_us, "bare_us": await bare_us()}), flush=True)
+    report = {"done": load.done, "refused": load.refused, "step_us": load.step_us, "bare_us": await bare_us()}
+    print(json.dumps(report), flush=True)
 
 
 def _settle(closed: asyncio.Future[None]) -> None:
@@ -140,6 +153,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--warm-s", type=float, default=2.0)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--may-overload", action="store_true", help="count refused workflows instead of exiting")
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:  # the loop that uvicorn gives to agents
         runner.run(run(parser.parse_args()))
     return 0

@@ -33,7 +33,15 @@ class Agent(Generator):
     """A generator of one job at a steady load (`bench/agent.py`)."""
 
     def __init__(
-        self, parts: ManagedProcesses, name: str, load: str, seconds: float, warm_s: float, job: Job = S
+        self,
+        parts: ManagedProcesses,
+        name: str,
+        load: str,
+        seconds: float,
+        warm_s: float,
+        job: Job = S,
+        *,
+        may_overload: bool = False,
     ) -> None:
         per_second, in_flight = (load.removesuffix("/s"), "1") if load.endswith("/s") else ("0", load)
         super().__init__(
@@ -42,4 +50,5 @@ class Agent(Generator):
             "bench.agent",
             *("--name", name, "--in-flight", in_flight, "--per-second", per_second),
             *("--seconds", str(seconds), "--warm-s", str(warm_s), "--job", job.name),
+            *(["--may-overload"] if may_overload else []),
         )

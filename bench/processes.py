@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 
 import psutil
 
@@ -15,6 +16,11 @@ def cpu_s(pid: int) -> float:
         with contextlib.suppress(psutil.NoSuchProcess):
             total += sum(child.cpu_times()[:4])
     return total
+
+
+def own_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process's threads, also ended ones. It resolves less than 10 ms. Linux only."""
+    return time.clock_gettime(~pid << 3 | 2)  # the id from `clock_getcpuclockid`, which Python lacks
 
 
 def memory_mb(pid: int) -> float:

@@ -22,13 +22,14 @@ def table(figures: Figures) -> str:
     for broker, found in figures["brokers"].items():
         lines.append(f"\n{broker}")
         lines.append(
-            f"{'load':>8} | {'wf/s':>7} | {'step p50/p99 ms':>16} | {'recovery p50/p99 ms':>20} | "
+            f"{'load':>8} | {'wf/s':>7} | {'refused':>7} | {'step p50/p99 ms':>16} | {'recovery p50/p99 ms':>20} | "
             f"{'CPU ms/wf':>9} | {'floor: produce p50/p99':>22} | components (CPU ms/wf, MB)"
         )
         for load, row in found["loads"].items():
             parts = " ".join(f"{n} {p['cpu_ms']:.2f}/{p['mb']:.0f}" for n, p in row["parts"].items())
             lines.append(
-                f"{load:>8} | {row['workflows_s']:7.1f} | {row['step_p50_ms']:7.2f}/{row['step_p99_ms']:8.2f} | "
+                f"{load:>8} | {row['workflows_s']:7.1f} | {row['refused']:7} | "
+                f"{row['step_p50_ms']:7.2f}/{row['step_p99_ms']:8.2f} | "
                 f"{row['recovery_p50_ms']:9.1f}/{row['recovery_p99_ms']:10.1f} | {row['cpu_ms']:9.2f} | "
                 f"{row['floor_p50_ms']:10.2f}/{row['floor_p99_ms']:11.2f} | {parts}"
             )
