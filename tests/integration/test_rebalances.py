@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import itertools
 import threading
+import weakref
 from collections import Counter
 from dataclasses import replace
 from types import SimpleNamespace
@@ -33,12 +35,16 @@ class Member:
     def __init__(self, world, instance_id):
         self.made, self.closed, self.loses_storage = Counter(), Counter(), False
         self.replayed_while_revoked = False
+        self.in_memory = weakref.WeakSet()
+        self.replays = []
         member = self
 
         class Counted(Tally):
             def __init__(self, partition):
                 super().__init__(partition, world.kafka.topics)
                 self.number = partition
+                self.cycle = self  # the real state has reference cycles too
+                member.in_memory.add(self)
                 member.made[partition] += 1
 
             def apply_record(self, record):
@@ -50,6 +56,10 @@ class Member:
             def refolding(self):
                 member.replayed_while_revoked |= self.number not in member.engine.progress.partitions
                 return super().refolding()
+
+            def refolded(self, stretch):
+                member.replays.append(weakref.ref(stretch))
+                super().refolded(stretch)
 
             def close(self):
                 member.closed[self.number] += 1
@@ -98,6 +108,39 @@ def test_a_partition_that_stays_is_restored_only_if_it_had_another_owner(world, 
             assert not first.replayed_while_revoked
     assert first.made == first.closed
     assert world.state() == ledger.expected
+
+
+@pytest.fixture
+def no_automatic_collections():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("no_automatic_collections")
+def test_the_state_of_a_partition_that_moves_away_is_freed_even_after_a_replay(world):
+    with Member(world, "a").running() as first:
+        first.await_partitions(0, 1)
+        for value in (b"event", b"again 0"):
+            world.publisher.publish_sync(world.kafka.topics.ledger, key=b"k", value=value, partition=1)
+        world.await_folded(2)
+        with Member(world, "b").running():
+            first.await_partitions(0)
+            assert [each.number for each in first.in_memory] == [0]
+            assert [replay() for replay in first.replays] == [None]
+
+
+@pytest.mark.usefixtures("no_automatic_collections")
+def test_the_state_that_a_fault_discards_is_freed(world, monkeypatch):
+    monkeypatch.setattr(engine.logger, "disabled", True)  # pytest would keep the logged error and its traceback
+    ledger = ExpectedState(world)
+    with Member(world, None).running() as member:
+        world.await_folded(ledger.write(20))
+        discarded = weakref.WeakSet(member.in_memory)
+        member.loses_storage = True
+        world.publisher.publish_sync(world.kafka.topics.ledger, key=b"k", value=b"event")
+        eventually(lambda: member.made == {0: 2, 1: 2})
+        assert not discarded
 
 
 def test_a_takeover_goes_on_when_the_client_never_returns_from_sending_offsets(world, monkeypatch):

@@ -98,6 +98,7 @@ class ReplayReader:
                 except Exception as error:  # re-raised in the loop, which rejoins the group or exits
                     fault = error
                 self._ended.append((owned, replay_range, fault))
+                del wanted, owned, replay_range, fault  # or they would keep a lost partition until the next replay
 
     def _read(
         self, reader: PartitionReader, seeker: OffsetReader, owned: OwnedPartition, replay_range: ReplayRange

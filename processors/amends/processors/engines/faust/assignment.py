@@ -7,6 +7,7 @@ cancelled, and no commit marker is written for a dropped partition.
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import secrets
 import time
@@ -98,6 +99,7 @@ class PartitionAssignment:
         began_at = time.monotonic()
         self.taking = tuple(sorted(partitions))
         logger.info("taking over ledger partitions %s", format_ranges(self.taking))
+        gc.collect()  # the dropped state has reference cycles, and automatic full collections are rare
 
         def is_wanted() -> bool:
             return goes_on() and number == self._assignment

@@ -23,6 +23,7 @@ Failures are handled as follows:
 
 from __future__ import annotations
 
+import gc
 import logging
 import threading
 import time
@@ -274,7 +275,12 @@ class TransactionalEngine:
         self._seen.lag = None  # or the watchdog would take a wait for the brokers for a stall
         self._report(taking=tuple(partitions))
         unmoved = self._find_unmoved(self._consumer, partitions)
-        self._drop([partition for partition in self._set_aside if partition not in unmoved])
+        lost = [partition for partition in self._set_aside if partition not in unmoved]
+        self._drop(lost)
+        # Dropped state has reference cycles, and automatic full collections are rare. A member that keeps all of its
+        # partitions has nothing to free, and scanning them would only delay a failover.
+        if lost or not unmoved:
+            gc.collect()
         moved = [partition for partition in partitions if partition not in unmoved]
         self._report(taking=tuple(partitions))
         taken = self._recovery.take(self._consumer, moved, refold=frozenset(self._to_rebuild)) if moved else []
@@ -348,6 +354,7 @@ class TransactionalEngine:
             if writer is not None:
                 self._driver.drop(writer.owned)
                 writer.owned.state_machine.close()
+                del writer.owned.state_machine  # an unfinished commit or unacknowledged output still refers to `owned`
                 writer.close()
                 if writer.is_committing:
                     self._leaving.append(writer)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
+import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, cast
 
@@ -217,6 +219,23 @@ async def test_a_suspended_member_skips_the_last_checkpoint_and_counts_the_pendi
     await member.holding.give_up(keep=True)
     assert member.written() == [b"a"]
     assert member.holding.refused == 1
+
+
+async def test_the_state_of_a_released_partition_is_freed_before_the_next_is_read(member: Member) -> None:
+    await member.take()
+    state: Any = next(iter(member.holding)).owned.state_machine
+    state.cycle = state  # the real state has reference cycles too
+    released = weakref.ref(state)
+    del state
+    while_reading: list[object] = []
+    member.while_reading = lambda: while_reading.append(released())
+    gc.disable()
+    try:
+        await member.holding.give_up(keep=True)
+        await member.take()
+    finally:
+        gc.enable()
+    assert while_reading == [None]
 
 
 async def test_a_released_partition_gets_no_repair_pass(member: Member) -> None:
