@@ -120,6 +120,7 @@ def state_table(app: faust.App, name: str, changelog: str, partitions: int, ends
         value_serializer="raw",
         partitions=partitions,
         internal=True,
+        acks=False,  # no agent consumes it, which Faust would otherwise log as a stall after five minutes
         allow_empty=True,
     )
     table = app.Table(

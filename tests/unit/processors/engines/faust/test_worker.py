@@ -1,4 +1,4 @@
-"""How a Faust worker shuts down."""
+"""How a Faust worker is set up, and how it shuts down."""
 
 from __future__ import annotations
 
@@ -29,3 +29,19 @@ def test_a_broker_outage_while_faust_starts_is_retryable() -> None:
     )
     assert ended.returncode == 75, ended.stderr
     assert "amends processor: Faust stopped: KafkaConnectionError" in ended.stderr
+
+
+TOPICS_WITH_ACKS = """
+from amends.kafka.settings import KafkaSettings
+from amends.processors.engines.faust.worker import AGENT, TABLE, make_app
+from amends.processors.settings import ProcessorSettings
+
+app = make_app(KafkaSettings(), ProcessorSettings(engine="faust"), None)
+print(app.agents[AGENT].channel.acks, app.tables[TABLE].changelog_topic.acks)
+"""
+
+
+def test_faust_expects_acknowledgements_for_the_ledger_but_not_for_the_changelog() -> None:
+    """Otherwise a healthy worker logs after five minutes that it has stopped processing the changelog."""
+    ended = subprocess.run([sys.executable, "-c", TOPICS_WITH_ACKS], capture_output=True, text=True, timeout=60)
+    assert ended.stdout.split() == ["True", "False"], ended.stderr
