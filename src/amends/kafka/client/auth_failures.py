@@ -28,13 +28,14 @@ AUTH_ERRORS = frozenset({
 })  # fmt: skip
 """Error codes that mean that a reachable broker rejects the client or denies it an operation."""
 
-_HANDSHAKE_INTERRUPTED = "mechanism handshake failed: Local: Broker transport failure"
+_HANDSHAKE_INTERRUPTED = "mechanism handshake failed: Local: "
+"""The start of a handshake error that the client raised itself. A broker's own answer starts with "Broker: "."""
 
 
 def is_rejection(error: KafkaError) -> bool:
     """Return whether a client error means that a broker has rejected the client or denied it an operation."""
-    # librdkafka reports `_AUTHENTICATION` even if the connection broke before any credentials were sent, as when the
-    # broker restarts. Only the error's text differs.
+    # librdkafka reports `_AUTHENTICATION` even if the connection broke or timed out before any credentials were sent,
+    # as when the broker restarts or stalls. Only the error's text differs.
     return error.code() in AUTH_ERRORS and _HANDSHAKE_INTERRUPTED not in error.str()
 
 

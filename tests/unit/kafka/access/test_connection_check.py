@@ -1,12 +1,16 @@
-"""The startup check, against a broker that goes away in the middle of each SASL handshake."""
+"""The startup check, against a broker that goes away or stalls in the middle of each SASL handshake."""
 
+import contextlib
 import socketserver
 import struct
 import threading
 
 import pytest
+from tests.support.kafka_helpers import eventually
 
 from amends.kafka.access.connection_check import require_connection
+from amends.kafka.client.auth_failures import is_rejection
+from amends.kafka.client.fork_safety import Producer
 from amends.kafka.errors import ReadTimedOut
 from amends.kafka.settings import KafkaSettings
 
@@ -32,6 +36,15 @@ class RestartingBroker(socketserver.BaseRequestHandler):
         self.request.recv(4096)
 
 
+class StalledBroker(RestartingBroker):
+    """Never answers that next request, and leaves the connection open."""
+
+    def handle(self):
+        with contextlib.suppress(ConnectionError):
+            super().handle()
+            self.server.is_over.wait()
+
+
 @pytest.mark.slow
 def test_an_interrupted_handshake_is_not_blamed_on_the_password():
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), RestartingBroker) as broker:
@@ -42,3 +55,24 @@ def test_an_interrupted_handshake_is_not_blamed_on_the_password():
                 require_connection(settings, deadline_ms=2_000)
         finally:
             broker.shutdown()
+
+
+@pytest.mark.slow
+def test_a_handshake_that_times_out_is_not_a_rejection():
+    errors = []
+
+    def has_timed_out():
+        client.poll(0.05)
+        return any("handshake failed" in error.str() for error in errors)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), StalledBroker) as broker:
+        broker.is_over = threading.Event()
+        threading.Thread(target=broker.serve_forever).start()
+        options = {"bootstrap.servers": f"127.0.0.1:{broker.server_address[1]}", "error_cb": errors.append}
+        try:
+            with Producer({**LOGIN, **options, "socket.timeout.ms": 100, "log_level": 0}) as client:
+                eventually(has_timed_out)
+        finally:
+            broker.is_over.set()
+            broker.shutdown()
+    assert [error.str() for error in errors if is_rejection(error)] == []

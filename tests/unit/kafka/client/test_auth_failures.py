@@ -63,10 +63,11 @@ def test_a_processor_with_an_auth_failure_is_unhealthy_even_without_lag() -> Non
     assert "Invalid username or password" in health().reason
 
 
-def test_a_connection_that_breaks_during_the_handshake_is_not_a_rejection():
+@pytest.mark.parametrize("code", [KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE])
+def test_a_connection_that_breaks_or_stalls_during_the_handshake_is_not_a_rejection(code):
     tracker = AuthFailureTracker()
     failed = "SASL SCRAM-SHA-256 mechanism handshake failed"
-    tracker.observe(KafkaError(KafkaError._AUTHENTICATION, f"{failed}: Local: Broker transport failure"))
+    tracker.observe(KafkaError(KafkaError._AUTHENTICATION, f"{failed}: {KafkaError(code).str()}"))
     assert tracker.message() == ""
     tracker.observe(KafkaError(KafkaError._AUTHENTICATION, f"{failed}: Broker: Unsupported SASL mechanism"))
     assert "Unsupported SASL mechanism" in tracker.message()
