@@ -6,8 +6,10 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from typing import Any
 
 import pytest
+from confluent_kafka import KafkaError, KafkaException
 from tests.support.kafka_helpers import ROOT, eventually, with_topics
 
 from amends.kafka import (
@@ -21,6 +23,7 @@ from amends.kafka import (
     PartitionReader,
     TopicPartition,
 )
+from amends.kafka.client.fork_safety import Producer
 from amends.local.servers.kafka import KafkaServer
 
 pytestmark = pytest.mark.kafka
@@ -123,6 +126,30 @@ def test_a_member_the_group_replaced_cannot_move_its_offsets(kafka: KafkaServer,
         with pytest.raises((CheckpointFenced, CheckpointAborted)):
             checkpointer.commit([], {tp: 3}, stale)
         assert new.committed([tp]) == {}
+
+
+def test_offsets_are_committed_although_the_broker_needs_seconds_for_them(
+    kafka: KafkaServer, topic_prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A repeated `send_offsets_to_transaction` starts over, so short tries never add up."""
+    send_offsets = Producer.send_offsets_to_transaction
+
+    def need_five_seconds(producer: Producer, offsets: Any, metadata: object, timeout_s: float) -> None:
+        if timeout_s < 5:
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT, retriable=True))
+        send_offsets(producer, offsets, metadata, timeout_s)
+
+    monkeypatch.setattr(Producer, "send_offsets_to_transaction", need_five_seconds)
+    settings = with_topics(kafka, topic_prefix)
+    tp = TopicPartition(settings.topics.ledger, 0)
+    with (
+        GroupConsumer(settings, group=topic_prefix, topics=[tp.topic]) as consumer,
+        Checkpointer(settings, f"{topic_prefix}-0", timeout_ms=30_000) as checkpointer,
+    ):
+        eventually(lambda: consumer.poll_batch(100) and consumer.assignment())
+        checkpointer.initialise()
+        checkpointer.commit([], {tp: 3}, consumer.group_metadata())
+        assert consumer.committed([tp]) == {tp: 3}
 
 
 def _insist(commit: Callable[[], None]) -> None:

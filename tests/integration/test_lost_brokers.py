@@ -17,11 +17,12 @@ from amends.kafka.client import connection_watch
 from amends.kafka.client.fork_safety import AdminClient, Consumer
 from amends.kafka.consume import base
 from amends.kafka.consume.group_consumer import GroupConsumer, PartitionConsumer, PartitionReader
-from amends.kafka.errors import ReadTimedOut
+from amends.kafka.errors import CheckpointFenced, ReadTimedOut
 from amends.kafka.monitoring import broker_check
 from amends.kafka.monitoring.broker_check import BrokerMonitor, MetadataPing
 from amends.kafka.produce.publisher import Publisher
-from amends.kafka.records import TopicPartition
+from amends.kafka.produce.transactions import Checkpointer
+from amends.kafka.records import Outgoing, TopicPartition
 from amends.local.servers.kafka import start_kafka
 from amends.local.servers.kafka_jars import BrokerSetup
 from amends.local.supervision.child_process import free_port
@@ -218,3 +219,34 @@ def test_publishers_idle_readers_and_health_checks_replace_their_clients(broker,
         write_all(publisher, topic, "b", partition=0)
         assert reader.watermarks(TopicPartition(topic, 0)) == (0, 2)
         eventually(ping)
+
+
+def test_a_checkpointer_commits_again_after_an_outage(broker, direct, proxied):
+    """A client that bootstraps again hangs in `send_offsets_to_transaction`, and keeps its threads."""
+    topic = direct.topics.ledger
+    partition = TopicPartition(topic, 0)
+    state = [Outgoing(direct.topics.changelog(), b"k", b"state", partition=0)]
+    with (
+        GroupConsumer(direct, group=topic, topics=[topic]) as member,
+        Checkpointer(proxied, topic, timeout_ms=30_000) as checkpointer,
+    ):
+        poll_until(member, member.assignment)
+        checkpointer.initialise()
+        checkpointer.commit(state, {partition: 1}, member.group_metadata())
+        with treated(broker.clients, Mode.REFUSED), pytest.raises(KafkaException):
+            checkpointer._producer.list_topics(timeout=1)
+        checkpointer.commit(state, {partition: 2}, member.group_metadata())
+        assert member.committed([partition]) == {partition: 2}
+
+
+def test_a_checkpointer_whose_brokers_stay_away_asks_to_be_replaced(broker, direct, proxied):
+    """An abort would succeed without a broker, so the same producer would be tried forever."""
+    topic = direct.topics.ledger
+    with (
+        GroupConsumer(direct, group=topic, topics=[topic]) as member,
+        Checkpointer(proxied, topic, timeout_ms=30_000) as checkpointer,
+    ):
+        checkpointer.initialise()
+        checkpointer._timeout_ms = 500
+        with treated(broker.clients, Mode.REFUSED), pytest.raises(CheckpointFenced):
+            checkpointer.commit([], {TopicPartition(topic, 0): 1}, member.group_metadata())

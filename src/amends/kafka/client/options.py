@@ -215,6 +215,10 @@ def producer_options(settings: ConnectionSettings, *, deadline_ms: int, queue_ma
 def transaction_options(settings: ConnectionSettings, *, transactional_id: str, timeout_ms: int) -> Options:
     """Return the options of a producer that writes checkpoints."""
     return {
+        # When all its connections break, a client bootstraps again and forgets its brokers, but not that one of them
+        # coordinates the group. `send_offsets_to_transaction` then hangs. If the brokers have moved, a commit times out
+        # and the producer is replaced.
+        "metadata.recovery.strategy": "none",
         **producer_options(settings, deadline_ms=timeout_ms, queue_max=1_000_000),
         # With the default of 100, back-to-back transactions take 100 ms each.
         "retry.backoff.ms": 1,

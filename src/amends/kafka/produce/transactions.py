@@ -25,7 +25,8 @@ RETRY_PAUSE_MS = 20
 LINGER_MS = 100
 """Lets a checkpoint's records share produce requests. The commit sends them without waiting for this delay."""
 CALL_MS = 1_000
-"""The timeout of one client call. A repeated call resumes the operation, and only a new call sees a fatal error."""
+"""The timeout of one call to initialise, commit or abort. A repeated call resumes the operation, and only a new call
+sees a fatal error."""
 
 _FENCED = frozenset({
     KafkaError._FENCED, KafkaError._FATAL, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH,
@@ -79,11 +80,12 @@ class Checkpointer:
 
         Raises:
             CheckpointAborted: Nothing is visible. The same checkpoint may be committed again.
-            CheckpointFenced: Another owner has taken over, or the outcome of the commit is unknown. Stop and write
-                nothing more. The next owner learns the outcome from the topic.
+            CheckpointFenced: Another owner has taken over, the transaction has timed out, or the outcome of the commit
+                is unknown. Stop and write nothing more. The next owner learns the outcome from the topic.
             AccessRefused: An ACL is missing. Nothing is visible, and no further commit is possible.
         """
         producer = self._open_producer()
+        expires_at = time.monotonic() + self._timeout_ms / 1000
         ending = False
         try:
             producer.begin_transaction()
@@ -97,8 +99,10 @@ class Checkpointer:
         except KafkaException as error:
             fault = self._classify(error, ending=ending)
             if isinstance(fault, CheckpointAborted):
-                # A producer that has just timed out may have lost its brokers, and is better replaced soon.
-                self._abort(producer, share=0.5 if error.args[0].code() == KafkaError._TIMED_OUT else 1)
+                if time.monotonic() >= expires_at:
+                    self._fenced = True  # this producer may have lost its brokers, and only a new one looks for others
+                    raise CheckpointFenced(f"{fault}; the transaction has timed out") from error
+                self._abort(producer)
             raise fault from error
 
     def close(self) -> None:
@@ -143,24 +147,25 @@ class Checkpointer:
     def _send_offsets(self, producer: Producer, positions: list[ClientPartition], group_metadata: object) -> None:
         """Use a thread, because the call can hang once its coordinator has left (confluentinc/librdkafka#5511)."""
         sent: Future[None] = Future()
+        timeout_s = self._timeout_ms / 1000  # a repeated call starts over, so a slow broker needs a long timeout
 
         def send() -> None:
             try:
-                self._retry(lambda: producer.send_offsets_to_transaction(positions, group_metadata, CALL_MS / 1000))
+                self._retry(lambda: producer.send_offsets_to_transaction(positions, group_metadata, timeout_s))
                 sent.set_result(None)
             except Exception as error:
                 sent.set_exception(error)
 
         threading.Thread(target=send, name="amends-offsets", daemon=True).start()
         try:
-            sent.result((self._timeout_ms + 2 * CALL_MS) / 1000)
+            sent.result(timeout_s + 2 * CALL_MS / 1000)
         except TimeoutError:
             self._fenced = True  # so this transaction is never committed
             raise CheckpointFenced(f"{self.transactional_id}: send_offsets_to_transaction never returned") from None
 
-    def _retry(self, call: Callable[[], Result], share: float = 1) -> Result:
-        """Repeat a call for this share of the timeout while its error is retriable. Each call resumes the operation."""
-        give_up_at = time.monotonic() + share * self._timeout_ms / 1000
+    def _retry(self, call: Callable[[], Result]) -> Result:
+        """Repeat a call until the timeout while its error is retriable."""
+        give_up_at = time.monotonic() + self._timeout_ms / 1000
         logged = False
         while True:
             try:
@@ -174,9 +179,9 @@ class Checkpointer:
                 logged = True
                 time.sleep(RETRY_PAUSE_MS / 1000)
 
-    def _abort(self, producer: Producer, share: float) -> None:
+    def _abort(self, producer: Producer) -> None:
         try:
-            self._retry(lambda: producer.abort_transaction(CALL_MS / 1000), share)
+            self._retry(lambda: producer.abort_transaction(CALL_MS / 1000))
         except KafkaException as error:
             # The abort is unconfirmed. The broker will abort the transaction, but this producer cannot continue.
             self._fenced = True
