@@ -6,6 +6,7 @@ may exceed the engine's capacity, so workflows that amends refuses are counted.
 
 python -m bench [--seconds 6] [--loads 1,32,256,200/s,400/s] [--warm 60] [--json FILE]
     [--engine transactions|faust]
+python -m bench backlog [--workflows 4000]: each engine's CPU time when it catches up (`bench/backlog.py`)
 python -m bench compression [--rounds 5]: what zstd saves and costs on realistic results (`bench/compression/`)
 python -m bench console [--workflows 1000000]: the console's pages, memory and ingest (`bench/console.py`)
 python -m bench drain [--workflows 10000]: a mass rollback while new work continues (`bench/drain.py`)
@@ -43,7 +44,20 @@ from amends.local.servers.provision import Servers, servers
 from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment
 from amends.schemas.topics import FAUST, TRANSACTIONS
-from bench import alone, console, drain, floors, postgres, read_back, recovery, restore, rewind, takeover, waiting
+from bench import (
+    alone,
+    backlog,
+    console,
+    drain,
+    floors,
+    postgres,
+    read_back,
+    recovery,
+    restore,
+    rewind,
+    takeover,
+    waiting,
+)
 from bench.agent import OVERLOADED_WITHIN_S
 from bench.catch_up import await_processor
 from bench.compression import command as compression
@@ -63,6 +77,7 @@ from bench.tools import LANE
 from bench.turns import command as turns
 
 COMMANDS = {
+    "backlog": backlog.main,
     "compression": compression.main,
     "console": console.main,
     "drain": drain.main,

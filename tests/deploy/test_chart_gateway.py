@@ -62,8 +62,9 @@ def test_a_client_stays_on_one_replica_and_replicas_stop_one_by_one(helm):
 def test_the_pod_is_probed_and_confined_like_a_compensators(helm):
     made = helm.template(ON)
     gateway, compensator = container_of(made), container_of(made, "compensator")
-    for field in ("startupProbe", "readinessProbe", "livenessProbe", "securityContext"):
+    for field in ("startupProbe", "livenessProbe", "securityContext"):
         assert gateway[field] == compensator[field]
+    assert gateway["readinessProbe"]["httpGet"]["path"] == "/livez", "agents must be able to talk without Kafka"
     first, second = (found["spec"]["template"]["spec"] for found in made.of("Deployment"))
     for field in ("securityContext", "automountServiceAccountToken", "enableServiceLinks"):
         assert first[field] == second[field]

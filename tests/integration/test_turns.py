@@ -309,8 +309,7 @@ def test_a_resume_that_is_refused_in_an_outage_leaves_the_pause_alone(pipeline, 
     with chat.turn() as task:
         chat.book(task, "room")
         task.pause("confirm?")
-    hasty = open_chat(producer=ProducerSettings(standing_within_ms=500))
-    eventually(lambda: _is_answered(hasty))
+    hasty = open_chat(producer=ProducerSettings(standing_within_ms=2_000))  # a process that has heard no processor
     pipeline.stop()
     with pytest.raises(LedgerUnavailable), hasty.tools.task(resume=task.state):
         pytest.fail("a resume has run ahead")

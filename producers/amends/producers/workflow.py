@@ -107,8 +107,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         runtime: The settings and ledger to use. Defaults to `default_runtime()`.
 
     Raises:
-        LedgerUnavailable: On entry, if the start could not be written, or `retry` has timed out. If the processor is
-            overloaded, on entry with `retry` or `resume`, and otherwise on the first call.
+        LedgerUnavailable: On entry, if the start could not be written, or `retry` has timed out. An overloaded
+            processor causes it on entry with `retry` or `resume`, and otherwise on the first call.
         LedgerUncertain: On entry, if Kafka did not acknowledge the start.
         WorkflowTurned: On entry, if the resumed or enclosing workflow is being rolled back. On exit, if the workflow
             was rolled back instead of succeeding.

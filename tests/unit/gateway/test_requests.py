@@ -256,10 +256,26 @@ async def test_a_gateway_without_a_token_refuses_web_pages(start):
 async def test_an_outage_of_the_ledger_can_be_waited_out(start, sandbox):
     client = start()
     with sandbox.ledger_down():
-        assert (await client.open())["error"] == "unavailable"
+        assert (await client.open(options={"requires": ["book"]}))["error"] == "unavailable"
     assert "workflow_id" in await client.open()
     http = Client(client.gateway, find_outage=lambda: "no broker answers").http
     assert [(await http.get(path)).status_code for path in ("/healthz", "/livez")] == [503, 200]
+
+
+async def test_a_task_without_side_effects_succeeds_in_an_outage(start, sandbox):
+    client = start()
+    with sandbox.ledger_down():
+        await client.open()
+        assert (await client.end())["outcome"] == "succeeded"
+
+
+async def test_a_success_that_is_not_in_the_ledger_is_unconfirmed_and_has_a_notice(start, sandbox):
+    client = start()
+    await client.open(options={"chat": True})
+    await client.report(await client.call())
+    with sandbox.ledger_down():
+        ended = await client.end()
+    assert (ended["outcome"], "may be undone" in ended["notice"]) == ("unconfirmed", True)
 
 
 async def test_only_enforce_mode_opens_tasks():

@@ -43,7 +43,7 @@ from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.run_storage import RunStorage
 from amends.processors.store.snapshots import SnapshotScan, build_snapshot_events
 from amends.processors.store.status_archive import StatusArchive, archive_period_ms
-from amends.processors.store.thread_index import ThreadIndex
+from amends.processors.store.thread_index import ROOM_BYTES, ThreadIndex
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot, WorkflowStore, is_settled, may_unwind
 from amends.processors.throttling.admission import Admission
@@ -89,7 +89,7 @@ class Partition:
         self._is_evicting = False  # more runs may be due than the last outputs() call evicted
         self._archive = StatusArchive(archive_period_ms(config))
         self._backlog = BacklogCounter()
-        self._threads = ThreadIndex(archive_period_ms(config))
+        self._threads = ThreadIndex(archive_period_ms(config), config.share(ROOM_BYTES))
         self._lookups = Lookups(config, self._slots, self._archive, self._threads)
         self._recalled = SnapshotScan()
         self._appended_at_ms = 0  # append time of the last record applied

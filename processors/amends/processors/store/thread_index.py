@@ -1,8 +1,8 @@
 """The latest tasks of the threads whose keys belong to one partition (`schemas.rules.threads`).
 
-A thread is kept for at least 15 minutes after its last change, and then while it is among the partition's latest
-10,000. Threads whose last change was a rollback or left a task open are counted apart, so that a busy fleet's successes
-do not displace what a conversation has yet to be told.
+A thread is kept for at least 15 minutes after its last change, and then while there is room. Threads whose last change
+was a rollback or left a task open have room of their own, so that a busy fleet's successes do not displace what a
+conversation has yet to be told.
 """
 
 from __future__ import annotations
@@ -16,12 +16,26 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.threads import Task, decode_tasks, encode_tasks
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
-THREADS_MAX = 10_000
+ROOM_BYTES = 64_000_000
+"""For each of the two kinds of thread, over all partitions. A turn takes about 200 bytes."""
+THREAD_OVERHEAD_BYTES = 300
 KEPT_AT_LEAST_MS = 15 * 60_000
 CLOSED_TASKS_MAX = 20
 OPEN_TASKS_MAX = 100
 
-_Threads = OrderedDict[str, tuple[int, bytes]]  # the time of the last change and the encoded entries, oldest first
+
+class _Threads(OrderedDict[str, tuple[int, bytes]]):
+    """The time of each thread's last change and its encoded entries, oldest first."""
+
+    size_bytes = 0
+
+    def put(self, thread: str, at_ms: int, data: bytes) -> None:
+        self[thread] = at_ms, data
+        self.size_bytes += len(data) + THREAD_OVERHEAD_BYTES
+
+    def discard(self, thread: str) -> None:
+        if thread in self:
+            self.size_bytes -= len(self.pop(thread)[1]) + THREAD_OVERHEAD_BYTES
 
 
 class ThreadIndex:
@@ -29,12 +43,14 @@ class ThreadIndex:
 
     Args:
         period_ms: No entry outlasts this, because it may quote a rollback's reason.
+        room_bytes: The partition's share of `ROOM_BYTES`.
     """
 
-    def __init__(self, period_ms: int) -> None:
+    def __init__(self, period_ms: int, room_bytes: int) -> None:
+        self._room_bytes = room_bytes
         self._kept_ms = period_ms // 2  # once for a thread, and once for its oldest entry
-        self._succeeded: _Threads = OrderedDict()
-        self._others: _Threads = OrderedDict()
+        self._succeeded = _Threads()
+        self._others = _Threads()
         self._changed: dict[str, None] = {}
 
     def find(self, thread: str) -> bytes | None:
@@ -62,11 +78,11 @@ class ThreadIndex:
     def _put(self, thread: str, tasks: list[Task]) -> None:
         self._remove(thread)
         threads = self._succeeded if _has_succeeded(tasks[-1]) else self._others
-        threads[thread] = tasks[-1].changed_at_ms, encode_tasks(tasks)
+        threads.put(thread, tasks[-1].changed_at_ms, encode_tasks(tasks))
 
     def _remove(self, thread: str) -> None:
-        self._succeeded.pop(thread, None)
-        self._others.pop(thread, None)
+        self._succeeded.discard(thread)
+        self._others.discard(thread)
 
     def expire(self, now_ms: int) -> None:
         """Drop the threads that are too old or exceed the limit."""
@@ -74,10 +90,10 @@ class ThreadIndex:
             while threads:
                 thread = next(iter(threads))
                 age_ms = now_ms - threads[thread][0]
-                is_displaced = len(threads) > THREADS_MAX and age_ms > KEPT_AT_LEAST_MS
+                is_displaced = threads.size_bytes > self._room_bytes and age_ms > KEPT_AT_LEAST_MS
                 if age_ms <= self._kept_ms and not is_displaced:
                     break
-                del threads[thread]
+                threads.discard(thread)
                 self._changed[thread] = None
 
     def restore(self, key: bytes, value: bytes | None) -> None:

@@ -297,10 +297,12 @@ class Session:
     def _withdraw_start(self) -> None:
         """End the run that this scope's STARTED will begin, if the scope has given up before it was confirmed."""
         scope = self.scope
-        is_unanswered = scope.latest_status is None and scope.started_offset is not None
-        may_be_resumed = self.leave_lease_ms is not None or self.joining is not None
-        if is_unanswered and not (may_be_resumed or scope.opening.observe or scope.terms.is_beside_0_6):
-            scope.events.queue(withdrawal(scope.opening, clock.wall_ms()))
+        opening = scope.opening
+        has_given_up = scope.started_offset is not None and (scope.latest_status is None or scope.is_closed)
+        is_turn = opening.exclusive is not None and opening.thread  # a retry would resume any other under its id
+        may_be_resumed = self.leave_lease_ms is not None or (opening.on_existing is OnExisting.RESUME and not is_turn)
+        if has_given_up and not (may_be_resumed or opening.observe or scope.terms.is_beside_0_6):
+            scope.events.queue(withdrawal(opening, clock.wall_ms()))
 
     def _instance_around(self, runtime: Runtime) -> str:
         """Return the instance id of an enclosing scope of the same workflow, or "" if there is none.
@@ -654,7 +656,7 @@ class Session:
                 raise
         except BaseException as interruption:
             why = f"interrupted while ending: {type(interruption).__name__}"
-            self.outcome = self.outcome or Unconfirmed(why, in_ledger=False)
+            self.outcome = self.outcome or Unconfirmed(why, self.scope.events.has_written_success)
             raise
         finally:
             if (status := self.live.scope.status.latest) is None:

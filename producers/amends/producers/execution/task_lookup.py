@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amends.producers.model.ledger import AsksProcessors, Ledger
+from amends.producers.model.ledger import AsksProcessors, Ledger, Patience
 from amends.schemas.commands import WorkflowEcho
 
 
@@ -17,15 +17,11 @@ class TaskLookup:
         self._asking = ledger if isinstance(ledger, AsksProcessors) else None
         self._within_ms = within_ms
 
-    def find(self, workflow_id: str, thread: str = "", *, is_optional: bool = False) -> WorkflowEcho | None:
-        """Return a task's status. Given the key of its `thread`, that also finds a success that has been evicted.
-
-        Args:
-            is_optional: The caller can go on without the answer, and waits only briefly.
-        """
+    def find(self, workflow_id: str, thread: str = "", patience: Patience = Patience.OR_SCAN) -> WorkflowEcho | None:
+        """Return a task's status. Given the key of its `thread`, that also finds a success that has been evicted."""
         if self._asking is None:
             return self.ledger.last_status(workflow_id)
-        return self._asking.find_task(workflow_id, thread, self._within_ms, is_optional=is_optional)
+        return self._asking.find_task(workflow_id, thread, self._within_ms, patience)
 
     def list_thread(self, thread: str, prefix: str, *, joining: str = "", is_vital: bool = False) -> list[WorkflowEcho]:
         """Return the statuses of a thread's latest tasks, and perhaps of other workflows whose ids have this prefix.

@@ -15,7 +15,7 @@ from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.lifecycle import OnExisting
 from amends.producers.flows.tool_call import observed_flow
 from amends.producers.gating import find_gate, gated_reference_flow
-from amends.producers.model.effects import Effect, ListAbandoned, Raised, ReadHistory, Returned, StatusView
+from amends.producers.model.effects import AwaitStatus, Effect, ListAbandoned, Raised, ReadHistory, Returned, StatusView
 from amends.producers.model.error_messages import has_live_owner
 from amends.producers.model.interceptor import CallInterceptor
 from amends.producers.model.ledger import History, filter_by_run
@@ -80,6 +80,15 @@ class WorkflowHandle:
     def is_resumed(self) -> bool:
         """Whether the workflow existed before this block was entered."""
         return self._scope.status.is_resumed()
+
+    @property
+    def is_unstarted(self) -> bool:
+        """Whether the workflow's start was put off, and has not succeeded since."""
+        return self._scope.late_start is not None
+
+    def start_flow(self) -> Flow[None]:
+        """Return the flow that starts such a workflow now. It raises an `AmendsError` if that is refused."""
+        yield AwaitStatus(is_required=True)
 
     def may_need_undo(self) -> bool:
         """Return whether a rollback may have anything to undo, in this workflow or in its children."""

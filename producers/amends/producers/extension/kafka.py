@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 from amends.kafka.settings import KafkaSettings
-from amends.producers.execution.kafka_ledger import (
-    HISTORY_FETCH_WAIT_MS,
-    KafkaLedger,
-    kafka_runtime,
-    runtime_from_environment,
-)
+from amends.producers.execution.kafka_ledger import KafkaLedger, kafka_runtime, runtime_from_environment
 from amends.producers.execution.lane_watch import find_lane_problem, is_lane_served
 from amends.producers.execution.runtime import Runtime
 
 __all__ = [
-    "HISTORY_FETCH_WAIT_MS",
     "find_kafka_settings",
     "find_lane_problem",
     "is_lane_served",

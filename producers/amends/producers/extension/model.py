@@ -40,6 +40,7 @@ from amends.producers.model.ledger import (
     Ledger,
     Listener,
     OnWritten,
+    Patience,
     filter_by_run,
 )
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure
@@ -74,6 +75,7 @@ __all__ = [
     "NotDone",
     "OnWritten",
     "ParentReference",
+    "Patience",
     "Preflight",
     "QueueEvent",
     "Raised",

@@ -300,7 +300,8 @@ def succeed_without_effects_flow(config: ScopeConfig, status: StatusView) -> End
     within_ms = brief_wait_ms(config.confirm_within_ms)
     end: StatusView | None = yield AwaitEnd(status.epoch, within_ms)
     if end is None:
-        return Unconfirmed(f"it had no side effects, and was not confirmed within {within_ms} ms", in_ledger=False)
+        in_ledger: bool = yield AwaitPendingWrites(within_ms=1)
+        return Unconfirmed(f"it had no side effects, and was not confirmed within {within_ms} ms", in_ledger)
     return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
 
 

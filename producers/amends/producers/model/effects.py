@@ -268,6 +268,8 @@ class ContinueInEpoch(Record):
 class AwaitPendingWrites(Record):
     """Wait, with a timeout, until all the workflow's queued events are in the ledger. Result: whether they are."""
 
+    within_ms: int | None = None  # by default, `owed_within_ms`
+
 
 class Admit(Record):
     """Assign a call to a step and an attempt, or find that it must not be made. Result: `Admission`."""

@@ -8,8 +8,8 @@ makes a call whose late undo could revert the work of the resend.
 
 amends finds a task even if the framework has saved nothing of it. From another process, that takes a workflow id that
 contains the thread id and the task id, as the default does. The processors remember a thread's open tasks and its last
-20 closed ones. They do so for at least 15 minutes after its last change, and then for up to 15 days, as long as the
-thread is among the latest 10,000 of its partition.
+20 closed ones. With the default retention, they do so for at least 15 minutes after its last change, and for up to 15
+days if there is room.
 """
 
 from __future__ import annotations

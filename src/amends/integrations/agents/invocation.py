@@ -270,10 +270,7 @@ class ToolInvocation(CallInterceptor):
         rules = self._rules_of(bound.tool)
         if self.is_wrapper and bound.tool is self.tool:
             return WrapperObserver(bound, self, self._handle, rules)
-        conflict = None if self.paused_calls is None else self.paused_calls.find_conflict(bound)
-        if conflict is not None:
-            self.stop(conflict)
-            raise conflict
+        self._check_other_tasks(bound)
         options = bound.options
         number = len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
@@ -292,6 +289,19 @@ class ToolInvocation(CallInterceptor):
         self._steps.append(step)
         return step
 
+    def _check_other_tasks(self, bound: BoundCall) -> None:
+        conflict = None if self.paused_calls is None else self.paused_calls.find_conflict(bound)
+        if conflict is not None:
+            self.stop(conflict)
+            raise conflict
+
+    def _after_start(self, handle: WorkflowHandle, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
+        """Start a run that has gone ahead. Only then does it know the calls of its thread's other tasks."""
+        yield from handle.start_flow()
+        for step in list(self._steps):
+            self._check_other_tasks(step.bound)
+        return (yield from self.flow(call, proceed))
+
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
         """Let a repeat run again if the effect of the earlier call is gone, and check a retry with other arguments."""
 
@@ -300,6 +310,8 @@ class ToolInvocation(CallInterceptor):
             return proceed(checked)
 
         handle = self._handle
+        if handle is not None and handle.is_unstarted:
+            return self._after_start(handle, call, proceed)
         journal = self.journal
         is_checked = call.contract.resources and call.tool_call_id and (journal.inherited or journal.has_failed_call())
         if is_checked and handle is not None and handle.is_enforced:

@@ -11,7 +11,7 @@ from amends.kafka.consume.group_consumer import HEAD, PartitionReader
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers import Runtime
-from amends.producers.extension.kafka import HISTORY_FETCH_WAIT_MS, find_kafka_settings
+from amends.producers.extension.kafka import find_kafka_settings
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import is_archive_key, record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
@@ -62,7 +62,7 @@ class Statuses:
 
     def _catch_up(self, settings: KafkaSettings) -> None:
         if self._reader is None:
-            self._reader = PartitionReader(settings, fetch_wait_ms=HISTORY_FETCH_WAIT_MS)
+            self._reader = PartitionReader(settings)
         ends = self._reader.ends(settings.topics.workflows, range(settings.partitions))
         ends = {tp: end for tp, end in ends.items() if end > self._next.get(tp, 0)}
         if not ends:

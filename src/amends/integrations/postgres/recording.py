@@ -94,7 +94,7 @@ def statement(
 
 def _send_tagged(link: Link, text: str, send: Action, send_after: SendAfter | None) -> Flow[Any]:
     """Send a statement under its tag. If it has only read, also end the transaction that amends began for it."""
-    commands, setting = yield from _plan_tag(link)
+    commands, setting = yield from _plan_tag(link, text)
     transaction = link.state.transaction
     if transaction is None:
         return (yield send)
@@ -166,12 +166,15 @@ def _send_tag(link: Link, commands: list[str], setting: str) -> Flow[None]:
         link.state.transaction.setting = setting
 
 
-def _plan_tag(link: Link) -> Flow[tuple[list[str], str]]:
+def _plan_tag(link: Link, text: str = "") -> Flow[tuple[list[str], str]]:
     """Return the commands that must precede the next statement, and the `amends.tag` that they set."""
     state = link.state
     writer = find_writer()
     if writer is None and state.transaction is None:
         return [], ""
+    if writer is not None and writer.handle.is_unstarted and writer.is_open and not is_likely_read(text):
+        start = writer.handle.run_async if link.is_async else writer.handle.run
+        yield functools.partial(start, writer.handle.start_flow())  # at the commit, it would hold the rows' locks
     yield link.settle
     yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
     is_open = link.in_transaction()

@@ -139,7 +139,7 @@ class WorkflowReader:
         return self._scan(tp, key, first, last) if found is None else found
 
     def _borrow(self, kind: type[Reader]) -> AbstractContextManager[Reader]:
-        return kind(self._settings) if self._readers is None else self._readers.borrow(kind)
+        return closing(kind(self._settings)) if self._readers is None else self._readers.borrow(kind)
 
     def _recall(self, workflow_id: str, last: int) -> Answer | None:
         """Return the latest answer if it is about this workflow and its skips reach near `last`. They stay true."""

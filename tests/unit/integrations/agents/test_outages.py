@@ -1,16 +1,19 @@
 """While amends is down, only a side effect waits for it, and a success that is not in the ledger is no success."""
 
 import asyncio
-from contextlib import suppress
+import threading
+from contextlib import ExitStack, suppress
 
 import pytest
+from tests.support.kafka_helpers import eventually
 from tests.support.processed_ledger import processed_runtime
 
 from amends.integrations import EarlierTaskOpen, answering
 from amends.integrations.tool_loop import protect
 from amends.producers import Succeeded, workflow
 from amends.schemas.commands import Phase
-from amends.tools import LedgerUnavailable, NotConfirmed, Rejected, compensable, read_only
+from amends.schemas.facts import WorkflowStatus
+from amends.tools import LedgerUnavailable, NotConfirmed, Rejected, compensable, contract, read_only
 
 booked = []
 
@@ -122,6 +125,93 @@ def test_a_pause_is_recorded_late_so_that_it_can_be_resumed(ledger):
     assert (resumed.run.outcome, booked) == (Succeeded(), ["room"])
 
 
+def test_a_late_pause_keeps_its_notes_and_a_refused_one_is_no_pause(ledger):
+    def pause_late(thread):
+        ledger.down()
+        with tools.task(thread=thread) as task:
+            tasks.append(task)
+            ledger.up()
+            task.pause("confirm?")
+
+    tools, tasks = protect([book], chat=True), []
+    pause_late("chat")
+    assert turn(message="next").note == ""
+    assert ledger.phase(tasks[0].run.workflow_id) is Phase.SUCCEEDED
+
+    with suppress(ZeroDivisionError):
+        turn(BOOK, lambda: 1 / 0, thread="other")
+    with pytest.raises(EarlierTaskOpen):
+        pause_late("other")
+    assert not tasks[1].run.paused
+    assert ledger.phase(tasks[1].run.workflow_id) is not Phase.RUNNING
+
+
+def book_for_me(item: str) -> dict:
+    return globals()["book"](item)  # `protect` cannot see that this calls a declared tool
+
+
+@pytest.mark.parametrize(
+    ("other", "tool"), [("running", "book"), ("finished", "book"), ("paused", "book"), ("finished", "book_for_me")]
+)
+def test_a_turn_that_has_run_ahead_does_not_repeat_another_tasks_call(ledger, other, tool):
+    tools = protect([book, book_for_me], contracts=[contract("book_for_me", effect="none")])
+    with ExitStack() as first_turn:
+        first = first_turn.enter_context(tools.task(thread="chat"))
+        ledger.down()
+        second = tools.task(thread="chat").__enter__()
+        ledger.up()
+        first.call_tools([BOOK])
+        first.pause() if other == "paused" else first.finish("Done.")
+        if other != "running":
+            first_turn.close()
+        with pytest.raises(EarlierTaskOpen) as refused:
+            second.call_tools([(tool, *BOOK[1:])])
+        second.__exit__(EarlierTaskOpen, refused.value, None)
+    assert booked == ["room"]
+
+
+def test_a_duplicate_that_has_run_ahead_does_not_repeat_an_unrecorded_effect(ledger):
+    def mail(item: str) -> None:
+        booked.append(item)
+
+    def deliver():
+        with answering("m1"), protect([mail], unclassified="allow").task(thread="chat") as task:
+            ledger.up()
+            task.finish(task.call_tools([("mail", *BOOK[1:])]))
+
+    deliver()
+    ledger.down()
+    with pytest.raises(Rejected):
+        deliver()
+    assert booked == ["room"]
+
+
+def test_a_turn_that_is_cancelled_during_its_late_start_does_not_lock_the_chat(ledger):
+    is_writing, may_go_on = threading.Event(), threading.Event()
+
+    def delay_start(event):
+        if event.status is WorkflowStatus.STARTED:
+            is_writing.set()
+            may_go_on.wait(60)
+
+    async def answer():
+        async with protect([book], chat=True).task(thread="chat") as task:
+            ledger.fault = delay_start
+            await task.call_tools_async([BOOK])
+
+    async def cancel_it():
+        answering_task = asyncio.create_task(answer())
+        await asyncio.to_thread(is_writing.wait, 60)
+        answering_task.cancel()
+        await asyncio.wait([answering_task])
+
+    ledger.down()
+    asyncio.run(cancel_it())
+    may_go_on.set()
+    eventually(lambda: any(each.status is WorkflowStatus.FAILED for each in ledger.all_facts()))
+    assert (turn(BOOK).run.outcome, booked) == (Succeeded(), ["room"])
+
+
 @pytest.mark.parametrize(
     "options",
     [{"on_existing": "retry"}, {"keep_open": lambda ending: True}, {"workflow_id": "job-1"}, {"requires": ["book"]}],
@@ -175,7 +265,17 @@ def test_a_success_that_kafka_has_acknowledged_stays_quiet(ledger, caplog, is_ch
     assert "undone" not in caplog.text
 
 
-@pytest.mark.parametrize("on_existing", ["refuse", "retry", "resume"])
+def test_a_refused_resume_can_be_tried_again(ledger):
+    ledger.answering = False
+    with pytest.raises(LedgerUnavailable), workflow("order", on_existing="resume"):
+        book("room")
+    ledger.answering = True
+    with workflow("order", on_existing="resume") as flow:
+        book("room")
+    assert (flow.outcome, booked) == (Succeeded(), ["room"])
+
+
+@pytest.mark.parametrize("on_existing", ["refuse", "retry"])
 def test_a_refused_start_ends_its_own_workflow(ledger, on_existing):
     ledger.answering = False
     with pytest.raises(LedgerUnavailable), workflow("order", on_existing=on_existing):

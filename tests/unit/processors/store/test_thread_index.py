@@ -2,8 +2,7 @@
 
 import pytest
 
-from amends.processors.store import thread_index
-from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ThreadIndex
+from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ROOM_BYTES, ThreadIndex
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.threads import Task, decode_tasks
 from amends.schemas.serialization.codec import decode, encode
@@ -22,7 +21,7 @@ def listed(index, thread="t"):
 
 @pytest.fixture
 def index():
-    return ThreadIndex(30 * DAY_MS)
+    return ThreadIndex(30 * DAY_MS, ROOM_BYTES)
 
 
 def test_a_late_or_repeated_report_changes_nothing(index):
@@ -52,8 +51,8 @@ def test_a_long_thread_keeps_its_open_tasks_and_learns_of_an_old_turns_rollback(
     assert (listed(index)["paused"], listed(index)["turn-0"]) == (b"", Phase.COMPENSATED)
 
 
-def test_successes_displace_neither_a_recent_thread_nor_a_rollback(index, monkeypatch):
-    monkeypatch.setattr(thread_index, "THREADS_MAX", 2)
+def test_successes_displace_neither_a_recent_thread_nor_a_rollback():
+    index = ThreadIndex(30 * DAY_MS, room_bytes=800)  # for two threads
     index.add("undone", report("a", 1, Phase.COMPENSATED))
     for thread in "xyz":
         index.add(thread, report("a", 1, Phase.SUCCEEDED))
@@ -74,7 +73,7 @@ def test_no_entry_outlasts_the_period_even_in_an_active_thread(index):
 def test_a_restored_index_expires_its_oldest_thread_first(index):
     for thread, day in (("old", 0), ("new", 10)):
         index.add(thread, report("a", 1, Phase.SUCCEEDED, day * DAY_MS))
-    restored = ThreadIndex(30 * DAY_MS)
+    restored = ThreadIndex(30 * DAY_MS, ROOM_BYTES)
     for key, value in reversed(list(index.changes())):
         restored.restore(key, value)
     restored.restored()

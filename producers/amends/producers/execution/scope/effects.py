@@ -55,7 +55,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import ChecksOffsets, History
+from amends.producers.model.ledger import ChecksOffsets, History, Patience
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
@@ -183,8 +183,8 @@ class Scope:
         if isinstance(effect, Follow):
             self._unfollow = self._ledger.follow(self.terms.workflow_id, self.events.observe_status)
             return None
-        if self.late_start is not None and isinstance(effect, AwaitStatus):
-            self.late_start.run()
+        if (late_start := self.late_start) is not None and isinstance(effect, AwaitStatus):
+            late_start.run()
         if isinstance(effect, _LOOKS):
             found = self.status.changed.wait(*self._looked_for(effect))
             if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
@@ -210,8 +210,8 @@ class Scope:
         if isinstance(effect, Follow):
             self._unfollow = await self._ledger.follow_async(self.terms.workflow_id, self.events.observe_status)
             return None
-        if self.late_start is not None and isinstance(effect, AwaitStatus):
-            await in_own_thread(self.late_start.run)
+        if (late_start := self.late_start) is not None and isinstance(effect, AwaitStatus):
+            await in_own_thread(late_start.run)
         if isinstance(effect, _LOOKS):
             found = await self.status.changed.wait_async(*self._looked_for(effect))
             if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
@@ -262,7 +262,8 @@ class Scope:
         if effect.workflow_id or self.opening.exclusive is None:
             return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
         # This raises if the processor is down. A STARTED would end the task's pause later, with nobody to continue.
-        return TaskLookup(self._ledger, self.standing_within_ms).find(self.terms.workflow_id, self.opening.thread)
+        lookup = TaskLookup(self._ledger, self.standing_within_ms)
+        return lookup.find(self.terms.workflow_id, self.opening.thread, Patience.FULL)
 
     def _read_history(self, effect: ReadHistory) -> History:
         return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)
@@ -271,7 +272,7 @@ class Scope:
         if isinstance(effect, AwaitStatus):
             return (lambda: self.status.latest), self.standing_within_ms
         if isinstance(effect, AwaitPendingWrites):
-            return (lambda: True if not self.events.outbox else None), self.terms.owed_within_ms
+            return (lambda: True if not self.events.outbox else None), effect.within_ms or self.terms.owed_within_ms
         if isinstance(effect, AwaitProcessed):
             offset = effect.offset
             return (lambda: self.status.if_processed(offset)), effect.within_ms

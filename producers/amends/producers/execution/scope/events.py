@@ -92,10 +92,12 @@ class EventTracker:
         deletion_before: Such a call that the parent knew of when this workflow started.
         is_disowned: The scope queues nothing more, because another process may have continued its calls.
         has_child_work: A nested child has left something to undo, or another process may have started a child.
+        has_written_success: Kafka has acknowledged the report of success for which the scope has waited.
     """
 
     is_disowned = False
     has_child_work = False
+    has_written_success = False
 
     def __init__(
         self, opening: Opening, process: Process, status: StatusTracker, heartbeats: Heartbeats, lock: threading.RLock
@@ -413,6 +415,8 @@ class EventTracker:
                     self._results.record_position(event, write.offset)
         elif event.status is WorkflowStatus.STARTED:
             self._mark_started(write.offset)
+        elif event.status is WorkflowStatus.SUCCEEDED:
+            self.has_written_success = True
         return write
 
     def leave(self, lease_ms: int, paused: Mapping[str, str] | None = None) -> None:

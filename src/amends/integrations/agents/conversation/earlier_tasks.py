@@ -78,6 +78,7 @@ class EarlierTasks:
         within: How long to wait for a rollback. A silent task gets `SILENT_FACTOR` times as long.
 
     Attributes:
+        ahead_since_ms: When the run began, if that was before its workflow's start.
         ends_pauses: Whether the run answers a new message of a chat, which ends the thread's paused tasks.
         ended_pauses: The workflow ids of the paused tasks that it has ended.
         has_withdrawn_request: Whether one of them had a call that needed an operator's approval.
@@ -99,6 +100,7 @@ class EarlierTasks:
         self._overlapping: set[str] = set()  # the thread's tasks that were in the middle of a run during this one
         self._has_warned = False
         self._previous_id: str | None = None
+        self.ahead_since_ms: int | None = None
         self.ends_pauses = False
         self.has_withdrawn_request = False
         self.ended_pauses: list[str] = []
@@ -139,6 +141,9 @@ class EarlierTasks:
             self._overlapping.update(
                 id for id, it in self._statuses.items() if it and it.started_at_ms > own.started_at_ms
             )
+        if (since_ms := self.ahead_since_ms) is not None:  # nor has this one seen those that have ended meanwhile
+            unseen = (id for id, it in self._statuses.items() if it and it.timestamp_ms >= since_ms)
+            self._overlapping.update(id for id in unseen if id != previous_id)
         for id in dict.fromkeys([*self._statuses, *list_unfinished(self._thread), previous_id]):
             if id is not None and id != self._id:
                 self._settle(id, None)
@@ -172,6 +177,11 @@ class EarlierTasks:
     def has_undone_work(self) -> bool:
         """Whether `settle` has found or caused a rollback that has undone any agent's work."""
         return any(each and each.steps for each in map(self._statuses.get, (*self._undone, *self.ended_pauses)))
+
+    @property
+    def has_paused(self) -> bool:
+        """Whether `settle` has left the thread's latest task paused."""
+        return self._paused_id is not None
 
     def _is_of_conversation(self, status: WorkflowEcho | None) -> bool:
         """Return whether a task belongs to this conversation. Another agent may use the same thread id."""

@@ -263,6 +263,8 @@ class Run:
         run = self._context
         id = call.id or ""
         self.skipped(call.id, call.name)
+        if run.is_ahead and self._may_have_effects(call):  # even if the call will not be recorded
+            await run.catch_up(mode)
         if run.kind is Kind.REPEATED_ID and self._may_have_effects(call):
             why = REPEATED_ID.format(self.workflow_id, "has succeeded")
             run.open_calls().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))

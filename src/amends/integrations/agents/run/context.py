@@ -6,6 +6,7 @@ import logging
 from contextlib import AbstractContextManager, suppress
 from uuid import uuid4
 
+from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Adapter
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
@@ -223,7 +224,13 @@ class RunContext:
         settings = self.settings
         is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
         is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
-        return self.is_new_task and settings.keep_open is None and not is_job and self.is_root
+        is_only_link = self.previous and self.id_form is None  # the next task could not find the previous one
+        return self.is_new_task and settings.keep_open is None and not (is_job or is_only_link) and self.is_root
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the run has begun without amends, and its workflow has not started yet."""
+        return self.calls is not None and self.calls.handle is not None and self.calls.handle.is_unstarted
 
     @property
     def previous_id(self) -> str | None:
@@ -269,6 +276,15 @@ class RunContext:
         self.move(State.KEPT_OPEN)
         self.names.save(Note(kept_open=True))
         pause_for_message(self.workflow, reason, lasting or self.settings.pause)
+
+    async def catch_up(self, mode: Mode) -> None:
+        """Start the workflow of a run that `is_ahead`, or else stop the run."""
+        calls = self.open_calls()
+        assert calls.handle is not None
+        try:
+            await mode.either(calls.handle.run, calls.handle.run_async, calls.handle.start_flow())
+        except AmendsError as error:
+            calls.stop(error)
 
     def has_unsettled(self, call_id: str | None = None) -> bool:
         """Return whether a late rollback could revert the next effect: that of another task or of a cancelled child.

@@ -102,7 +102,8 @@ class _End:
         run = self._run
         workflow = self._workflow
         settings = self._settings
-        cause: Cause = self._find_cause()
+        cancellation = await self._start_for_pause(mode) if run.is_ahead else None
+        cause: Cause = cancellation or self._find_cause()
         try:
             if isinstance(cause, Exception | None):  # a cancelled run must not wait
                 await self._calls.settle_errors(mode)
@@ -144,6 +145,17 @@ class _End:
                 await mode.blocking(self._credit_parent, credits)
 
     # --- exceptions and pauses --------------------------------------------------------------------------------------
+
+    async def _start_for_pause(self, mode: Mode) -> BaseException | None:
+        """Start a run that has gone ahead if it pauses, so that it can be resumed. Return what has interrupted that."""
+        error = self._error
+        is_interrupt = error is not None and self._run.adapter.judge_error(error) is Verdict.CONTROL
+        try:
+            if is_interrupt or (error is None and self._reports.pause_reason is not None):
+                await self._run.catch_up(mode)
+        except BaseException as interruption:  # the workflow must still be closed
+            return interruption
+        return None
 
     def _find_cause(self) -> BaseException | None:
         """Return the exception that ends the workflow, and pause the workflow if the run can be resumed."""

@@ -28,8 +28,9 @@ call, and in LangGraph either task can hide the other's checkpoints. amends logs
 If Kafka or the processor does not answer within two seconds, a new task runs ahead without a workflow. Its first side
 effect or pause then waits for the start and for the checks above. It raises `EarlierTaskOpen` if they find a rollback,
 because the model has not been told of that. A turn that only talks or reads leaves no record. These runs wait at their
-start instead, because their end decides on earlier work: a resume, a sub-agent, and an agent with `keep_open`,
-`requires`, `on_existing` or a fixed `workflow_id`.
+start instead, because their end decides on other work: a resume, a run inside another workflow, and an agent with
+`keep_open`, `requires` or `on_existing`. So does a run whose id leaves out its task, or leaves out the thread although
+it has a previous task. A run that goes ahead under the id of a task that was stopped does not resume that task.
 """
 
 from __future__ import annotations
@@ -63,11 +64,12 @@ from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end
 from amends.integrations.agents.run.states import Kind, State
 from amends.producers import Runtime, Story
-from amends.producers.extension import Exclusive, TaskLookup, configure, handle_of, in_own_thread, unbind
+from amends.producers.extension import Exclusive, TaskLookup, clock, configure, handle_of, in_own_thread, unbind
 from amends.producers.extension.model import (
     NEWEST,
     TURNED_PHASES,
     HistoryGone,
+    Patience,
     build_workflow_report,
     has_live_owner,
     overloaded,
@@ -127,10 +129,12 @@ def _may_have_earlier_tasks(run: RunContext) -> bool:
     return bool(has_thread or run.previous) and run.open_calls().is_enforced  # observe mode must not change the prompt
 
 
-def _find_status(run: RunContext, runtime: Runtime, id: str, task: str | None, **how: bool) -> WorkflowEcho | None:
+def _find_status(
+    run: RunContext, runtime: Runtime, id: str, task: str | None, patience: Patience = Patience.OR_SCAN
+) -> WorkflowEcho | None:
     """Return the status of one of the thread's tasks. Blocks."""
     lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
-    return lookup.find(id, run.find_thread_key(id, task), **how)
+    return lookup.find(id, run.find_thread_key(id, task), patience)
 
 
 def _leave_ended_task(run: RunContext) -> None:
@@ -168,7 +172,7 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> boo
             if is_optional and runtime.starts.limited_until_ms and not runtime.starts.admit(run.workflow.id):
                 raise overloaded(run.workflow.id)
             if run.message or is_optional:
-                choose = partial(_choose_try, run, runtime, is_optional=is_optional)
+                choose = partial(_choose_try, run, runtime, Patience.BRIEF if is_optional else Patience.OR_SCAN)
                 await in_own_thread(choose) if mode.is_async else choose()
         except LedgerUnavailable as error:
             if not is_optional:
@@ -201,18 +205,19 @@ async def _enter_ahead(run: RunContext, mode: Mode, runtime: Runtime) -> None:
     """Enter a workflow that starts at its first side effect. It cannot take a task over then."""
     run.options["on_existing"] = "refuse"
     run.workflow = run.build_workflow(run.workflow.id)
-    catching_up = partial(_catching_up, run, runtime)
+    catching_up = partial(_catching_up, run, runtime, clock.wall_ms())
     configure(run.workflow, exclusive=Exclusive(awaits_status=True), around_late_start=catching_up)
     await mode.enter(run.workflow)
 
 
 @contextmanager
-def _catching_up(run: RunContext, runtime: Runtime) -> Iterator[None]:
+def _catching_up(run: RunContext, runtime: Runtime, began_ms: int) -> Iterator[None]:
     """Make the checks of a start around the late start of a run that has gone ahead. Blocks."""
     assert run.earlier is not None
+    run.earlier.ahead_since_ms = began_ms
     outdated = EarlierTaskOpen(
-        f"workflow {run.workflow.id!r} began while amends was unavailable, so its model was not told of an earlier "
-        "task that has failed or is unfinished. Nothing was called."
+        f"workflow {run.workflow.id!r} began while amends was unavailable, so its model was not told what had become "
+        "of an earlier task or try. Nothing was called."
     )
     outdated.what_to_do = "Send the request again."
     try:
@@ -227,7 +232,7 @@ def _catching_up(run: RunContext, runtime: Runtime) -> Iterator[None]:
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run, [])
-        if run.earlier.has_undone_work:
+        if run.earlier.has_undone_work or run.earlier.has_paused:
             raise outdated
         run.note = ""
     except AmendsError as error:
@@ -236,18 +241,18 @@ def _catching_up(run: RunContext, runtime: Runtime) -> Iterator[None]:
         raise
 
 
-def _choose_try(run: RunContext, runtime: Runtime, *, is_optional: bool) -> None:
+def _choose_try(run: RunContext, runtime: Runtime, patience: Patience) -> None:
     """Give the run the id of the next try at its message. Without one, only see whether amends answers. Blocks."""
     if not run.message:
-        _find_status(run, runtime, run.workflow.id, run.task, is_optional=is_optional)
+        _find_status(run, runtime, run.workflow.id, run.task, patience)
         return
-    run.task = _find_next_try(run, runtime, is_optional=is_optional)
+    run.task = _find_next_try(run, runtime, patience)
     run.workflow = run.build_workflow(run.name_task(run.task))
 
 
-def _find_next_try(run: RunContext, runtime: Runtime, *, is_optional: bool = False) -> str:
+def _find_next_try(run: RunContext, runtime: Runtime, patience: Patience = Patience.OR_SCAN) -> str:
     def find(task: str) -> WorkflowEcho | None:
-        return _find_status(run, runtime, run.name_task(task), task, is_optional=is_optional)
+        return _find_status(run, runtime, run.name_task(task), task, patience)
 
     def end_dead(id: str) -> Story:
         if not runtime.can_acquire:  # a live owner would lose the task too
