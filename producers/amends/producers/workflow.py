@@ -603,7 +603,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             return flow
         self._gate = WorkflowGate.install(self._checks, live.scope, live.runtime, outer)
         flow = flow if self._gate is None else self._gate.opening(flow)
-        if self._session.around_late_start is None and not live.runtime.starts.limited_until_ms:
+        if self._session.around_late_start is None and not live.runtime.starts.limits:
             return flow
         return self._session.admit(flow, is_child=parent is not None)
 

@@ -248,7 +248,7 @@ class Session:
         scope = Scope(opening, runtime)
         self.live = _Live(scope, runtime, observe)
         scope.span = self.span
-        scope.starts = runtime.starts
+        scope.events.starts = runtime.starts
         if runtime.on_scope is not None:
             runtime.on_scope(scope)
         if outer is not None:
@@ -290,7 +290,7 @@ class Session:
                 if scope.is_closed:  # its caller was cancelled while this thread waited
                     raise error_messages.left(self.id, scope.latest_status)
         except LedgerUnavailable:
-            self.live.runtime.starts.note_timeout(self.id)
+            self.live.runtime.starts.restrict(self.id)
             raise
         scope.late_start = None
 

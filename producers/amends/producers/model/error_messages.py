@@ -51,8 +51,8 @@ def no_answer(workflow_id: str, waited_ms: int) -> AmendsError:
 
 def overloaded(workflow_id: str) -> AmendsError:
     return still_waiting(
-        f"workflow {workflow_id!r} was not started, because its processor is overloaded or down: earlier starts have "
-        "timed out, and others are still waiting. Nothing was called."
+        f"workflow {workflow_id!r} was not started, because its processor is overloaded or down: earlier starts of "
+        "this process have been waiting for too long. Nothing was called."
     )
 
 

@@ -1,4 +1,4 @@
-"""After a start has timed out, a process refuses new workflows while its earlier starts are still waiting."""
+"""After a slow start, a process refuses new workflows while its earlier starts are still waiting."""
 
 from contextlib import ExitStack
 
@@ -8,6 +8,7 @@ from tests.support.processed_ledger import processed_runtime
 from amends.producers import Succeeded, workflow
 from amends.producers.execution import clock
 from amends.producers.execution.start_limit import LAG_MAX_MS, LIMITED_FOR_MS, WAITING_MAX, StartLimit
+from amends.schemas._record import replace
 from amends.tools import LedgerUnavailable, compensable
 
 
@@ -47,7 +48,7 @@ def test_nothing_is_refused_before_a_timeout(skip):
 
 def test_a_burst_is_admitted_and_a_backlog_is_not(skip):
     limit = StartLimit()
-    limit.note_timeout("w")
+    limit.restrict("w")
     scopes = fill(limit) + fill(limit)
     skip(LAG_MAX_MS + 1)
     assert not limit.admit("w")
@@ -58,13 +59,13 @@ def test_a_burst_is_admitted_and_a_backlog_is_not(skip):
 
 def test_other_partitions_are_not_limited_and_the_limit_ends(skip):
     limit = StartLimit(64)
-    limit.note_timeout("w")
+    limit.restrict("w")
     fill(limit)
     skip(LAG_MAX_MS + 1)
     assert (limit.admit("w"), limit.admit("other")) == (False, True)
     skip(LIMITED_FOR_MS)
     assert limit.admit("w")
-    assert not limit.limited_until_ms
+    assert not limit.limits
 
 
 def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
@@ -86,3 +87,21 @@ def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
             skip(LIMITED_FOR_MS)
             charge()
         assert late.outcome == Succeeded()
+
+
+def test_a_late_confirmation_allows_half_the_timeout_and_does_not_relax_a_stricter_limit(skip, monkeypatch):
+    with processed_runtime(standing_within_ms=10_000) as processed:
+        echo, limit = processed.ledger.echo, processed.runtime.starts
+        monkeypatch.setattr(
+            processed.ledger, "echo", lambda it: echo(replace(it, timestamp_ms=it.timestamp_ms + 3_000))
+        )
+        with workflow("late"):
+            pass
+        fill(limit)
+        skip(5_000)
+        assert limit.admit("w")
+        skip(1)
+        assert not limit.admit("w")
+        limit.restrict("w")
+        limit.restrict("w", 5_000)
+        assert limit.limits[0].lag_max_ms == LAG_MAX_MS

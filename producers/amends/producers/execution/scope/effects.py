@@ -17,7 +17,6 @@ from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.scope.events import EventTracker, Process
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
-from amends.producers.execution.start_limit import StartLimit
 from amends.producers.execution.task_lookup import TaskLookup
 from amends.producers.flows.child_workflows import STOPPED_LEASE_MS, ReferenceFlow, reference_flow
 from amends.producers.flows.lifecycle import (
@@ -94,7 +93,6 @@ class Scope:
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
     on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
     late_start: LateStart | None = None  # set while the start is put off, or has failed then
-    starts: StartLimit | None = None  # is told if no processor confirms the start
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
@@ -253,8 +251,8 @@ class Scope:
 
     def _require_known_ledger(self) -> None:
         """Raise if processors refuse this ledger. Asking only after their silence keeps the check off every start."""
-        if self.starts is not None:
-            self.starts.note_timeout(self.terms.workflow_id)
+        if self.events.starts is not None:
+            self.events.starts.restrict(self.terms.workflow_id)
         if problem := self._find_offset_problem():
             raise error_messages.ledger_replaced(self.terms.workflow_id, problem)
 

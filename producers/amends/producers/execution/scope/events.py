@@ -17,6 +17,7 @@ from amends.producers.execution.concurrent_writers import ConcurrentWriters
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
+from amends.producers.execution.start_limit import StartLimit
 from amends.producers.flows.lifecycle import (
     Opening,
     heartbeat,
@@ -98,6 +99,7 @@ class EventTracker:
     is_disowned = False
     has_child_work = False
     has_written_success = False
+    starts: StartLimit | None = None  # is told if the scope's start is confirmed late, or not at all
 
     def __init__(
         self, opening: Opening, process: Process, status: StatusTracker, heartbeats: Heartbeats, lock: threading.RLock
@@ -457,6 +459,10 @@ class EventTracker:
         with self._lock:
             if not status.admit(record):
                 return
+            if status.latest is None and record.workflow_offset == status.started_offset and self.starts is not None:
+                within_ms = self._terms.standing_within_ms
+                if record.timestamp_ms - record.started_at_ms > within_ms // 10:
+                    self.starts.restrict(record.workflow_id, within_ms // 2)
             self.call_log.salt = salt_of(record.scope)
             status.apply(record)
             if record.owner == self._opening.instance and record.answers_offset != status.started_offset:

@@ -169,7 +169,7 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> boo
     if runtime is not None and runtime.settings.mode == "enforce":
         is_optional = run.may_run_ahead
         try:
-            if is_optional and runtime.starts.limited_until_ms and not runtime.starts.admit(run.workflow.id):
+            if is_optional and runtime.starts.limits and not runtime.starts.admit(run.workflow.id):
                 raise overloaded(run.workflow.id)
             if run.message or is_optional:
                 choose = partial(_choose_try, run, runtime, Patience.BRIEF if is_optional else Patience.OR_SCAN)
