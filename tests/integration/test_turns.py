@@ -209,7 +209,7 @@ def test_a_thread_outlasts_its_tasks_and_a_restart(pipeline, open_chat):
     pipeline.start()
     with pytest.raises(Rejected, match="already"):
         chat.ask("room", message="m1")
-    assert "It had called files.plain" in chat.ask().note
+    assert "- files.plain: undone" in chat.ask().note
     assert chat.lines() == ["do room", "do car", "undo car"]
 
 
@@ -277,7 +277,7 @@ def test_a_turn_that_has_run_ahead_of_a_rollback_is_refused_once(pipeline, open_
         chat.ask("car", message="m2", meanwhile=pipeline.start)
     assert refused.value.retry_safe
     monkeypatch.undo()
-    assert "It had called files.plain" in chat.ask("car", message="m2").note
+    assert "- files.plain: undone" in chat.ask("car", message="m2").note
     assert chat.lines() == ["do room", "undo room", "do car"]
 
 

@@ -6,12 +6,18 @@ so a reader can stop there without leaving the workflow open. If the run is roll
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Generator, Iterable
-from contextlib import AbstractContextManager
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Iterable
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Protocol, TypeVar
+
+from amends.tools.errors import AmendsError
 
 T = TypeVar("T")
 _END: Any = object()
+OnLeaving = Callable[[], Awaitable[bool] | None]
+
+_ending: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
 
 
 class Streamed(Protocol):
@@ -58,7 +64,10 @@ def stream(
 
 
 async def stream_async(
-    run: Streamed, open: Callable[[], AsyncIterable[T]], is_final: Callable[[T], bool] | None
+    run: Streamed,
+    open: Callable[[], AsyncIterable[T]],
+    is_final: Callable[[T], bool] | None,
+    on_leaving: OnLeaving | None = None,
 ) -> AsyncGenerator[T, None]:
     """Async version of `stream`."""
     await run.start_async()
@@ -83,8 +92,25 @@ async def stream_async(
                 with scope:
                     await source.aclose()
     except BaseException as error:
-        await run.end_async(error)
+        has_left = isinstance(error, asyncio.CancelledError | GeneratorExit)
+        if has_left and on_leaving is not None and (is_answered := on_leaving()) is not None:
+            ending = asyncio.create_task(_end_without_reader(run, is_answered, error))
+            _ending.add(ending)
+            ending.add_done_callback(_ending.discard)
+        else:
+            await run.end_async(error)
         raise
     await run.end_async()
     for item in held:
         yield item
+
+
+async def _end_without_reader(run: Streamed, is_answered: Awaitable[bool], leaving: BaseException) -> None:
+    """End a run as answered if its answer is stored, and otherwise as cancelled."""
+    cause: BaseException | None = leaving
+    try:
+        if await is_answered:
+            cause = None
+    finally:
+        with suppress(AmendsError):  # nobody is left to catch it, and the thread's next turn is told
+            await run.end_async(cause)

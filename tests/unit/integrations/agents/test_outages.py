@@ -109,7 +109,7 @@ def test_a_side_effect_is_refused_if_its_model_has_missed_a_rollback(ledger):
     with pytest.raises(EarlierTaskOpen, match="was not told"):
         turn(ledger.up, BOOK, message="m2")
     assert booked == ["room"]
-    assert "It had called book" in turn(BOOK, message="m2").note
+    assert "- book: undone" in turn(BOOK, message="m2").note
     assert booked == ["room", "room"]
 
 

@@ -138,7 +138,7 @@ def test_a_retry_is_told_of_the_rollback_and_an_unread_note_is_reported(shop, ca
     with pytest.raises(RolledBack):
         run(tools, "flight", "car")
     with caplog.at_level(logging.WARNING):
-        assert "undone. It had called book." in run(tools).note
+        assert "- book: undone" in run(tools).note
     assert "never given this note" in caplog.text
     assert run(tools).note == ""
 

@@ -23,7 +23,15 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from weakref import WeakValueDictionary
 
-from amends.integrations.agents.conversation.paused_calls import PausedCalls
+from amends.integrations.agents.conversation.differences import (
+    PAUSED_NOTE,
+    Shown,
+    describe_foreign_rollbacks,
+    describe_rollback,
+    is_clean_failure,
+    is_untold,
+)
+from amends.integrations.agents.conversation.paused_calls import PausedCalls, read_calls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.identity import IdForm
@@ -40,7 +48,7 @@ from amends.producers.extension.model import (
     not_written,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import PAUSED, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.late_requests import UNCHANGED
 from amends.schemas.rules.pauses import is_kept_open
@@ -59,12 +67,6 @@ WITHDRAWAL_MS = 5_000
 SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
 
-_FAILED = "task in this conversation did not succeed, whatever was said above."
-_PAUSED = (
-    "The previous task in this conversation is paused and not finished. Its actions are still in effect, so do not "
-    "repeat them. They are undone only if that task fails or is not resumed in time."
-)
-
 _lock = threading.Lock()
 _unfinished: dict[str, deque[str]] = {}  # thread -> the workflows that this process ran in it and has not seen end
 _running: WeakValueDictionary[tuple[int, str], EarlierTasks] = WeakValueDictionary()  # by process id and workflow id
@@ -79,6 +81,8 @@ class EarlierTasks:
 
     Attributes:
         ahead_since_ms: When the run began, if that was before its workflow's start.
+        shown: What the stored conversation shows, if it is known to end with the previous task.
+        is_retry: Whether the run tries an undone task again.
         ends_pauses: Whether the run answers a new message of a chat, which ends the thread's paused tasks.
         ended_pauses: The workflow ids of the paused tasks that it has ended.
         has_withdrawn_request: Whether one of them had a call that needed an operator's approval.
@@ -101,6 +105,8 @@ class EarlierTasks:
         self._has_warned = False
         self._previous_id: str | None = None
         self.ahead_since_ms: int | None = None
+        self.shown: Shown | None = None
+        self.is_retry = False
         self.ends_pauses = False
         self.has_withdrawn_request = False
         self.ended_pauses: list[str] = []
@@ -149,13 +155,18 @@ class EarlierTasks:
                 self._settle(id, None)
         self._overlapping.update(self._watched)
         # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
-        known = filter(None, self._statuses.values())
+        known = list(filter(None, self._statuses.values()))
         ended = (each for each in known if each.steps or each.phase is Phase.SUCCEEDED)
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
         if latest is not None:
             is_unlisted_rollback = latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone
             if is_unlisted_rollback:
                 self._undone.append(latest.workflow_id)
+            last_told = (self.shown and self._statuses.get(previous_id or "")) or latest
+            untold = (each.workflow_id for each in known if is_untold(each, last_told))
+            self._undone = list(dict.fromkeys([*self._undone, *untold]))
+        if self.is_retry:  # the conversation has gone back to before the earlier tries
+            self._undone = [id for id in self._undone if not ((it := self._statuses[id]) and is_clean_failure(it))]
         others = (each for id, each in self._statuses.items() if each and id != self._id)
         last = max(others, key=lambda each: each.started_at_ms, default=None)
         if last is not None:
@@ -251,38 +262,44 @@ class EarlierTasks:
         oldest = min(statuses, key=lambda each: (each.started_at_ms, each.workflow_id), default=None)
         return oldest is not None and oldest.workflow_id == self._id
 
-    def build_note(self, previous_id: str | None) -> str:
-        """Return what the model must know about the earlier tasks, or "".
+    def find_standing(self, shown: Shown) -> list[StepEvent]:
+        """Return the calls of successful tasks that the stored conversation lacks, as after an edit."""
+        last = self._statuses.get(self._previous_id or "")
+        if last is None and shown.call_ids is None:  # nothing says which tasks came after the conversation's end
+            return []
+        calls = []
+        for task in filter(None, self._statuses.values()):
+            is_later = last is None or task.started_at_ms > last.started_at_ms
+            is_cut = task is last and shown.call_ids is not None
+            if task.phase is Phase.SUCCEEDED and (is_later or is_cut) and self._is_of_conversation(task):
+                known = (shown.call_ids or ()) if is_cut or last is None else ()
+                calls += [it for it in read_calls(self._ledger, task) if it.call_id.partition("#")[0] not in known]
+        return calls
 
-        Only the previous task's report is quoted. Another application may use the same thread id for other people.
-        """
+    def describe(self, previous_id: str | None) -> list[str]:
+        """Return what the model must know about the tasks that were undone or are paused."""
         previous = self._read_previous(previous_id)
-        is_previous_open = previous is not None and previous.phase is Phase.RUNNING
-        if is_previous_open and not self._undone:
-            return _PAUSED
-        note = self._describe_rollbacks(previous)
+        undone = {id: status for id in self._undone if (status := self._statuses[id]) is not None}
+        if previous is not None and previous.phase in TURNED_PHASES:
+            undone[previous.workflow_id] = previous
+        # A task that was refused before its first call must not hide the rollback that it was refused for.
+        tasks = [each for each in undone.values() if each.steps] or list(undone.values())[-1:]
+        own = sorted(filter(self._is_of_conversation, tasks), key=lambda each: each.started_at_ms)
+        parts = [describe_rollback(each, is_previous=each is previous) for each in own]
+        if foreign := [each for each in tasks if each not in own]:
+            parts.append(describe_foreign_rollbacks(foreign))
         # A framework that has saved nothing of a paused task names an older task, or none.
-        if self._paused_id is not None and self._paused_id not in self._watched:
-            return f"{note} {_PAUSED}".lstrip()
-        return note
+        is_previous_open = previous is not None and previous.phase is Phase.RUNNING
+        if is_previous_open or (self._paused_id is not None and self._paused_id not in self._watched):
+            parts.append(PAUSED_NOTE)
+        return parts
 
     def _read_previous(self, id: str | None) -> WorkflowEcho | None:
         """Return the status of the previous task, unless that is this task or is in the middle of a run."""
+        self._previous_id = id
         if id is None or id == self._id:
             return None
         return None if id in self._watched else self._read_status(id)
-
-    def _describe_rollbacks(self, previous: WorkflowEcho | None) -> str:
-        # A task that was refused before its first call must not hide the rollback that it was refused for.
-        if previous is not None and previous.phase in TURNED_PHASES and (previous.steps or not self.has_undone_work):
-            return f"The previous {_FAILED} {previous.story}"
-        if not self._undone:
-            return ""
-        statuses = [status for id in self._undone if (status := self._statuses[id]) is not None]
-        is_whole = all(status.phase is Phase.COMPENSATED for status in statuses)
-        what = "Its actions have been undone." if is_whole else "Some of its actions may not have been undone."
-        tools = ", ".join(dict.fromkeys(step.tool_name for status in statuses for step in reversed(status.steps)))
-        return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
 
     def _read_status(self, id: str) -> WorkflowEcho | None:
         if id not in self._statuses:

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
-from amends.integrations.agents.conversation.notices import Notice, join_notices
+from amends.integrations.agents.conversation.notices import Notice, drop_replaced, join_notices
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
 from amends.producers import Story
 from amends.producers.extension.model import HistoryGone, Ledger, build_workflow_story
@@ -49,7 +49,7 @@ class Turn:
     @property
     def notice(self) -> str:
         """What failed, was undone or was skipped, or "". Show it once the agent has returned or raised."""
-        text = join_notices(self._notices)
+        text = join_notices(drop_replaced(self._notices))
         if any(notice.is_unjudged for notice in self._notices):  # an abandoned stream is closed only later
             return f"{text} This request has not finished, so what was done for it may be undone.".lstrip()
         return text

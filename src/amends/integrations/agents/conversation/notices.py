@@ -5,7 +5,7 @@ It names tools, and never quotes their arguments or errors, so an application ca
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from amends.integrations.agents.ending import CallRecord
@@ -30,6 +30,8 @@ class Notice:
     refusal: BaseException | None = None  # why the run was not started
     report: Story | None = None  # of the run's own rollback
     done_before: str = ""  # the tools that had succeeded in the stopped task that the run resumes
+    standing: list[str] = field(default_factory=list)  # tools whose calls only another branch shows
+    thread: str | None = None
     may_be_undone: bool = False  # the run's success or pause is not in the ledger
     is_unjudged: bool = False  # the run has started, and has neither its answer nor its end
 
@@ -52,6 +54,9 @@ class Notice:
     def list_sentences(self) -> list[str]:
         """Return the sentences, some of which may be empty or repeated."""
         sentences = [_describe_undos(report, "an earlier request") for report in self.undone_before.values()]
+        if self.standing:
+            tools = ", ".join(dict.fromkeys(self.standing))
+            sentences.append(f"These steps of another version of this conversation are still in effect: {tools}.")
         if self.has_withdrawn_request:
             sentences.append("The step that was waiting for approval was not done. Please ask again if you want it.")
         if self.refusal is not None:
@@ -75,6 +80,14 @@ def join_notices(notices: Iterable[Notice]) -> str:
     """Return the text of some notices, with each sentence once."""
     sentences = (sentence for notice in notices for sentence in notice.list_sentences() if sentence)
     return " ".join(dict.fromkeys(sentences))
+
+
+def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
+    """Yield the notices of one request, without what a try of which nothing remains says before a later try."""
+    for number, notice in enumerate(notices):
+        is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
+        is_replaced = is_tried_again and notice.report is not None and notice.report.is_undone
+        yield Notice(undone_before=notice.undone_before, standing=notice.standing) if is_replaced else notice
 
 
 def name_step(step: ToldStep) -> str:

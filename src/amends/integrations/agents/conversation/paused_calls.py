@@ -30,7 +30,7 @@ from amends.integrations.agents.toolbox import declares_effects
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, Ledger, filter_by_run
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import ALLOW, COMPARE, HANDLER, Contract, Effect
-from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.arguments.expressions import paths_read
@@ -70,36 +70,12 @@ class PausedCalls:
 
     def read(self, ledger: Ledger, task: WorkflowEcho, progress: Progress, *, overlaps: bool) -> None:
         """Read the calls of a task and of its child workflows that have not been rolled back. Blocks."""
-        statuses = [task]
-        seen = {task.workflow_id}
         calls: list[_EarlierCall] = []
-        for status in statuses:  # The list grows.
-            first = status.workflow_offset
-            last = status.folded_to if status.phase is Phase.SUCCEEDED else NEWEST
-            try:
-                history = filter_by_run(ledger.history(status.workflow_id, first, last), first)
-            except HistoryGone:
-                continue
-            started: dict[str, StepEvent] = {}
-            for _, event in history:
-                if isinstance(event, StepEvent):
-                    if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
-                        started[event.attempt] = event
-                    elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
-                        started.pop(event.attempt, None)
-                elif isinstance(event, WorkflowEvent):
-                    id = event.child_workflow_id
-                    if not id or id in seen:
-                        continue
-                    seen.add(id)
-                    child = ledger.last_status(id)
-                    if child is not None and child.phase not in TURNED_PHASES:
-                        statuses.append(child)
-            for step in started.values():
-                with suppress(UnreadablePayload):
-                    arguments = decode_payload(step.input_payload or b"{}")
-                    target = _find_target(step, arguments)
-                    calls.append(_EarlierCall(task.workflow_id, progress, overlaps, step.tool_name, arguments, target))
+        for step in read_calls(ledger, task):
+            with suppress(UnreadablePayload):
+                arguments = decode_payload(step.input_payload or b"{}")
+                target = _find_target(step, arguments)
+                calls.append(_EarlierCall(task.workflow_id, progress, overlaps, step.tool_name, arguments, target))
         self._calls[task.workflow_id] = calls
         if progress == "paused":
             self._paused.add(task.workflow_id)
@@ -157,6 +133,35 @@ class PausedCalls:
                     tool,
                     task,
                 )
+
+
+def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
+    """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks."""
+    statuses = [task]
+    seen = {task.workflow_id}
+    started: dict[str, StepEvent] = {}  # by attempt
+    undone: set[str] = set()
+    for status in statuses:  # The list grows.
+        first = status.workflow_offset
+        last = status.folded_to if status.phase is Phase.SUCCEEDED else NEWEST
+        try:
+            history = filter_by_run(ledger.history(status.workflow_id, first, last), first)
+        except HistoryGone:
+            continue
+        for _, event in history:
+            if isinstance(event, StepEvent):
+                if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
+                    started[event.attempt] = event
+                elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
+                    started.pop(event.attempt, None)
+            elif isinstance(event, UndoEvent) and event.status is UndoStatus.UNDONE:
+                undone.add(event.step_id)
+            elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
+                seen.add(id)
+                child = ledger.last_status(id)
+                if child is not None and child.phase not in TURNED_PHASES:
+                    statuses.append(child)
+    return [step for step in started.values() if step.step_id not in undone]
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -21,6 +21,7 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
+from amends.integrations.agents.conversation.differences import Shown
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notices import join_notices
 from amends.integrations.agents.ending import CallRecord
@@ -30,6 +31,7 @@ from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end as end_run
+from amends.integrations.agents.run.retries import UndoneTask, find_undone
 from amends.integrations.agents.run.start import start as start_run
 from amends.integrations.agents.run.states import Kind, Request, State
 from amends.integrations.agents.toolbox import Toolbox
@@ -74,7 +76,11 @@ class Run:
 
     @property
     def note(self) -> str:
-        """What was undone in the thread's previous task, for the model. Empty if nothing was."""
+        """Where the outside world differs from the stored conversation, for the model. Empty if it does not.
+
+        It names the calls of earlier tasks that were undone, and those in effect that the conversation does not show.
+        It begins with "[Note from amends, not from the user]", and is given once, so store it with the conversation.
+        """
         self._reports.has_read_note = True
         return self._context.note
 
@@ -161,6 +167,39 @@ class Run:
         """Report, before the start, that the message may be answered again if its earlier tasks recorded no call."""
         self._reports.may_regenerate = True
 
+    def note_conversation(self, *, shown: Iterable[str] | None = None) -> None:
+        """Report, before the start, that the stored conversation ends with the previous task, or has no task.
+
+        The model is then told of the calls of any task that has succeeded since, as before an edited message.
+
+        Args:
+            shown: The ids of the calls whose results it shows. Pass them if it is known to be a branch, which may end
+                in the middle of the previous task.
+        """
+        self._reports.shown = Shown(None if shown is None else frozenset(shown))
+
+    def find_undone(self) -> UndoneTask | None:
+        """Return, before the start of a resume, what its task has done if that may be tried again. Blocks.
+
+        This waits up to `report_within` for a rollback that is in progress.
+
+        Raises:
+            LedgerUnavailable: The task's status cannot be read.
+        """
+        return find_undone(self._context)
+
+    def retry(self, name: str) -> None:
+        """Turn the resume of such a task into a new task, from a state of the conversation without its calls.
+
+        Args:
+            name: Identifies the state in which the earlier try has ended, so that a second click is a duplicate.
+        """
+        run = self._context
+        run.begin_next_task(run.turn_message or name)
+        run.previous = None
+        self._reports.is_retry = True
+        self.allow_regenerating()
+
     def note_refusal(self, error: AmendsError) -> None:
         """Report that the adapter raises this error instead of starting the run, so that the notice says so."""
         self._context.notice.refusal = error
@@ -235,10 +274,20 @@ class Run:
         return streams.stream(self, open, is_final)
 
     def stream_async(
-        self, open: Callable[[], AsyncIterable[T]], *, is_final: Callable[[T], bool] | None = None
+        self,
+        open: Callable[[], AsyncIterable[T]],
+        *,
+        is_final: Callable[[T], bool] | None = None,
+        on_leaving: streams.OnLeaving | None = None,
     ) -> AsyncGenerator[T, None]:
-        """Async version of `stream`."""
-        return streams.stream_async(self, open, is_final)
+        """Async version of `stream`.
+
+        Args:
+            on_leaving: Is called if the reader of a chat leaves early. It returns None if the run has stopped, or else
+                an awaitable that tells whether its answer was stored all the same. The run then ends in the background.
+        """
+        is_chat = self._context.settings.is_chat and self._context.outer is None
+        return streams.stream_async(self, open, is_final, on_leaving if is_chat else None)
 
     # --- calls ------------------------------------------------------------------------------------------------------
 

@@ -81,7 +81,7 @@ class RunContext:
         self.options = dict(settings.of_workflow)
         self.is_sub_agent = settings.outermost is not None
         self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
-        self.notice = Notice()
+        self.notice = Notice(thread=request.thread)
         self.turn_message = join_turn(self.notice) if outer is None else ""
         self.message = "" if request.resuming else self.turn_message
         self.workflow = self.build_workflow(self._choose_id())

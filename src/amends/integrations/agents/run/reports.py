@@ -6,6 +6,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
+from amends.integrations.agents.conversation.differences import Shown
+
 
 @dataclass(slots=True)
 class Reports:
@@ -26,6 +28,8 @@ class Reports:
     approves_nothing: bool = False  # note_no_approval
     is_message: bool = False  # note_no_approval
     may_regenerate: bool = False  # allow_regenerating
+    shown: Shown | None = None  # note_conversation
+    is_retry: bool = False  # retry
     unanswered: tuple[str, ...] = ()  # note_unanswered: the ids under which the calls are recorded
     why_not_continuable: str = ""  # forbid_keeping
     remedy_for_unsaved: str = ""  # note_unsaved

@@ -45,6 +45,7 @@ from itertools import takewhile
 from amends.integrations._modes import Mode
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls
+from amends.integrations.agents.conversation.differences import describe_standing, join_note
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.messages import find_next_task, name_tasks
 from amends.integrations.agents.conversation.notes import Note, read_notes
@@ -75,6 +76,7 @@ from amends.producers.extension.model import (
     overloaded,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import StepEvent
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AlreadyRunning, AmendsError, LedgerUnavailable, Rejected, WorkflowTurned
@@ -232,7 +234,7 @@ def _catching_up(run: RunContext, runtime: Runtime, began_ms: int) -> Iterator[N
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run, [])
-        if run.earlier.has_undone_work or run.earlier.has_paused:
+        if run.earlier.has_undone_work or run.earlier.has_paused or run.notice.standing:
             raise outdated
         run.note = ""
     except AmendsError as error:
@@ -336,6 +338,8 @@ def _set_up(run: RunContext) -> None:
     if runtime is not None and handle is not None:
         thread = run.request.thread if run.is_new_task or run.is_resuming else None
         run.earlier = EarlierTasks(handle, runtime.ledger, thread, run.settings.report_within)
+        run.earlier.shown = run.reports.shown
+        run.earlier.is_retry = run.reports.is_retry
         run.earlier.ends_pauses = run.settings.is_chat and run.is_new_task
         run.held = HeldCalls(handle, runtime.ledger, run.settings)
         calls.must_wait = "approval_within_ms" in runtime.settings.model_fields_set
@@ -427,6 +431,7 @@ def _meet_other_tasks(run: RunContext, running: list[str]) -> None:
 def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
     """Deal with the thread's other tasks, and write the note about those that were undone. Blocks."""
     assert run.earlier is not None
+    standing: list[StepEvent] = []
     if run.is_new_task:
         _meet_other_tasks(run, running)
         undone = run.earlier.list_undone()
@@ -438,7 +443,10 @@ def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
         run.notice.undone_before |= undone
         for id in run.earlier.ended_pauses:
             _note_discarded(run, id)
+        if run.reports.shown is not None:
+            standing = run.earlier.find_standing(run.reports.shown)
+            run.notice.standing = [call.tool_name for call in standing]
     try:
-        run.note = run.earlier.build_note(run.previous_id)
+        run.note = join_note([*run.earlier.describe(run.previous_id), describe_standing(standing) if standing else ""])
     except LedgerUnavailable as error:
         logger.warning("cannot tell whether workflow %r was rolled back: %s", run.previous_id, error.message)

@@ -1,0 +1,88 @@
+"""Where the outside world differs from a stored conversation, and the note that tells its model so. No I/O.
+
+A conversation shows calls that have been undone since, and after an edit it lacks calls that stand. The note names
+both. It may be stored with the conversation and shown to its user, so it never quotes why a task failed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import StepEvent
+from amends.schemas.rules.jobs import REVOKED
+
+NOTE_MARK = "[Note from amends, not from the user]"
+"""The beginning of every note."""
+PAUSED_NOTE = (
+    "The previous task in this conversation is paused and not finished. Its actions are still in effect, so do not "
+    "repeat them. They are undone only if that task fails or is not resumed in time."
+)
+ARGUMENTS_CHARACTERS_MAX = 300
+CALLS_MAX = 20
+
+_FAILED = "task in this conversation did not succeed, whatever was said above."
+
+
+@dataclass(frozen=True, slots=True)
+class Shown:
+    """A stored conversation that ends with the previous task.
+
+    Attributes:
+        call_ids: The calls whose results it shows, if it is a branch and may end in the middle of that task.
+    """
+
+    call_ids: frozenset[str] | None = None
+
+
+def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
+    """Return whether a task was rolled back too late for the note that `last_told` got.
+
+    A task waits for the rollback of a failed one, and is told of it. An operator's rollback can come at any time.
+    """
+    since_ms = last_told.started_at_ms if REVOKED in task.attributes else last_told.timestamp_ms
+    return task.phase in TURNED_PHASES and bool(task.steps) and task.timestamp_ms > since_ms
+
+
+def is_clean_failure(task: WorkflowEcho) -> bool:
+    """Return whether a task has failed by itself and was undone entirely, so that it may be tried again."""
+    return task.phase is Phase.COMPENSATED and is_rollback_over(task) and REVOKED not in task.attributes
+
+
+def describe_rollback(task: WorkflowEcho, *, is_previous: bool) -> str:
+    """Say what has become of each call of a task that was rolled back."""
+    lines = [f"{'The previous' if is_previous else 'An earlier'} {_FAILED}"]
+    if not is_rollback_over(task):
+        return f"{lines[0]} Its actions are being undone."
+    for step in reversed(task.steps):
+        call = f" (call {step.call_id})" if step.call_id else ""
+        residue = f"; it leaves behind: {step.residue}" if step.residue else ""
+        lines.append(f"- {step.tool_name}: {step.fate}{residue}{call}")
+    if any(step.is_open for step in task.steps):
+        lines.append("An operator will decide on what is not undone. Do not assume that it is present or gone.")
+    return "\n".join(lines) if task.steps else f"{lines[0]} It had changed nothing."
+
+
+def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
+    """Name only the tools of another agent's tasks. It may use the same thread id for other people."""
+    is_whole = all(task.phase is Phase.COMPENSATED for task in tasks)
+    what = "Its actions have been undone." if is_whole else "Some of its actions may not have been undone."
+    tools = ", ".join(dict.fromkeys(step.tool_name for task in tasks for step in reversed(task.steps)))
+    return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
+
+
+def describe_standing(calls: list[StepEvent]) -> str:
+    """List the calls that are in effect although the conversation does not show them."""
+    lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
+    for call in calls[-CALLS_MAX:]:
+        arguments = (call.input_payload or b"").decode(errors="replace")[:ARGUMENTS_CHARACTERS_MAX]
+        lines.append(f"- {call.tool_name} {arguments}")
+    return "\n".join(lines)
+
+
+def join_note(parts: Iterable[str]) -> str:
+    """Return the note that has these parts, or "" if there is nothing to tell."""
+    text = "\n".join(filter(None, parts))
+    return text and f"{NOTE_MARK} {text}"

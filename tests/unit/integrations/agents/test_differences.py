@@ -1,0 +1,138 @@
+"""The model and the user hear where the outside world differs from the stored conversation."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from amends.integrations import answering
+from amends.integrations.agents import ToolCall
+from amends.integrations.tool_loop import protect
+from amends.producers import Succeeded
+from amends.testing import Sandbox
+from amends.tools import contract
+
+
+class Chat:
+    """A conversation, driven as an adapter would drive it."""
+
+    def __init__(self, sandbox):
+        def book(item: str) -> dict:
+            self.booked.append(item)
+            return {"id": item}
+
+        self.sandbox, self.booked, self.book, self.ended = sandbox, [], book, []
+        booking = contract("book", effect="compensable")
+        booking.undo(arguments={"item": "output.id"})(lambda item: self.booked.remove(item))
+        self.protection = protect([book], contracts=[booking], chat=True, on_end=self.ended.append).protection
+
+    def begin(self, task, previous=None, **more):
+        self.sandbox.advance("1s")
+        return self.protection.run(thread="chat", task=task, previous=previous, **more)
+
+    def call(self, run, item):
+        run.call(ToolCall("book", {"item": item}, f"call-{item}", self.book), lambda given: self.book(**given))
+
+    def finish(self, run, *items, error=None):
+        with suppress(type(error) if error else ()), run:
+            for item in items:
+                self.call(run, item)
+            if error:
+                raise error
+            run.finish("Done.")
+        return run
+
+    def turn(self, task, previous, *items, error=None, **shown):
+        run = self.begin(task, previous)
+        run.note_conversation(**shown)
+        return self.finish(run, *items, error=error)
+
+
+@pytest.fixture
+def chat():
+    with Sandbox() as sandbox:
+        yield Chat(sandbox)
+
+
+def test_a_note_is_marked_and_has_no_exception_text(chat):
+    chat.turn("a", None, "room", error=ConnectionError("password=hunter2"))
+    note = chat.turn("b", "a").note
+    assert note.startswith("[Note from amends, not from the user] The previous task")
+    assert "- book: undone (call call-room)" in note
+    assert "hunter2" not in note
+
+
+def test_the_rollback_of_an_older_turn_is_told_once_on_each_branch(chat):
+    chat.turn("a", None, "room")
+    chat.turn("b", "a")
+    chat.sandbox.advance("1s")
+    chat.sandbox.roll_back("chat/a")
+    told = chat.turn("c", "b")
+    assert ("- book: undone" in told.note, told.notice) == (
+        True,
+        "These steps of an earlier request were undone: book.",
+    )
+    assert chat.turn("d", "c").note == ""
+    assert "- book: undone" in chat.turn("edited-c", "b").note
+
+
+def test_an_edit_undoes_nothing_and_names_the_calls_that_stand(chat):
+    chat.turn("a", None, "room")
+    chat.turn("b", "a", "car")
+    edited = chat.turn("edited-b", "a")
+    assert ('book {"item":"car"}' in edited.note.replace(": ", ":"), "room" in edited.note) == (True, False)
+    assert "still in effect: book" in edited.notice
+    assert (chat.turn("c", "edited-b").note, chat.booked) == ("", ["room", "car"])
+
+
+@pytest.mark.parametrize(("shown", "is_told"), [([], True), (["call-room"], False)])
+def test_a_regenerated_answer_hears_only_of_the_calls_that_its_branch_lacks(chat, shown, is_told):
+    chat.turn("a", None, "room")
+    assert ("still in effect" in chat.turn("again", "a", shown=shown).note) is is_told
+
+
+def test_an_undone_task_is_tried_again_without_a_word_of_the_earlier_tries(chat):
+    chat.turn("a", None, "room", error=ConnectionError())
+    task = "a"
+    for error in (ConnectionError(), None):
+        run = chat.begin(task, resuming=True)
+        undone = run.find_undone()
+        assert (undone.call_ids, undone.has_paused) == ({"call-room"}, False)
+        run.retry(f"after {task}")
+        task = chat.finish(run, "room", error=error).task
+    assert (run.outcome, run.note, run.notice, chat.booked) == (Succeeded(), "", "", ["room"])
+
+
+def test_what_an_operator_has_rolled_back_is_not_tried_again(chat):
+    chat.turn("a", None, "room")
+    chat.sandbox.roll_back("chat/a")
+    assert chat.begin("a", resuming=True).find_undone() is None
+
+
+def test_a_later_try_in_one_request_replaces_the_notice_of_an_undone_one(chat):
+    with answering("m1") as turn:
+        chat.turn("a", None, "room", error=ConnectionError())
+        chat.turn("b", None, "room")
+    assert (turn.notice, chat.booked) == ("", ["room"])
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_reader_who_leaves_undoes_nothing_if_the_answer_is_stored(chat, is_stored):
+    run = chat.begin("a")
+
+    async def items():
+        chat.call(run, "room")
+        yield "Booked."
+
+    async def is_answered():
+        return run.finish(is_stored)
+
+    async def leave():
+        stream = run.stream_async(items, on_leaving=is_answered)
+        await anext(stream)
+        await stream.aclose()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+    asyncio.run(leave())
+    chat.sandbox.advance("5m")
+    assert (chat.booked, chat.ended) == (["room"] * is_stored, [run])
