@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import os
 import threading
 
 from amends.producers.execution.runtime import Runtime
+from amends.tools.runner import mode
 
 _default: Runtime | None = None
 # By process id. A lock is created on first use, because gevent or eventlet may patch `threading` after this import.
@@ -31,6 +33,12 @@ def default_runtime() -> Runtime:
                 atexit.register(made.close)
                 _default = made
     return _default
+
+
+async def prepare_runtime(chosen: Runtime | None) -> None:
+    """Create the default runtime in a thread if it will be needed, because that reads files and may open sockets."""
+    if chosen is None and _default is None and mode() != "off":
+        await asyncio.to_thread(default_runtime)
 
 
 def set_default_runtime(runtime: Runtime | None) -> Runtime | None:

@@ -12,6 +12,7 @@ client. import-linter keeps integrations and the sandbox from importing the prod
 
 from amends.producers.execution import clock
 from amends.producers.execution.condition import SharedCondition
+from amends.producers.execution.default_runtime import prepare_runtime
 from amends.producers.execution.drivers import drive, in_own_thread, unwrap_result
 from amends.producers.execution.session import (
     OBSERVING_WAITS_MS,
@@ -64,6 +65,7 @@ __all__ = [
     "in_own_thread",
     "mark_as_run",
     "pause_for_message",
+    "prepare_runtime",
     "recording_runtime",
     "unbind",
     "unwrap_result",

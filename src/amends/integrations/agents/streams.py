@@ -68,40 +68,46 @@ async def stream_async(
     open: Callable[[], AsyncIterable[T]],
     is_final: Callable[[T], bool] | None,
     on_leaving: OnLeaving | None = None,
+    list_notices: Callable[[], Iterable[T]] = tuple,
 ) -> AsyncGenerator[T, None]:
-    """Async version of `stream`."""
-    await run.start_async()
-    scope = run.active()
-    held = list[T]()
+    """Async version of `stream`. The notices come before the final item or the exception, where readers stop."""
     try:
-        with scope:
-            source = aiter(open())
+        await run.start_async()
+        scope = run.active()
+        held = list[T]()
         try:
-            while True:
-                with scope:
-                    item = await anext(source, _END)
-                    if item is _END:
-                        break
-                    if is_final is not None and is_final(item):
-                        held = [item, *[rest async for rest in source]]
-                        break
-                yield item
-        finally:
-            # A loop that shuts down closes all its generators at once.
-            if hasattr(source, "aclose") and not getattr(source, "ag_running", False):
-                with scope:
-                    await source.aclose()
-    except BaseException as error:
-        has_left = isinstance(error, asyncio.CancelledError | GeneratorExit)
-        if has_left and on_leaving is not None and (is_answered := on_leaving()) is not None:
-            ending = asyncio.create_task(_end_without_reader(run, is_answered, error))
-            _ending.add(ending)
-            ending.add_done_callback(_ending.discard)
-        else:
-            await run.end_async(error)
+            with scope:
+                source = aiter(open())
+            try:
+                while True:
+                    with scope:
+                        item = await anext(source, _END)
+                        if item is _END:
+                            break
+                        if is_final is not None and is_final(item):
+                            held = [item, *[rest async for rest in source]]
+                            break
+                    yield item
+            finally:
+                # A loop that shuts down closes all its generators at once.
+                if hasattr(source, "aclose") and not getattr(source, "ag_running", False):
+                    with scope:
+                        await source.aclose()
+        except BaseException as error:
+            has_left = isinstance(error, asyncio.CancelledError | GeneratorExit)
+            if has_left and on_leaving is not None and (is_answered := on_leaving()) is not None:
+                ending = asyncio.create_task(_end_without_reader(run, is_answered, error))
+                _ending.add(ending)
+                ending.add_done_callback(_ending.discard)
+            else:
+                await run.end_async(error)
+            raise
+        await run.end_async()
+    except Exception:
+        for item in list_notices():
+            yield item
         raise
-    await run.end_async()
-    for item in held:
+    for item in (*list_notices(), *held):
         yield item
 
 
