@@ -5,7 +5,7 @@ from amends.tools import contract
 CUSTOMER = "input.config.configurable.customer"
 
 seats = contract("change_seat", effect="reversible", resources=[CUSTOMER])
-extras = contract("book_extra", effect="compensable", refusal_text="^Sorry")
+extras = contract("book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')")
 
 
 @seats.capture(writes="input.seat")

@@ -46,6 +46,9 @@ HAS_SECRETS = "an argument is secret"
 DECLARED = "declared"
 """Contract attribute: the declared effect class of a tool that counts as unclassified because it has no undo."""
 
+REFUSED_WHEN = "refused_when"
+"""Contract attribute: a JMESPath condition over `output` which proves that the call had no effect."""
+
 LANE = "lane"
 """Contract attribute: the lane of the probe of a tool that has no undo."""
 

@@ -26,7 +26,16 @@ OPTIONS = (
     "chat",
 )
 # A gateway that records an outcome from its ticket alone could not apply a tool's own rules for its results.
-_LEFT_OUT = {"refused_by", "checks", "alternatives", "accepted_when", "done_within", "existed_when", *AGENT_RULES}
+_LEFT_OUT = {
+    "refused_by",
+    "refused_when",
+    "checks",
+    "alternatives",
+    "accepted_when",
+    "done_within",
+    "existed_when",
+    *AGENT_RULES,
+}
 _MEANINGS: dict[str, dict[str, Any]] = {
     # The handler may ignore its key, and nothing stops it when its attempt has timed out.
     "undo": {

@@ -10,7 +10,9 @@ from amends.tools import ContractError, compensable, contract, read_only
 from amends.tools.arguments.error_results import find_text
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.contracts.catalog import Catalog
-from amends.tools.definition.agent_rules import DEFAULT_RULES
+from amends.tools.definition.agent_rules import DEFAULT_RULES, find_refusal
+
+BOOKING = contract("book", effect="compensable").tool.contract
 
 
 @pytest.mark.parametrize(
@@ -35,7 +37,7 @@ from amends.tools.definition.agent_rules import DEFAULT_RULES
     ],
 )
 def test_a_conventional_error_text_is_an_error_but_no_refusal(text):
-    assert (DEFAULT_RULES.is_error(text), DEFAULT_RULES.is_refusal(text)) == (True, False)
+    assert (DEFAULT_RULES.is_error(text), find_refusal(text, BOOKING, DEFAULT_RULES)) == (True, None)
 
 
 @pytest.mark.parametrize(
@@ -95,8 +97,8 @@ def test_the_options_apply_in_every_form(form):
     sources = [contract("book", effect="compensable", **({} if "file" in form else options))] * ("contract" in form)
     sources += [in_file(effect="compensable", **options)] * ("file" in form)
     rules = Catalog(sources).resolve("book", None, book).tool.rules
-    assert [rules.is_error(text) for text in ("Sorry", "Sold out", "Error: 1", "Not Sorry")] == [True] * 2 + [False] * 2
-    assert (rules.is_refusal("Sold out"), rules.is_refusal("Sorry")) == (True, False)
+    assert [rules.is_error(text) for text in ("Sorry", "Sold out", "Error: 1", "Not Sorry")] == [True] + [False] * 3
+    assert [find_refusal(text, BOOKING, rules) for text in ("Sold out", "Sorry")] == ["refusal_text", None]
     assert rules.interrupts_before_acting
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.compare_and_restore import compare_with_images
-from amends.compensators.core.effects import Inconclusive, ProbeAnswer, Succeeded, Uncertain
+from amends.compensators.core.effects import Inconclusive, ProbeAnswer, Refused, Succeeded, Uncertain
 from amends.compensators.core.handler_results import (
     Answer,
     accepted_failure,
@@ -44,6 +44,7 @@ from amends.tools.answers import Accepted, NotUndone, Present, Unknown
 from amends.tools.arguments.call_conditions import find_origin, find_probed_origin
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
+from amends.tools.arguments.refusals import REFUSAL, is_refused
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.errors import NoHandler
@@ -150,6 +151,8 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
             if asked.connection is not None and isinstance(value, Unknown):
                 return Inconclusive(Failure("amends.NotRead", f"the current value could not be read: {value.evidence}"))
             return check_capture_result(value) or compare_with_images(asked.step, asked.contract, value)
+        case Role.FORWARD if asked.contract is not None and is_refused(asked.contract, value):
+            return Refused(Failure("amends.ReturnedError", REFUSAL), retryable=True)
         case Role.FORWARD:
             sent = _with_arguments(asked, call_answer(value), value)
             if isinstance(sent, Succeeded) and (taken := _acceptance(asked, value)) is not None:

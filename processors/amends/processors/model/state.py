@@ -438,6 +438,7 @@ class Header(Record, array_like=True, gc=False):
     is_revoked: bool = False  # an operator has rolled it back although it had not failed (`schemas.rules.jobs`)
     undone_ids: str = ""  # the `UNDONE_IDS` of its job's earlier runs
     thread: str = ""  # the key of the thread to which its status is reported (`schemas.rules.threads`)
+    keeps_answer: bool = False  # a call without effect does not fail its success (`schemas.rules.abandoned_calls`)
 
     @property
     def current_stop(self) -> AgentStop | None:

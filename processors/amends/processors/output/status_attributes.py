@@ -10,7 +10,7 @@ from amends.processors.model.step_queries import call_status, has_undone_any, is
 from amends.processors.model.undo_window import closes_at_ms
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
-from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, Finding
+from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, REFUSED_LATER, Finding
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, name_undone_call
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
@@ -37,6 +37,10 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
             is_early = listed == Finding.PENDING and step.notes.probe_at_once
             for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
+    if header.keeps_answer and header.incidents and header.phase is Phase.SUCCEEDED:
+        accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
+        if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
+            found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
     if header.refusal:
         found[BLOCKED] = header.refusal
     if header.is_revoked:

@@ -86,8 +86,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
         return
     denied = next((s for s in workflow.steps if _is_denied(s, workflow)), None)
-    if denied is not None:
-        reason = f"success was reported, but {denied.tool_name} is proven not to have happened"
+    reason = "" if denied is None else f"success was reported, but {denied.tool_name} is proven not to have happened"
+    if reason and not header.keeps_answer:
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return
     for number in sorted(unsure):
@@ -101,6 +101,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN))
     _report_duplicates(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
+    if reason:
+        workflow.with_incident("failed_after_success", f"{reason}; the chat's other calls are kept", offset, at_ms)
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 

@@ -54,7 +54,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.policy import FailedBy
-from amends.schemas.rules.abandoned_calls import RESOLVE, UNDO_ABANDONED
+from amends.schemas.rules.abandoned_calls import KEEPS_ANSWER, RESOLVE, UNDO_ABANDONED
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.jobs import UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
@@ -115,6 +115,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             shards=status_shards.first_subscription(event),
             undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX] if UNDONE_IDS in event.attributes else "",
             thread=find_thread(event) if UNDO_ABANDONED in event.attributes else "",
+            keeps_answer=KEEPS_ANSWER in event.attributes,
         )
     )
     if (unread := policy_error(workflow.header)) is not None:

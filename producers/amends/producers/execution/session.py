@@ -11,7 +11,7 @@ from typing import Literal
 
 from amends.common.monitoring.tracing import Span, find_tracer, start_span
 from amends.producers.execution import clock
-from amends.producers.execution.default_runtime import default_runtime
+from amends.producers.execution.default_runtime import default_runtime, prepare_runtime
 from amends.producers.execution.drivers import drive
 from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.runtime import Runtime
@@ -145,6 +145,7 @@ class Session:
         self.joining: Joining | None = None
         self.exclusive: Exclusive | None = None
         self.thread = ""
+        self.keeps_answer = False
         self.around_late_start: Callable[[], AbstractContextManager[None]] | None = None  # puts the start off
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
         self.shortens_waits = False  # an adapter sets this, because it must be able to leave any workflow open
@@ -168,6 +169,10 @@ class Session:
         return ObservingRunner(self.scope) if self.live.observe else ScopeRunner(self.scope)
 
     # --- the beginning ----------------------------------------------------------------------------------------------
+
+    async def prepare(self) -> None:
+        """Create this scope's runtime without blocking the event loop."""
+        await prepare_runtime(self._options.runtime)
 
     def _runtime(self) -> Runtime | None:
         """Return this scope's runtime, or None if nothing is recorded."""
@@ -236,6 +241,7 @@ class Session:
             must_be_open=options.must_be_open,
             retries=options.retries and not observe,
             thread=self.thread,
+            keeps_answer=self.keeps_answer,
         )
         if opening.retries and parent is not None and parent.finished:  # a resumed parent has reached it again
             opening = replace(opening, on_existing=OnExisting.RESUME, retries=False)

@@ -37,12 +37,15 @@ from amends.schemas.contract import COMPARE, PYTHON
 from amends.schemas.facts import LATE, StepEvent
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.arguments.expressions import read_ahead
+from amends.tools.arguments.refusals import warn_once
 from amends.tools.calling.call import RequestOptions
 from amends.tools.definition.recording import possible_credentials, prevents_resend, without_resend
 from amends.tools.errors import AmendsError
 from amends.tools.runner import BoundCall, KeepsSecrets, KnowsSources, RunningStep, fresh_key, running
 
 logger = logging.getLogger(__name__)
+
+_ONLY_IN_AGENTS = "refusal_text applies only to the calls of a protected agent's model. Use refused_when"
 
 T = TypeVar("T")
 
@@ -72,6 +75,8 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
         """Make a call in this thread. Raises an `AmendsError` if the tool was not called."""
         if self.interceptor is not None and (observer := self.interceptor.observe(bound)) is not None:
             return self._call_with(observer)
+        if bound.tool.rules.refusal_text is not None:
+            warn_once(bound.tool.name, _ONLY_IN_AGENTS)
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
         run = send.run_or_defer if bound.tool.shape.calling.may_defer else send.run
         try:
@@ -83,6 +88,8 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
         """Async version of `call`."""
         if self.interceptor is not None and (observer := self.interceptor.observe(bound)) is not None:
             return await self._call_with_async(observer)
+        if bound.tool.rules.refusal_text is not None:
+            warn_once(bound.tool.name, _ONLY_IN_AGENTS)
         send = CallExecution(self.scope, build_call(bound, self.scope), bound.options.timeout_ms)
         try:
             return unwrap_result(await send.run_async(self.flow(send.call), bound.invoke))

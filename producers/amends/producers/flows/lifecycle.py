@@ -59,7 +59,7 @@ from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import SALT_SUFFIX
-from amends.schemas.rules.abandoned_calls import ABANDONED, UNDO_ABANDONED
+from amends.schemas.rules.abandoned_calls import ABANDONED, KEEPS_ANSWER, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
 from amends.schemas.rules.jobs import RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
@@ -168,6 +168,7 @@ class Opening(Record):
     acquires: bool = False  # it is exclusive and resumes, and the processors know `acquire`
     retries: bool = False  # it begins a new run once its id's failed run is undone (`schemas.rules.jobs`)
     thread: str = ""  # the key of a task's thread (`schemas.rules.threads`)
+    keeps_answer: bool = False
 
 
 OpenFlow = Generator[Effect, Any, int]
@@ -481,6 +482,8 @@ def _build_started_event(
     elif opening.undo_abandoned:
         attributes[UNDO_ABANDONED] = "true"
         attributes[THREAD] = opening.thread
+    if opening.keeps_answer and not config.is_beside_0_6:  # a replay by that release would decide otherwise
+        attributes[KEEPS_ANSWER] = "true"
     if config.tenant:
         attributes[TENANT] = config.tenant
     if config.release:

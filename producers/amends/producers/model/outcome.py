@@ -1,7 +1,8 @@
 """Converts a call's return value or exception to an outcome event. Every possible result produces an event.
 
-An exception that the contract lists in `refused_by` is FAILED, meaning no effect. Any other exception, a timeout or a
-cancellation is UNKNOWN, because the call may have taken effect. So is a call that the service only accepted for later.
+An exception that the contract lists in `refused_by` is FAILED, meaning no effect, and so is a result that matches
+`refused_when`. Any other exception, a timeout or a cancellation is UNKNOWN, because the call may have taken effect. So
+is a call that the service only accepted for later.
 An oversized output is truncated, after the undo's arguments have been resolved from it.
 """
 
@@ -14,7 +15,7 @@ from typing import Any, Protocol
 
 from amends.producers.model.effects import Result, Returned
 from amends.schemas._record import Record, replace
-from amends.schemas.contract import Contract
+from amends.schemas.contract import REFUSED_WHEN, Contract
 from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure, Origin, StepEvent, StepStatus
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_after_image, encode_bounded
 from amends.schemas.payload.encrypted import encrypted_among
@@ -34,6 +35,7 @@ from amends.tools.arguments.expressions import (
     written_by_call,
 )
 from amends.tools.arguments.generated_ids import find_generated_id
+from amends.tools.arguments.refusals import REFUSAL, is_refused
 from amends.tools.arguments.secrets import redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
@@ -319,6 +321,8 @@ def _build_succeeded_event(started: StepEvent, call: Call, result: Returned, lim
     if type(value) is Reported:
         origin = value.origin
         value, ids, written = value.value, whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX), value.written
+    elif REFUSED_WHEN in call.contract.attributes and is_refused(call.contract, value):
+        return _follow_up(started, StepStatus.FAILED, wall_ms, error=Failure("amends.ReturnedError", REFUSAL))
     elif (failed := reported_error(value)) is not None:
         refusal = isinstance(value, BaseException) and refused(call.contract, value)
         status = StepStatus.FAILED if refusal else StepStatus.UNKNOWN

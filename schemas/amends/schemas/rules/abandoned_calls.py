@@ -41,6 +41,15 @@ AT_ONCE = "resolve_at_once"
 In a status record it lists the steps for which that probe has not answered yet.
 """
 
+KEEPS_ANSWER = "keeps_answer"
+"""Attribute of the STARTED of a chat's task: a call that proves to have had no effect does not fail its success.
+
+Its user has read the answer by then. The other calls stay, as after an immediate refusal, and an incident opens.
+"""
+
+REFUSED_LATER = "refused_later"
+"""Attribute of such a task's status record: the tools whose calls were accepted for later and never carried out."""
+
 ABANDONED_CALL = "abandoned_call"
 """The kind of the incident for an abandoned call that may have taken effect and is left in place."""
 

@@ -314,9 +314,10 @@ _KINDS = {
     ),
     "failed_after_success": IncidentKind(
         title="An agent failed after it succeeded",
-        happened="The agent reported a failure after the workflow's success was confirmed.",
+        happened="The agent reported a failure after the workflow's success was confirmed. Or a chat has given its "
+        "answer, and a service has since refused a call that it had accepted.",
         at_stake="Nothing was undone.",
-        check="Read the agent's error, and decide whether the work should stay.",
+        check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user.",
         press="To take the work back, press `undo` on the workflow. Press `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,

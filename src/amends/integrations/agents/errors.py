@@ -110,7 +110,7 @@ class NotRun(NotDone):
 
 
 class Refused(NotDone):
-    """Recorded for a call that had no effect, as its framework's convention or its contract's `refusal_text` shows."""
+    """Recorded for a call that had no effect, as its framework's convention or its contract's `refused_when` shows."""
 
     __module__ = "amends.integrations"
 

@@ -22,7 +22,7 @@ from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import build_note
-from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_text
+from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_result
 from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.repeats.other_agents import DoneCall
 from amends.integrations.agents.repeats.reworded import (
@@ -186,7 +186,7 @@ class ToolInvocation(CallInterceptor):
             if reported_error(value, Source.AGENT_RESULT):
                 self.verdict = Verdict.ERROR
             elif self._reads_text():
-                self._text_error = error_in_text(value, self._rules_of(self.tool))
+                self._text_error = error_in_result(value, self.tool.contract, self._rules_of(self.tool))
                 if self._text_error is not None:
                     self.verdict = Verdict.ERROR
 
@@ -225,7 +225,7 @@ class ToolInvocation(CallInterceptor):
             return value
         if isinstance(value, Exception):
             raise value
-        flagged = error_in_text(value, rules)
+        flagged = error_in_result(value, self.tool.contract, rules)
         raise self._text_error or (flagged if isinstance(flagged, Refused) else ToolError(value))
 
     def has_own_undo(self) -> bool:
@@ -267,6 +267,8 @@ class ToolInvocation(CallInterceptor):
     def observe(self, bound: BoundCall) -> StepObserver:
         """Give a step its id. A tool's body may make several calls, and may retry one that failed."""
         assert self._handle is not None  # in off mode, nothing is intercepted
+        if self.tool.wrapper is not None and bound.tool.wrapper is self.tool.wrapper:
+            bound = replace(bound, tool=self.tool)  # a contract file may have changed the decorator's options
         rules = self._rules_of(bound.tool)
         if self.is_wrapper and bound.tool is self.tool:
             return WrapperObserver(bound, self, self._handle, rules)

@@ -2,12 +2,12 @@
 
 A returned object with a non-empty `error`, a false `ok` or `success`, or a `status` of "error" or "failed" is an error
 with an unknown outcome, so it needs a probe, a capture (`returned_errors`) or an operator. A tool that has done nothing
-should raise an exception that its contract lists in `refused_by`.
+should say so in a way that its contract describes with `refused_when` or `refused_by`.
 
 If a tool has declared side effects, text that begins like `Error:`, `Error executing tool`, `An error occurred`,
 `Failed to` or `ValueError:` is such an error too. The model receives the text unchanged. If it calls the tool again,
 amends asks the probe first. Without a probe or an idempotency key the retry runs, and an `abandoned_call` incident
-reports the first try. The contract options `refusal_text` and `error_text` describe a tool's own wording.
+reports the first try. The contract option `error_text` describes a tool's own wording.
 """
 
 from __future__ import annotations
@@ -28,10 +28,19 @@ from amends.producers.extension.model import Call, Result
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.tools.arguments.error_results import Source, find_error, find_text, reported_error
-from amends.tools.definition.agent_rules import AgentRules
+from amends.tools.definition.agent_rules import AgentRules, find_refusal
+from amends.tools.definition.handlers import is_one_of
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import AmendsError, NotApproved
 from amends.tools.runner import BoundCall
+
+# The exceptions in which frameworks hand on an error result, such as that of an MCP tool. Their message is its text.
+_ERROR_RESULTS = (
+    "langchain_core.tools.base.ToolException",
+    "pydantic_ai.exceptions.ModelRetry",
+    "pydantic_ai.exceptions.ToolFailed",
+    "agent_framework.exceptions.ToolExecutionException",
+)
 
 
 class Invocation(Protocol):
@@ -54,12 +63,12 @@ class Invocation(Protocol):
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None: ...
 
 
-def error_in_text(value: object, rules: AgentRules) -> Refused | ErrorText | None:
-    """Return the exception to record for a value whose text reports an error, or None."""
+def error_in_result(value: object, contract: Contract, rules: AgentRules) -> Refused | ErrorText | None:
+    """Return the exception to record for a declared refusal, or for a value whose text reports an error, or None."""
     text = find_text(value)
-    if text is None or not rules.is_error(text):
-        return None
-    return Refused(text) if rules.is_refusal(text) else ErrorText(text)
+    if (option := find_refusal(value, contract, rules)) is not None:
+        return Refused(text or f"its result matches {option}")
+    return ErrorText(text) if text is not None and rules.is_error(text) else None
 
 
 def reports_error(value: object) -> bool:
@@ -192,7 +201,7 @@ class StepObserver:
         if has_paused_run:
             error = error_for_control(Verdict.CONTROL, self._rules, self._handle)
         elif not self._is_by_name and self._call.own_key is None:  # a request's response has its own rules
-            error = error_in_text(value, self._rules)
+            error = error_in_result(value, self._call.contract, self._rules)
         is_error_object = error is None and isinstance(value, Mapping) and reported_error(value, Source.AGENT_RESULT)
         if is_error_object:
             error = ToolError(value)
@@ -207,7 +216,9 @@ class StepObserver:
         if isinstance(error, NotApproved) and self._invocation.pending is not None:
             self._control = error
             raise error_for_control(Verdict.CONTROL, self._rules, self._handle) from None
-        if self._call.contract.probe is None and self._invocation.adapter.is_refusal(error):
+        contract = self._call.contract
+        is_declared = is_one_of(error, _ERROR_RESULTS) and find_refusal(str(error), contract, self._rules)
+        if is_declared or (contract.probe is None and self._invocation.adapter.is_refusal(error)):
             self._control = error
             raise Refused(str(error)) from None
         verdict = self._invocation.adapter.judge_error(error)

@@ -175,10 +175,9 @@ class Toolbox:
                 self._tools = {**self._tools, call.name: found}  # a copy, because another thread may be iterating
         return found
 
-    def needs_hook(self, name: str) -> bool:
-        """Return whether a call that bypasses the adapter may leave an effect unrecorded."""
-        known = self._tools.get(name) or self._resolve(name, None)
-        return not known.entry.decorated and known.entry.effect is not Effect.NONE
+    def peek(self, name: str) -> KnownTool:
+        """Return the tool of this name, without adding an unknown one to the agent's tools."""
+        return self._tools.get(name) or self._resolve(name, None)
 
     def rules_of(self, tool: Tool) -> AgentRules:
         """Return how to read a tool's text results and interrupts. A contract file may override a decorator."""

@@ -16,6 +16,7 @@ from langgraph.pregel import Pregel
 from amends.integrations._extras import require_names
 from amends.integrations.agents import NotProtected, Protection
 from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.progress import NodePath
 from amends.integrations.langchain.tool_hook import function_of, hooked_node, is_hooked
 
@@ -87,6 +88,7 @@ class GraphCopier:
             self.tools.update(runnable.tools_by_name)
             for depth in range(1, len(self._path)):
                 self.tools_by_graph.setdefault(self._path[:depth], set()).update(runnable.tools_by_name)
+            watch_node_calls()
             return hooked_node(runnable, self._protection)
         if isinstance(runnable, Pregel):
             return self.copy_graph(runnable)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from langchain_core.messages import AIMessage, ToolMessage
-from langchain_core.tools import BaseTool
+from langchain_core.tools import BaseTool, ToolException
 from langgraph.errors import GraphInterrupt
 from langgraph.prebuilt.tool_node import ToolCallRequest, ToolInvocationError, ToolNode
 
@@ -29,11 +29,12 @@ from amends.tools.calling.copies import copy_arguments
 
 @dataclass
 class HookedCall:
-    """A call that a hooked `ToolNode` is executing."""
+    """A call that a hooked `ToolNode`, or a hand-written node, is executing."""
 
     protection: Protection
     run: Run
     call: ToolCall
+    is_from_node: bool = False
     reached_body: bool = False
 
 
@@ -61,13 +62,13 @@ def hooked_node(original: ToolNode, protection: Callable[[], Protection]) -> Too
     node.afunc = node._afunc
     execute = node._execute_tool_sync
     execute_async = node._execute_tool_async
-    known = {id(tool): _hooked_tool(tool) for tool in original.tools_by_name.values()}
+    known = {id(tool): hooked_tool(tool) for tool in original.tools_by_name.values()}
 
     def redirected(request: ToolCallRequest) -> ToolCallRequest:
         if request.tool is None:
             return request
         # Middleware can supply a tool that the node does not know.
-        return request.override(tool=known.get(id(request.tool)) or _hooked_tool(request.tool))
+        return request.override(tool=known.get(id(request.tool)) or hooked_tool(request.tool))
 
     async def execute_hooked(mode: Mode, request: ToolCallRequest, *rest: Any, **options: Any) -> Any:
         hooked = _hook(protection(), request)
@@ -143,20 +144,25 @@ def _checked(hooked: HookedCall, result: Any) -> Any:
     return result
 
 
-def _hooked_tool(tool: BaseTool) -> BaseTool:
+def hooked_tool(tool: BaseTool) -> BaseTool:
     """Return a copy of a tool whose body is that of the original, so that the original keeps any state."""
     has_artifact = tool.response_format == "content_and_artifact"
 
     def for_core(hooked: HookedCall, result: Any) -> ToolResult:
         return ToolResult(result, has_artifact, hooked.protection.find_contract(hooked.call))
 
-    def for_tool(call: ToolCall, result: Any) -> Any:
-        if isinstance(result, Answer):
+    def for_tool(hooked: HookedCall, result: Any) -> Any:
+        if not isinstance(result, Answer):
+            return result.value
+        call = hooked.call
+        content = content_of_record(result.value)
+        if call.id or not hooked.is_from_node:  # or else the node expects the tool's own value
             status = "error" if result.is_error else "success"
-            text = replace(result, value=content_of_record(result.value)).text
-            message = ToolMessage(text, tool_call_id=call.id or "", name=call.name, status=status)
-            return (message, None) if has_artifact else message
-        return result.value
+            text = replace(result, value=content).text
+            content = ToolMessage(text, tool_call_id=call.id or "", name=call.name, status=status)
+        elif result.is_error:
+            raise ToolException(result.note)
+        return (content, None) if has_artifact else content
 
     async def run_body(mode: Mode, /, *args: Any, **validated: Any) -> Any:
         if (hooked := HOOKED_CALL.get()) is None:
@@ -171,14 +177,14 @@ def _hooked_tool(tool: BaseTool) -> BaseTool:
 
         with interrupting(hooked.call.id):
             reply = await mode.either(hooked.run.call, hooked.run.call_async, hooked.call, mode.bind(invoke))
-            return for_tool(hooked.call, reply)
+            return for_tool(hooked, reply)
 
-    hooked_tool = copy.copy(tool)
+    copied = copy.copy(tool)
     # LangChain reads the signatures of these two to decide whether to pass `config` and `run_manager`.
     plain = functools.wraps(tool._run)(SYNC.bind(run_body))
     awaited = functools.wraps(tool._arun)(ASYNC.bind(run_body))
-    vars(hooked_tool).update(_run=plain, _arun=awaited)
-    return hooked_tool
+    vars(copied).update(_run=plain, _arun=awaited)
+    return copied
 
 
 def _for_body(call: ToolCall, validated: Mapping[str, Any], arguments: Mapping[str, Any]) -> dict[str, Any]:

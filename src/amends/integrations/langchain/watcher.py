@@ -11,11 +11,17 @@ from langgraph.callbacks import GraphCallbackHandler, GraphInterruptEvent
 
 from amends.integrations._unfinished import explain_model_error
 from amends.integrations.agents import NotProtected, Run
+from amends.integrations.agents.toolbox import Route
+from amends.integrations.langchain.history import TASK_KEY
+from amends.integrations.langchain.node_calls import is_in_tool
 from amends.integrations.langchain.progress import Layout, Node, Progress, find_messages
-from amends.integrations.langchain.tasks import TASK_KEY
 from amends.integrations.langchain.tool_hook import HOOKED_CALL
+from amends.producers import recorder
+from amends.schemas.contract import Contract, Effect
 
 logger = logging.getLogger(__name__)
+
+_ERROR_HANDLER = "_error_handler__"  # in the name that LangGraph gives the node of an `error_handler`
 
 
 class RunWatcher(GraphCallbackHandler):
@@ -33,6 +39,7 @@ class RunWatcher(GraphCallbackHandler):
         self._model_calls: dict[UUID, Node] = {}
         self._graph_run_id: UUID | None = None
         self._refusal: NotProtected | None = None
+        self._has_handled_error = False
         self.calls_started = 0  # of models and tools
 
     def on_chain_start(self, serialized: Any, inputs: Any, *, run_id: UUID, **details: Any) -> None:
@@ -43,6 +50,7 @@ class RunWatcher(GraphCallbackHandler):
         elif (node := self._find_node(metadata)) is not None and node not in list(self._nodes.values()):
             self._run.note_progress()
             self._nodes[run_id] = node  # the runnables inside a node start after it
+            self._has_handled_error |= _ERROR_HANDLER in node.namespace
             self._progress.node_started(node, metadata["langgraph_step"])
         # The graph may have turned the error that stops the run into a tool message. No further node may start.
         self._run.check()
@@ -51,7 +59,13 @@ class RunWatcher(GraphCallbackHandler):
 
     def on_chain_end(self, outputs: Any, *, run_id: UUID, **details: Any) -> None:
         if run_id == self._graph_run_id:
-            self._run.give_up(self._progress.find_reason(outputs))
+            self._run.give_up(reason := self._progress.find_reason(outputs))
+            if self._has_handled_error and not reason:
+                logger.warning(
+                    "a node of workflow %r has crashed, and its error_handler has let the graph go on, so the crash "
+                    "undoes nothing. For a rollback, raise the error from the handler.",
+                    self._run.workflow_id,
+                )
             has_answer = any(isinstance(each, AIMessage) for each in find_messages(outputs)[-1:])  # given as a dict
             self._run.finish(outputs, unanswered="" if has_answer else self._progress.unanswered)
         elif (node := self._nodes.pop(run_id, None)) is not None:
@@ -100,12 +114,8 @@ class RunWatcher(GraphCallbackHandler):
         hooked = HOOKED_CALL.get()
         if not call_id:
             # Inside another tool, it is part of that tool's call.
-            if hooked is None and self._run._context.toolbox.needs_hook(name):
-                logger.warning(
-                    "A node calls the tool %r itself. Only an amends decorator records such a call. If the tool only "
-                    "reads, give it a read_only contract.",
-                    name,
-                )
+            if hooked is None and not is_in_tool(self._run):
+                self._report_unrecorded(name)
         elif hooked is None or hooked.call.id != call_id:
             self._run.saw(call_id, name)
             if not self._run._context.open_calls().is_enforced:  # In observe and off mode, nothing stops an agent.
@@ -116,3 +126,14 @@ class RunWatcher(GraphCallbackHandler):
                 'declare the tool with effect="none".'
             )
             raise self._refusal
+
+    def _report_unrecorded(self, name: str) -> None:
+        """Deal with a node's own call that has not passed the hook."""
+        known = self._run._context.toolbox.peek(name)
+        if not known.entry.has_contract:
+            logger.warning("A node calls the tool %r itself, which has no contract, so that is not recorded.", name)
+        elif known.route is Route.BY_NAME:
+            # It runs in a thread without the run's context. An unclassified step makes a rollback name it.
+            contract = Contract(f"{known.entry.tool.name}.unrecorded", Effect.UNCLASSIFIED, repeatable=True)
+            with self._run.active(), recorder.step(contract.tool_name, {}, contract=contract) as step:
+                step.succeed()

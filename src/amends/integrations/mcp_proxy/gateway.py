@@ -44,7 +44,7 @@ from amends.schemas.contract import DECLARED, Contract, Effect
 from amends.tools.answers import NotUndone, Unknown
 from amends.tools.arguments.error_results import Source, find_text, reported_error
 from amends.tools.arguments.expressions import MISSING
-from amends.tools.definition.agent_rules import AgentRules
+from amends.tools.definition.agent_rules import AgentRules, find_refusal
 from amends.tools.definition.handlers import Role
 from amends.tools.errors import AmendsError, Rejected
 from amends.tools.overrides.mcp_options import for_absent_resource, mcp_options_of
@@ -274,8 +274,8 @@ class Gateway:
             return Report(Status.REFUSED if upstream.answer is None else Status.INVALID, exchange.why)
         if not isinstance(exchange, Reply):
             return Report(Status.UNKNOWN, exchange.why)
-        if rules.is_refusal(find_text(exchange.body) or ""):
-            return Report(Status.REFUSED, "the tool's answer matches refusal_text")
+        if (refusal := find_refusal(exchange.body, contract, rules)) is not None:
+            return Report(Status.REFUSED, f"the tool's answer matches {refusal}")
         error = _find_error(contract, exchange, rules)
         capture = mcp_options_of(contract).capture
         after = MISSING

@@ -22,7 +22,7 @@ the proxied server unless it has `credentials`. A file can also have these optio
   that changed the value goes to an operator.
 - `undo_if_absent`: The undo for a resource that did not exist before.
 - `undo_then`: A second request, sent after the undo has succeeded.
-- `refused_when`: The call's responses which prove that it had no effect.
+- `refused_when`: The call's responses which prove that it had no effect, by their `status` and `body`.
 - `output`: What to record as the call's result, as an expression over `body`.
 
 Only the proxy applies these options, and a server cannot declare them. A call's arguments and before-image must fit in

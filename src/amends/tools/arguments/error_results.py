@@ -84,7 +84,7 @@ def reported_error(value: object, source: Source = Source.RETURN_VALUE) -> str |
 def is_error_text(text: str, pattern: re.Pattern[str] = ERROR_TEXT) -> bool:
     """Return whether a text begins like an error, or is a JSON object that reports one."""
     with suppress(RecursionError):
-        if text.startswith("{") and reported_error(_json_in(text), Source.AGENT_RESULT):
+        if text.startswith("{") and reported_error(parse_json(text), Source.AGENT_RESULT):
             return True
     return pattern.match(text) is not None
 
@@ -124,6 +124,11 @@ def find_text(value: object) -> str | None:
     return find_text(content) if isinstance(content, list) else None
 
 
+def find_structured(value: object) -> object:
+    """Return the structured content of an MCP result, or None."""
+    return _field(value, "structuredContent", None) or _field(value, "structured_content", None)
+
+
 def _explicit_error(value: object) -> str | None:
     if type(value) in _NO_ERROR or (type(value) is dict and _FIELDS.isdisjoint(value)):
         return None
@@ -146,13 +151,13 @@ def _error_for_model(value: object) -> str | None:
         return "it returned an error field"
     if isinstance(status := _field(value, _STATUS), str) and status.lower() in _FAILED:
         return f'it returned status = "{status.lower()}"'
-    inner = value.get("structuredContent") or value.get("structured_content")
+    inner = find_structured(value)
     return _denied_success(value) or (_error_for_model(inner) if inner else None)
 
 
 def _error_in_body(body: object, source: Source, *, is_nested: bool) -> str | None:
     if isinstance(body, str):  # an MCP server wraps a tool's text result, which is often JSON itself
-        return _error_in_body(_json_in(body), source, is_nested=is_nested)
+        return _error_in_body(parse_json(body), source, is_nested=is_nested)
     if isinstance(body, list):
         items = (item for item in cast("list[object]", body) if isinstance(item, dict))
         return next(filter(None, (_error_in_body(item, source, is_nested=True) for item in items)), None)
@@ -174,17 +179,18 @@ def _denied_success(value: object) -> str | None:
     return next((f"it returned {flag} = false" for flag in _SUCCESS_FLAGS if _field(value, flag) is False), None)
 
 
-def _json_in(text: str) -> object:
+def parse_json(text: str) -> object:
+    """Return the value that a text holds as JSON, or None."""
     try:
         return json.loads(text)
     except ValueError:
         return None
 
 
-def _field(value: object, name: str) -> Any:
+def _field(value: object, name: str, default: object = _ABSENT) -> Any:
     if type(value) is dict or isinstance(value, Mapping):
-        return cast("Mapping[object, object]", value).get(name, _ABSENT)
+        return cast("Mapping[object, object]", value).get(name, default)
     try:
-        return getattr(value, name, _ABSENT)
+        return getattr(value, name, default)
     except Exception:  # a property that raises does not count as an error report
-        return _ABSENT
+        return default

@@ -20,7 +20,7 @@ from contextlib import AbstractContextManager
 from types import ModuleType
 from typing import Any
 
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import REFUSED_WHEN, Contract, Effect
 from amends.tools.calling.call import NO_OPTIONS, CallOptions
 from amends.tools.calling.outer_options import holding
 from amends.tools.contracts.declaration import ARGUMENT_OPTIONS, ToolContract, no_key_argument
@@ -249,6 +249,8 @@ def _check_request_contract(location: str, contract: Contract, request: RequestC
     where = f"{location}: {contract.tool_name}"
     if warning := find_blind_restore(contract):
         logging.getLogger(__name__).warning("%s: %s", location, warning)
+    if REFUSED_WHEN in contract.attributes:
+        raise ContractError(f"{where}: a response has a status and a `body`. Move `refused_when` into `request`.")
     if contract.repeatable:
         raise ContractError(f"{where}: equal requests are always separate steps. Remove `repeatable`.")
     for text in (*contract.resources, *(contract.undo.arguments.values() if contract.undo else ())):

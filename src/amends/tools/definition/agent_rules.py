@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from amends.schemas.contract import Effect
-from amends.tools.arguments.error_results import ERROR_TEXT, is_error_text
+from amends.schemas.contract import REFUSED_WHEN, Contract, Effect
+from amends.tools.arguments.error_results import ERROR_TEXT, find_text, is_error_text
+from amends.tools.arguments.refusals import is_refused, warn_once
 from amends.tools.errors import ContractError
 
 AGENT_RULES = ("error_text", "refusal_text", "interrupts_before_acting")
@@ -22,16 +23,23 @@ class AgentRules:
     refusal_text: re.Pattern[str] | None = None
     interrupts_before_acting: bool = False
 
-    def is_refusal(self, text: str) -> bool:
-        """Return whether a text result proves that the call had no effect."""
-        return self.refusal_text is not None and self.refusal_text.match(text) is not None
-
     def is_error(self, text: str) -> bool:
-        """Return whether a text result reports an error, which may be a refusal."""
-        return self.is_refusal(text) or (self.error_text is not None and is_error_text(text, self.error_text))
+        """Return whether a text result reports an error."""
+        return self.error_text is not None and is_error_text(text, self.error_text)
 
 
 DEFAULT_RULES = AgentRules()
+
+
+def find_refusal(result: object, contract: Contract, rules: AgentRules) -> str | None:
+    """Return the name of the option by which a result proves that its call had no effect, or None."""
+    if rules.refusal_text is not None:
+        text = find_text(result)
+        if text is not None and rules.refusal_text.match(text):
+            return "refusal_text"
+        if text is None or text.startswith("{"):
+            warn_once(contract.tool_name, "refusal_text reads only plain text, and a result is data. Use refused_when")
+    return REFUSED_WHEN if is_refused(contract, result) else None
 
 
 def parse_agent_rules(

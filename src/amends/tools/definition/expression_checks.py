@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import typing
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any, cast
 
 from jmespath.exceptions import JMESPathError
@@ -16,6 +16,7 @@ from jmespath.functions import Functions
 
 from amends.tools.arguments.expressions import compile_expression, paths_read
 from amends.tools.definition.signature import Shape
+from amends.tools.errors import ContractError
 
 _FUNCTIONS: dict[str, Any] = Functions.FUNCTION_TABLE
 _CHEAP = ("contains", "starts_with", "ends_with", "length", "to_number")
@@ -47,6 +48,22 @@ def find_function_error(text: str) -> str | None:
         if given != len(signature) and not (variadic and given > len(signature)):
             return f"{name}() takes {len(signature)} argument(s){' or more' if variadic else ''}, not {given}"
     return None
+
+
+def checked_expression(where: str, text: object, roots: Collection[str]) -> str:
+    """Return `text`. Raises ContractError unless it is valid JMESPath that starts from one of `roots`."""
+    if not isinstance(text, str):
+        raise ContractError(f'{where} is not a string: use a JMESPath expression, such as "{next(iter(roots))}.id".')
+    try:
+        paths = paths_read(text)
+        wrong = find_function_error(text)
+    except (JMESPathError, RecursionError) as error:
+        raise ContractError(f"{where}: {text!r} is not valid JMESPath: {str(error).splitlines()[0]}") from error
+    if wrong is not None:
+        raise ContractError(f"{where}: {text!r}: {wrong}.")
+    if not paths or any(not path or path[0] not in roots for path in paths):
+        raise ContractError(f"{where}: {text!r} must start from one of {', '.join(roots)}.{hint_at_literal(text)}")
+    return text
 
 
 def find_resource_error(text: str) -> str | None:

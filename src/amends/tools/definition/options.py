@@ -15,6 +15,7 @@ from amends.schemas.contract import (
     HANDLER,
     PLAIN,
     REFUSE,
+    REFUSED_WHEN,
     RESULT,
     STRICT,
     CallTerms,
@@ -31,6 +32,7 @@ from amends.tools.arguments.call_conditions import ALWAYS, NEVER
 from amends.tools.definition.agent_rules import AGENT_RULES
 from amends.tools.definition.amount_options import amount_attributes
 from amends.tools.definition.durations import Duration, duration_ms
+from amends.tools.definition.expression_checks import checked_expression
 from amends.tools.definition.handlers import Exceptions, qualified_name
 from amends.tools.definition.signature import Shape
 from amends.tools.errors import ContractError
@@ -67,6 +69,9 @@ class ToolOptions(TypedDict, total=False):
     refused_by: Exceptions
     """Exceptions that prove that the call had no effect. Any other exception makes the outcome unknown.
     `HttpRefusal` stands for an HTTP client's 4xx or unsent request."""
+    refused_when: str
+    """A JMESPath condition over `output` which proves that the call had no effect, such as "output.status == 'full'" or
+    "starts_with(output, 'Sorry')". It reads data, JSON text, plain text and MCP errors. The caller gets the result."""
     repeatable: bool
     """Whether equal calls are meant to run again instead of being treated as duplicates. Default: False."""
     resources: Sequence[str]
@@ -104,8 +109,8 @@ class ToolOptions(TypedDict, total=False):
     """A regular expression for the start of a text result that reports an error to a protected agent's model. The
     outcome of such a call is unknown. Default: conventional texts such as "Error: busy". False turns this off."""
     refusal_text: str | Literal[False]
-    """A regular expression for the start of a text result which proves, in a protected agent's run, that the call had
-    no effect. It takes precedence over `error_text`. Default: none."""
+    """Like `refused_when`, but a regular expression for the start of a text result, and only in a protected agent's
+    run. Both take precedence over `error_text`. Default: none."""
     interrupts_before_acting: bool
     """Whether the tool has changed nothing when it pauses a protected agent's run, as with LangGraph's `interrupt()`.
     Otherwise the outcome of the interrupted call is unknown. Default: False."""
@@ -277,10 +282,19 @@ def build_contract(effect: Effect, name: str, shape: Shape | DataShape, given: T
         around_waiting=_around(where, given),
         pivot=given.get("pivot"),
         second_person=_second_person(where, given),
-        attributes=amount_attributes(where, given),
+        attributes=amount_attributes(where, given) | _refusal(where, given, effect),
         destroys_data=_destroys_data(where, given, effect),
         existed_when=given.get("existed_when", ""),
     )
+
+
+def _refusal(where: str, given: ToolOptions, effect: Effect) -> dict[str, str]:
+    """Return the contract attribute for `refused_when`, if it is given."""
+    if REFUSED_WHEN not in given:
+        return {}
+    if effect is Effect.NONE:
+        raise ContractError(f"{where}: refused_when does not apply to a tool that changes nothing. Remove it.")
+    return {REFUSED_WHEN: checked_expression(f"{where}: refused_when", given.get(REFUSED_WHEN), ("output",))}
 
 
 def parse_end_of_run(where: str, given: Mapping[str, Any]) -> tuple[bool, tuple[str, ...]]:

@@ -34,6 +34,7 @@ from amends.tools.arguments.amounts import AMOUNT_UNIT, is_fixed_currency
 from amends.tools.arguments.expressions import paths_read
 from amends.tools.definition.amount_options import amount_attributes
 from amends.tools.definition.durations import duration_ms
+from amends.tools.definition.expression_checks import checked_expression
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import refuse_unknown
 from amends.tools.definition.signature import Shape
@@ -42,7 +43,6 @@ from amends.tools.overrides.request_spec import (
     BODY,
     CONNECTION_NAME,
     RequestSpec,
-    checked_expression,
     parse_request_spec,
     require_mapping,
 )

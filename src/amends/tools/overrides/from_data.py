@@ -49,7 +49,7 @@ from amends.schemas.rules.retries import with_fixed_attempts
 from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
 from amends.tools.arguments.expressions import paths_read, with_parsed_reads
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo, with_landing_time
-from amends.tools.definition.expression_checks import find_resource_error
+from amends.tools.definition.expression_checks import checked_expression, find_resource_error
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import (
     END_OF_RUN,
@@ -71,7 +71,6 @@ from amends.tools.overrides.request_spec import (
     KEY_PLACEHOLDER,
     RequestHandlerName,
     RequestSpec,
-    checked_expression,
     parse_handler_name,
     parse_request_spec,
     require_mapping,
@@ -187,8 +186,9 @@ def _with_call(where: str, base: Contract, effect: Effect, options: Any, shape: 
     spec = build_contract(effect, base.tool_name, written, options)
     spec = replace(spec, refused_by=options.get("refused_by", ()))
     contract = replace(_overridden(base, spec, options), effect=effect, call=_overridden(base.call, spec.call, options))
-    if spec.attributes:  # the amount options replace those below as a whole
-        kept = {name: value for name, value in base.attributes.items() if name not in AMOUNT_OPTIONS}
+    if spec.attributes:
+        replaced = AMOUNT_OPTIONS if "amount" in options else ()  # these replace those below as a whole
+        kept = {name: value for name, value in base.attributes.items() if name not in replaced}
         contract = replace(contract, attributes={**kept, **spec.attributes})
     if spec.fence == STRICT:
         contract = replace(contract, fence=STRICT)

@@ -3,7 +3,7 @@
     capture:          an MCP request that reads the before-image; it has the form of a probe, plus `writes`
     undo_if_absent:   the undo for a resource that the capture did not find
     undo_then:        a second request of a restore
-    refused_when:     the responses which prove that the call had no effect
+    refused_when:     the responses which prove that the call had no effect, by their `status` and `body`
     output:           the part of the response that is recorded
 
 They are stored as JSON in one attribute of the contract. The compensator parses them again, by the same rules.
@@ -17,16 +17,18 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
+from jmespath.exceptions import JMESPathError
+
 from amends.schemas._record import Record
-from amends.schemas.contract import COMPARE, MCP, Contract
+from amends.schemas.contract import COMPARE, MCP, REFUSED_WHEN, Contract
 from amends.tools.arguments.expressions import paths_read
+from amends.tools.definition.expression_checks import checked_expression
 from amends.tools.definition.handlers import Role
 from amends.tools.errors import ContractError
 from amends.tools.overrides.request_spec import (
     BODY,
     KEY_PLACEHOLDER,
     RequestSpec,
-    checked_expression,
     parse_request_spec,
     require_mapping,
 )
@@ -50,13 +52,25 @@ class McpOptions(Record):
 
 
 def split_mcp_options(description: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split a tool's entry into its other options and these. A `capture` without `mcp` is one of the others."""
+    """Split a tool's entry into its other options and these.
+
+    A `capture` without `mcp` is one of the others, and so is a `refused_when` that is one condition without `body`.
+    """
     capture = description.get(_CAPTURE)
-    keys = _KEYS if isinstance(capture, Mapping) and MCP in capture else _KEYS[1:]
+    keys = set(_KEYS if isinstance(capture, Mapping) and MCP in capture else _KEYS[1:])
+    if isinstance(refusal := description.get(REFUSED_WHEN), str) and not _reads_body(refusal):
+        keys.remove(REFUSED_WHEN)
     return (
         {key: value for key, value in description.items() if key not in keys},
         {key: value for key, value in description.items() if key in keys},
     )
+
+
+def _reads_body(condition: str) -> bool:
+    try:
+        return any(BODY in path[:1] for path in paths_read(condition))
+    except (JMESPathError, RecursionError):  # reported with the other options
+        return False
 
 
 def with_mcp_options(where: str, contract: Contract, given: Mapping[str, Any]) -> Contract:

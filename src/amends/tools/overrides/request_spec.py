@@ -18,12 +18,10 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, cast
 
-from jmespath.exceptions import JMESPathError
-
 from amends.schemas._record import Record
 from amends.schemas.contract import HTTP, MCP
 from amends.tools.arguments.expressions import ROOTS, paths_read
-from amends.tools.definition.expression_checks import find_function_error, hint_at_literal
+from amends.tools.definition.expression_checks import checked_expression
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.options import refuse_unknown
 from amends.tools.errors import ContractError
@@ -162,22 +160,6 @@ def require_mapping(where: str, given: object, known: Collection[str] | None = N
     if known is not None:
         refuse_unknown(where, spec, known)
     return spec
-
-
-def checked_expression(where: str, text: object, roots: Collection[str]) -> str:
-    """Return `text`. Raises ContractError unless it is valid JMESPath that starts from one of `roots`."""
-    if not isinstance(text, str):
-        raise ContractError(f'{where} is not a string: use a JMESPath expression, such as "{next(iter(roots))}.id".')
-    try:
-        paths = paths_read(text)
-        wrong = find_function_error(text)
-    except (JMESPathError, RecursionError) as error:
-        raise ContractError(f"{where}: {text!r} is not valid JMESPath: {str(error).splitlines()[0]}") from error
-    if wrong is not None:
-        raise ContractError(f"{where}: {text!r}: {wrong}.")
-    if not paths or any(not path or path[0] not in roots for path in paths):
-        raise ContractError(f"{where}: {text!r} must start from one of {', '.join(roots)}.{hint_at_literal(text)}")
-    return text
 
 
 # --- templates ------------------------------------------------------------------------------------------------------

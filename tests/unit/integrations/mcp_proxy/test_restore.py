@@ -118,6 +118,8 @@ def test_a_restore_whose_second_request_fails_has_an_unknown_outcome(pipeline, p
         ("Error: busy", "", "unknown"),
         ("Error: busy", "error_text: false", "succeeded"),
         ("Sold out", "refusal_text: Sold out", "failed"),
+        ('{"status": "full"}', "refused_when: output.status == 'full'", "failed"),
+        ('{"status": "free"}', "refused_when: output.status == 'full'", "succeeded"),
     ],
 )
 def test_a_failure_without_the_error_flag_is_no_success(pipeline, prices, monkeypatch, text, option, outcome):

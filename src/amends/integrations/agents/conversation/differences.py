@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent
+from amends.schemas.rules.abandoned_calls import REFUSED_LATER
 from amends.schemas.rules.jobs import REVOKED
 
 NOTE_MARK = "[Note from amends, not from the user]"
@@ -20,6 +21,7 @@ PAUSED_NOTE = (
     "The previous task in this conversation is paused and not finished. Its actions are still in effect, so do not "
     "repeat them. They are undone only if that task fails or is not resumed in time."
 )
+REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. The other calls are still in effect."
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
 
@@ -32,9 +34,11 @@ class Shown:
 
     Attributes:
         call_ids: The calls whose results it shows, if it is a branch and may end in the middle of that task.
+        is_whole: Whether that branch is known to have all of that task, whose calls it need not show.
     """
 
     call_ids: frozenset[str] | None = None
+    is_whole: bool = False
 
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
@@ -44,6 +48,12 @@ def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
     """
     since_ms = last_told.started_at_ms if REVOKED in task.attributes else last_told.timestamp_ms
     return task.phase in TURNED_PHASES and bool(task.steps) and task.timestamp_ms > since_ms
+
+
+def list_refused_later(tasks: Iterable[WorkflowEcho], last_told: WorkflowEcho) -> list[str]:
+    """Return the tools whose accepted calls have been refused since `last_told` got its note."""
+    changed = (task for task in tasks if task.timestamp_ms > last_told.started_at_ms)
+    return [tool for task in changed for tool in task.attributes.get(REFUSED_LATER, "").split()]
 
 
 def is_clean_failure(task: WorkflowEcho) -> bool:

@@ -25,11 +25,13 @@ from weakref import WeakValueDictionary
 
 from amends.integrations.agents.conversation.differences import (
     PAUSED_NOTE,
+    REFUSED_NOTE,
     Shown,
     describe_foreign_rollbacks,
     describe_rollback,
     is_clean_failure,
     is_untold,
+    list_refused_later,
 )
 from amends.integrations.agents.conversation.paused_calls import PausedCalls, read_calls
 from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
@@ -86,6 +88,7 @@ class EarlierTasks:
         ends_pauses: Whether the run answers a new message of a chat, which ends the thread's paused tasks.
         ended_pauses: The workflow ids of the paused tasks that it has ended.
         has_withdrawn_request: Whether one of them had a call that needed an operator's approval.
+        refused_later: The tools whose calls a service has refused since their task gave its answer.
     """
 
     def __init__(self, handle: WorkflowHandle, ledger: Ledger, thread: str | None, within: Duration) -> None:
@@ -110,6 +113,7 @@ class EarlierTasks:
         self.ends_pauses = False
         self.has_withdrawn_request = False
         self.ended_pauses: list[str] = []
+        self.refused_later: list[str] = []
         self.paused_calls = PausedCalls()
         self._settling = threading.Lock()
         self._is_closed = False
@@ -165,6 +169,7 @@ class EarlierTasks:
             last_told = (self.shown and self._statuses.get(previous_id or "")) or latest
             untold = (each.workflow_id for each in known if is_untold(each, last_told))
             self._undone = list(dict.fromkeys([*self._undone, *untold]))
+            self.refused_later = list_refused_later(filter(self._is_of_conversation, known), last_told)
         if self.is_retry:  # the conversation has gone back to before the earlier tries
             self._undone = [id for id in self._undone if not ((it := self._statuses[id]) and is_clean_failure(it))]
         others = (each for id, each in self._statuses.items() if each and id != self._id)
@@ -262,15 +267,15 @@ class EarlierTasks:
         oldest = min(statuses, key=lambda each: (each.started_at_ms, each.workflow_id), default=None)
         return oldest is not None and oldest.workflow_id == self._id
 
-    def find_standing(self, shown: Shown) -> list[StepEvent]:
-        """Return the calls of successful tasks that the stored conversation lacks, as after an edit."""
-        last = self._statuses.get(self._previous_id or "")
+    def find_standing(self, shown: Shown, last_id: str | None) -> list[StepEvent]:
+        """Return the calls of successful tasks that a conversation lacks, which ends with the task `last_id`."""
+        last = self._statuses.get(last_id or "")
         if last is None and shown.call_ids is None:  # nothing says which tasks came after the conversation's end
             return []
         calls = []
         for task in filter(None, self._statuses.values()):
             is_later = last is None or task.started_at_ms > last.started_at_ms
-            is_cut = task is last and shown.call_ids is not None
+            is_cut = task is last and shown.call_ids is not None and not shown.is_whole
             if task.phase is Phase.SUCCEEDED and (is_later or is_cut) and self._is_of_conversation(task):
                 known = (shown.call_ids or ()) if is_cut or last is None else ()
                 calls += [it for it in read_calls(self._ledger, task) if it.call_id.partition("#")[0] not in known]
@@ -280,7 +285,8 @@ class EarlierTasks:
         """Return what the model must know about the tasks that were undone or are paused."""
         previous = self._read_previous(previous_id)
         undone = {id: status for id in self._undone if (status := self._statuses[id]) is not None}
-        if previous is not None and previous.phase in TURNED_PHASES:
+        is_replaced = self.is_retry and previous is not None and is_clean_failure(previous)
+        if previous is not None and previous.phase in TURNED_PHASES and not is_replaced:
             undone[previous.workflow_id] = previous
         # A task that was refused before its first call must not hide the rollback that it was refused for.
         tasks = [each for each in undone.values() if each.steps] or list(undone.values())[-1:]
@@ -288,6 +294,7 @@ class EarlierTasks:
         parts = [describe_rollback(each, is_previous=each is previous) for each in own]
         if foreign := [each for each in tasks if each not in own]:
             parts.append(describe_foreign_rollbacks(foreign))
+        parts += map(REFUSED_NOTE.format, self.refused_later)
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._watched):

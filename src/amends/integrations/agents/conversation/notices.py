@@ -31,6 +31,7 @@ class Notice:
     report: Story | None = None  # of the run's own rollback
     done_before: str = ""  # the tools that had succeeded in the stopped task that the run resumes
     standing: list[str] = field(default_factory=list)  # tools whose calls only another branch shows
+    refused_later: list[str] = field(default_factory=list)  # tools whose calls in earlier turns were never carried out
     thread: str | None = None
     may_be_undone: bool = False  # the run's success or pause is not in the ledger
     is_unjudged: bool = False  # the run has started, and has neither its answer nor its end
@@ -54,6 +55,7 @@ class Notice:
     def list_sentences(self) -> list[str]:
         """Return the sentences, some of which may be empty or repeated."""
         sentences = [_describe_undos(report, "an earlier request") for report in self.undone_before.values()]
+        sentences += [f"{tool} was accepted earlier, but was not done." for tool in self.refused_later]
         if self.standing:
             tools = ", ".join(dict.fromkeys(self.standing))
             sentences.append(f"These steps of another version of this conversation are still in effect: {tools}.")

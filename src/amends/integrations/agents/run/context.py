@@ -156,7 +156,16 @@ class RunContext:
         built = workflow(id, undo_abandoned=True, gate=gate, **options)
         exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message))
         thread = self.find_thread_key(id, task or self.task)
-        configure(built, tracking=Tracking.UNLESS_ABANDONED, exclusive=exclusive, shortens_waits=True, thread=thread)
+        task_settings = self.settings.outermost or self.settings
+        has_own_rule = task_settings.requires or task_settings.succeeded  # which may have counted on an accepted call
+        configure(
+            built,
+            tracking=Tracking.UNLESS_ABANDONED,
+            exclusive=exclusive,
+            shortens_waits=True,
+            thread=thread,
+            keeps_answer=task_settings.is_chat and not has_own_rule,
+        )
         return built
 
     def move(self, state: State) -> None:

@@ -65,7 +65,16 @@ from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end
 from amends.integrations.agents.run.states import Kind, State
 from amends.producers import Runtime, Story
-from amends.producers.extension import Exclusive, TaskLookup, clock, configure, handle_of, in_own_thread, unbind
+from amends.producers.extension import (
+    Exclusive,
+    TaskLookup,
+    clock,
+    configure,
+    handle_of,
+    in_own_thread,
+    prepare_runtime,
+    unbind,
+)
 from amends.producers.extension.model import (
     NEWEST,
     TURNED_PHASES,
@@ -93,6 +102,8 @@ async def start(run: RunContext, mode: Mode) -> None:
             raise parent.stopped
     running: list[str] = []
     try:
+        if mode.is_async:
+            await prepare_runtime(run.options.get("runtime"))
         may_begin_next_task = run.reports.approves_nothing and run.settings.is_chat and run.outer is None
         if may_begin_next_task:
             await mode.blocking(_leave_ended_task, run)
@@ -234,7 +245,7 @@ def _catching_up(run: RunContext, runtime: Runtime, began_ms: int) -> Iterator[N
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run, [])
-        if run.earlier.has_undone_work or run.earlier.has_paused or run.notice.standing:
+        if run.earlier.has_undone_work or run.earlier.has_paused or run.notice.standing or run.notice.refused_later:
             raise outdated
         run.note = ""
     except AmendsError as error:
@@ -441,10 +452,11 @@ def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
                 undone.pop(run.name_task(task), None)  # this run does that work again
         run.notice.has_withdrawn_request = run.earlier.has_withdrawn_request
         run.notice.undone_before |= undone
+        run.notice.refused_later = run.earlier.refused_later
         for id in run.earlier.ended_pauses:
             _note_discarded(run, id)
         if run.reports.shown is not None:
-            standing = run.earlier.find_standing(run.reports.shown)
+            standing = run.earlier.find_standing(run.reports.shown, run.previous_id)
             run.notice.standing = [call.tool_name for call in standing]
     try:
         run.note = join_note([*run.earlier.describe(run.previous_id), describe_standing(standing) if standing else ""])
