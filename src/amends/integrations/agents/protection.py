@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.calls import position
 from amends.integrations.agents.conversation.messages import join_turn
@@ -176,6 +177,16 @@ class Protection:
     def keeps_tasks_open(self) -> bool:
         """Whether the agent has a `keep_open` rule."""
         return self._settings.keep_open is not None
+
+    @property
+    def is_chat(self) -> bool:
+        """Whether the agent has the option `chat=True`."""
+        return self._settings.is_chat
+
+    @property
+    def can_regenerate(self) -> bool:
+        """Whether the agent is a chat that records every effect, so that a task without steps has changed nothing."""
+        return self.is_chat and self._settings.unclassified is not Unclassified.ALLOW
 
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""

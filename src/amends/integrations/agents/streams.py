@@ -31,7 +31,10 @@ class Streamed(Protocol):
 
 
 def stream(
-    run: Streamed, open: Callable[[], Iterable[T]], is_final: Callable[[T], bool] | None
+    run: Streamed,
+    open: Callable[[], Iterable[T]],
+    is_final: Callable[[T], bool] | None,
+    is_answered: Callable[[], bool] = lambda: False,
 ) -> Generator[T, None, None]:
     """Yield the items of `open()` as one run."""
 
@@ -57,7 +60,12 @@ def stream(
             with scope:
                 source.close()
     except BaseException as error:
-        run.end(error)
+        try:
+            if isinstance(error, GeneratorExit) and is_answered():
+                with suppress(AmendsError):  # the reader has left, and the thread's next turn is told
+                    run.end()
+        finally:
+            run.end(error)
         raise
     run.end()
     yield from held

@@ -118,7 +118,7 @@ def find_next_task(
     name: Callable[[str], str],
     find: Callable[[str], WorkflowEcho | None],
     end_dead: Callable[[str], Story],
-    may_regenerate: bool,
+    may_regenerate: Callable[[], bool] | None,
 ) -> str:
     """Return the id of the first try at a message that has not begun or is kept open. Blocks.
 
@@ -126,7 +126,7 @@ def find_next_task(
         name: Returns the workflow id of a task.
         find: Returns the status of a task.
         end_dead: Rolls back a running workflow, and raises `AlreadyRunning` if its owner is alive.
-        may_regenerate: A try that has succeeded without a step is not in the way.
+        may_regenerate: Returns whether a try that has succeeded without a step is not in the way.
 
     Raises:
         AmendsError: An earlier try stands in the way, as in the table above.
@@ -138,7 +138,7 @@ def find_next_task(
         status = find(task)
         if status is None or is_kept_open(status.attributes):
             return task
-        if may_regenerate and status.phase is Phase.SUCCEEDED:
+        if status.phase is Phase.SUCCEEDED and may_regenerate and may_regenerate():
             with suppress(HistoryGone):
                 history = ledger.history(id, status.workflow_offset, status.folded_to)
                 if not any(isinstance(event, StepEvent) for _, event in history):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Collection, Generator, Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
@@ -21,7 +22,7 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
-from amends.integrations.agents.conversation.differences import Shown
+from amends.integrations.agents.conversation.differences import Shown, describe_standing, join_note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notices import join_notices
 from amends.integrations.agents.ending import CallRecord
@@ -163,11 +164,16 @@ class Run:
         self._reports.approves_nothing = True
         self._reports.is_message = is_message
 
-    def allow_regenerating(self) -> None:
-        """Report, before the start, that the message may be answered again if its earlier tasks recorded no call."""
-        self._reports.may_regenerate = True
+    def allow_regenerating(self, when: Callable[[], bool] = lambda: True) -> None:
+        """Report, before the start, that the message may be answered again if its earlier tasks recorded no call.
 
-    def note_conversation(self, *, shown: Iterable[str] | None = None) -> None:
+        Args:
+            when: Tells a request for another answer from a duplicate. It is called only if the message has been
+                answered before, and may block.
+        """
+        self._reports.may_regenerate = when
+
+    def note_conversation(self, *, shown: Iterable[str] | None = None, is_whole: bool = False) -> None:
         """Report, before the start, that the stored conversation ends with the previous task, or has no task.
 
         The model is then told of the calls of any task that has succeeded since, as before an edited message.
@@ -175,8 +181,23 @@ class Run:
         Args:
             shown: The ids of the calls whose results it shows. Pass them if it is known to be a branch, which may end
                 in the middle of the previous task.
+            is_whole: That branch is known to go to the end of the previous task.
         """
-        self._reports.shown = Shown(None if shown is None else frozenset(shown))
+        self._reports.shown = Shown(None if shown is None else frozenset(shown), is_whole)
+
+    def add_standing_note(self, shown: Iterable[str]) -> str:
+        """Like `note_conversation`, after the start, for a branch that may end anywhere. Blocks.
+
+        Returns what this has added to `note`, as a note of its own, or "".
+        """
+        run = self._context
+        standing = run.earlier.find_standing(Shown(frozenset(shown)), None) if run.earlier else []
+        if not standing:
+            return ""
+        run.notice.standing = [call.tool_name for call in standing]
+        note = join_note([describe_standing(standing)])
+        run.note = f"{run.note}\n{note}".lstrip()
+        return note
 
     def find_undone(self) -> UndoneTask | None:
         """Return, before the start of a resume, what its task has done if that may be tried again. Blocks.
@@ -264,14 +285,26 @@ class Run:
         await self.end_async(error)
 
     def stream(
-        self, open: Callable[[], Iterable[T]], *, is_final: Callable[[T], bool] | None = None
+        self,
+        open: Callable[[], Iterable[T]],
+        *,
+        is_final: Callable[[T], bool] | None = None,
+        is_answered: Callable[[], bool] = lambda: False,
     ) -> Generator[T, None, None]:
         """Yield the items of `open()`, starting the run at the first step.
 
         At an item that `is_final`, the rest is read and the run ends before anything more is yielded. Closing the
-        stream earlier is a cancellation.
+        stream earlier is a cancellation, unless a chat `is_answered` all the same.
         """
-        return streams.stream(self, open, is_final)
+        run = self._context
+
+        def ask() -> bool:
+            may_block = threading.Event()  # not if the garbage collector closes the stream
+            if run.settings.is_chat and run.outer is None and (runtime := run.find_runtime()):
+                runtime.run_outside_collection(may_block.set)
+            return may_block.is_set() and is_answered()
+
+        return streams.stream(self, open, is_final, ask)
 
     def stream_async(
         self,
@@ -279,15 +312,22 @@ class Run:
         *,
         is_final: Callable[[T], bool] | None = None,
         on_leaving: streams.OnLeaving | None = None,
+        wrap_notice: Callable[[str], T] | None = None,
     ) -> AsyncGenerator[T, None]:
         """Async version of `stream`.
 
         Args:
             on_leaving: Is called if the reader of a chat leaves early. It returns None if the run has stopped, or else
                 an awaitable that tells whether its answer was stored all the same. The run then ends in the background.
+            wrap_notice: Turns a chat's notice into an item, for a server that has no place for `answering`.
         """
         is_chat = self._context.settings.is_chat and self._context.outer is None
-        return streams.stream_async(self, open, is_final, on_leaving if is_chat else None)
+
+        def list_notices() -> list[T]:
+            notice = self.notice if is_chat and not self._context.turn_message else ""
+            return [wrap_notice(notice)] if wrap_notice and notice else []
+
+        return streams.stream_async(self, open, is_final, on_leaving if is_chat else None, list_notices)
 
     # --- calls ------------------------------------------------------------------------------------------------------
 

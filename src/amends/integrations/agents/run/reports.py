@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,7 +28,7 @@ class Reports:
     discards_kept_task: bool = False  # discard_pause
     approves_nothing: bool = False  # note_no_approval
     is_message: bool = False  # note_no_approval
-    may_regenerate: bool = False  # allow_regenerating
+    may_regenerate: Callable[[], bool] | None = None  # allow_regenerating
     shown: Shown | None = None  # note_conversation
     is_retry: bool = False  # retry
     unanswered: tuple[str, ...] = ()  # note_unanswered: the ids under which the calls are recorded
