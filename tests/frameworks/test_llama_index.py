@@ -211,6 +211,26 @@ def test_the_note_follows_the_results_of_an_unfinished_task(world, kind, as_team
     assert "'role': <MessageRole.ASSISTANT" not in after
 
 
+def test_an_earlier_context_is_told_of_the_calls_that_stand(backend, world):
+    script = Script("Hi.", flight("Oslo"), "Booked.", "There is none.", "Bye.")
+    agent = protected(FunctionAgent(llm=scripted_model(script), tools=list(travel.TOOLS)))
+
+    async def edit():
+        context = Context(agent)
+        await agent.run("Hello.", ctx=context, memory=ChatMemoryBuffer.from_defaults())
+        saved = context.to_dict()
+        backend.advance("1s")
+        await agent.run("A flight.", ctx=context, memory=ChatMemoryBuffer.from_defaults())
+        context, memory = Context.from_dict(agent, saved), ChatMemoryBuffer.from_defaults()
+        for text in ("A train.", "Thanks."):
+            backend.advance("1s")
+            await agent.run(text, ctx=context, memory=memory)
+
+    asyncio.run(edit())
+    assert (script.requests[-1].count("still in effect"), "Oslo" in script.requests[-1]) == (1, True)
+    assert world.booked() == ["flight Oslo"]
+
+
 def test_a_call_that_was_cancelled_is_not_left_without_a_result(world):
     script, has_begun = Script(flight(), call("wait"), "Nothing is booked."), asyncio.Event()
 

@@ -44,14 +44,15 @@ def test_a_stream_that_raised_is_continued_from_its_session(trip, send, backend,
     assert (len(backend.workflows()), world.booked()) == (1, ["flight Rome", "hotel Rome"])
 
 
-def test_only_the_task_after_an_expired_one_is_told_of_it(trip, send, backend):
+def test_an_expired_task_gets_one_note_which_later_tasks_still_see(trip, send, backend):
     with pytest.raises(ModelDown):
         send()
     backend.advance("25h")
     trip.script.turns[:] = "Hello.", "Hello again."
     send()
     send()
-    assert ["did not succeed" in request for request in trip.script.requests[-2:]] == [True, False]
+    assert "did not succeed" in trip.script.requests[-2]
+    assert trip.script.requests[-1].count("did not succeed") == 1
 
 
 def test_a_thread_without_a_session_keeps_nothing_open(trip, world):

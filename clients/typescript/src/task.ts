@@ -159,7 +159,7 @@ export class OpenTask implements Task {
     this.#opened = opened
     this.workflowId = opened.workflow_id
     this.undoneBefore = opened.notice ?? ''
-    this.note = opened.note || this.undoneBefore
+    this.note = opened.note || (this.undoneBefore && `[Note from amends, not from the user] ${this.undoneBefore}`)
     this.latest = { state: opened.state, notice: this.undoneBefore }
     this.signal = signal ? AbortSignal.any([signal, this.#stopper.signal]) : this.#stopper.signal
     this.#timer = setInterval(() => this.#beat(), opened.lease_ms / 3)

@@ -67,6 +67,8 @@ class Session:
                 previous=None if before is None else before.task,
                 resuming=request.resume is not None,
             )
+        if before is not None:
+            self._run.note_conversation()
         self._handle: WorkflowHandle | None = None
         self._calls: dict[tuple[str | None, str], RemoteCall] = {}
         self.heard_at_s = time.monotonic()
@@ -76,7 +78,7 @@ class Session:
     async def _open(self, request: Open) -> Opened | RefusalError:
         run = self._run
         run.note_response(str(self._state.responses))  # the state counts pauses, so that each is answered only once
-        if request.options.get("chat") and request.options.get("unclassified") != "allow":  # every effect has a step
+        if self._protection.can_regenerate:
             run.allow_regenerating()
         try:
             await run.start_async()

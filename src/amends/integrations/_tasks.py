@@ -1,4 +1,4 @@
-"""Remembers the last task of each conversation, for frameworks that have no place to store it."""
+"""Remembers the last task or call of each conversation, for frameworks that have no place to store it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,11 @@ import threading
 _CAPACITY = 10_000
 _last: dict[str, str] = {}
 _lock = threading.Lock()
+
+
+def get_last(thread: str | None) -> str | None:
+    """Return what `swap_last_task` was last given for `thread`."""
+    return _last.get(thread or "")
 
 
 def swap_last_task(thread: str | None, task: str) -> str | None:

@@ -388,6 +388,7 @@ class _PausableRunCall:
             task = uuid.uuid4().hex if new_task else last_task
             if new_task:
                 run = self._protection.run(thread=thread, task=task, previous=last_task, is_first=is_first)
+                run.note_conversation()
                 if is_first:
                     how_to_name = "Pass `memory=Memory.from_defaults(session_id=...)` to run()"
                     run.note_generated_thread(how_to_name, may_be_lost=self._has_context)

@@ -25,8 +25,9 @@
   `capture_run_messages` or `capture_run_conversation` and store what it captures. Without either, a task whose first
   turn raises stays open for only 10 minutes, and a note on the exception says so. To find such a task, each run with
   `keep_open` then reads all status records of the last 15 minutes, which is slow on a busy cluster.
-- The note about a rollback is added to the next task's instructions only, so later tasks see the undone calls' results
-  without it. To keep it, add a message with `RolledBack.report` to the history.
+- A note for the model is a `UserPromptPart` that begins with `[Note from amends`. It is among the run's new messages.
+- Retry: If you run the captured messages of a task that was undone without a prompt, a new task begins from before its
+  first undone call. Edit and Regenerate: If a history lacks calls that stand, the model is told of them.
 - Sub-agents are the agents with tools that your tools run. If one returns `DeferredToolRequests`, resume it in the
   tool, or raise `ApprovalRequired` and resume it when the tool runs again.
 
@@ -54,6 +55,7 @@ from pydantic_core import to_jsonable_python
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
+from amends.integrations._notes import is_asked_once
 from amends.integrations._patching import patch
 from amends.integrations._tasks import swap_last_task
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
@@ -70,11 +72,14 @@ from amends.integrations.agents import (
 )
 from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_payload
+from amends.integrations.agents.conversation.differences import NOTE_MARK
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent, refuse_request
 from amends.integrations.agents.run.context import list_enclosing
 from amends.integrations.agents.subagents.inner_agents import find_inner
 from amends.integrations.agents.subagents.tools import AgentTools
+from amends.producers import look_up_async
+from amends.schemas.commands import Phase
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError
 
@@ -94,11 +99,13 @@ __all__ = ["protect"]
 
 _Deps = TypeVar("_Deps")
 _Output = TypeVar("_Output")
+_Part = TypeVar("_Part")
 
 # The key in each model response's metadata that names its workflow. Pydantic AI does not send metadata to the model.
 _METADATA_KEY = "amends"
 # How Pydantic AI answers a call that it drops, because the same response holds the final output.
 _DROPPED = "Tool not executed"
+_RETRY_NOTE = f"{NOTE_MARK} An earlier try at this request has failed, and what it had changed was undone."
 
 # A hook that was renamed would never be called.
 _HOOKS = (
@@ -251,6 +258,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         recorder = _add_recorder(options)
         recorder.is_captured = _is_capturing()
         closed: GeneratorExit | None = None
+        is_answered = False
+        swallowed = ""
         try:
             async with super().iter(user_prompt, **options) as agent_run:
                 results = options.get("deferred_tool_results")
@@ -262,8 +271,16 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
                     if agent_run.result is None and recorder.answer is None:
                         raise
                     closed = error
+                except asyncio.CancelledError:  # The caller may have stored the answer by now.
+                    is_answered = agent_run.result is not None or bool(recorder.answer and recorder.answer.is_complete)
+                    swallowed = recorder.swallowed
+                    raise
         except BaseException as error:
-            if recorder.started:
+            if is_answered and self.protection.is_chat:
+                recorder.swallowed = swallowed  # `on_run_error` has seen the cancellation since.
+                with suppress(AmendsError):  # The next turn is told.
+                    await asyncio.shield(self._end(recorder, agent_run))
+            elif recorder.started:
                 await recorder.run.end_async(error)
             raise
         await self._end(recorder, agent_run)
@@ -310,7 +327,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             thread = None
             if earlier and f"{parent}/".startswith(f"{earlier['workflow_id']}/"):
                 earlier = {}
-        is_message = bool(earlier) and self.protection._settings.is_chat and prompt is not None
+        is_message = bool(earlier) and self.protection.is_chat and prompt is not None
         # A task that is still paused stays so, as after any resume that Pydantic AI rejects.
         lacks_results = is_message and results is None and _refuses_prompts(messages)
         declines = results is not None and _only_declines(results) and not list_enclosing()
@@ -318,7 +335,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         answers_pause = results is not None and not begins_new_task
         continuing = lacks_results or answers_pause
         resumes_history = prompt is None and earlier and _is_unfinished(messages[-1])
-        if continuing or resumes_history:
+        regenerates = resumes_history and not continuing and await self._has_succeeded(earlier)
+        if continuing or (resumes_history and not regenerates):
             if not earlier:
                 raise refuse_request(
                     "This message history does not name a workflow, so its earlier calls could not be undone. Nothing "
@@ -330,17 +348,28 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             recorder.run.note_response(earlier.get("turn"))
             if lacks_results or declines:
                 recorder.run.note_no_approval(is_message=is_message)
+            elif not continuing:
+                await _retry(recorder.run, agent_run, earlier["task"])
         else:
             previous = swap_last_task(thread, agent_run.run_id)
+            is_blank = self.protection.is_chat and not any(isinstance(each, ModelResponse) for each in messages)
             recorder.run = self.protection.run(
                 thread=thread,
                 task=agent_run.run_id,
-                previous=earlier.get("task", previous),
+                previous=None if is_blank else earlier.get("task", previous),
                 is_first=not (is_named or messages),
                 may_be_unsaved=True,  # A run that raises returns no messages.
             )
             if not (is_named or messages):
                 recorder.run.note_generated_thread("Pass `conversation_id=` to run()")
+            if regenerates or is_blank:
+                answered = _list_parts(messages, ToolReturnPart)
+                recorder.run.note_conversation(shown=[part.tool_call_id for part in answered])
+            elif earlier:
+                recorder.run.note_conversation()
+            if self.protection.can_regenerate:
+                prompts = [*(part.content for part in _list_parts(messages, UserPromptPart)), prompt]
+                recorder.run.allow_regenerating(lambda: is_asked_once(prompts))
         if not recorder.is_captured:
             recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
         try:
@@ -355,6 +384,16 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             agent_run.ctx.state.message_history = closed
         recorder.started = True
         recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
+        if recorder.run.note:
+            agent_run.enqueue(recorder.run.note)
+
+    async def _has_succeeded(self, marker: dict[str, str]) -> bool:
+        """Return whether a chat's task has succeeded, so that a run from its middle asks for another answer."""
+        if not self.protection.is_chat:
+            return False
+        runtime = self.protection._settings.of_workflow.get("runtime")
+        found = await look_up_async(marker["workflow_id"], runtime=runtime)
+        return found is not None and found.phase is Phase.SUCCEEDED
 
     @asynccontextmanager
     async def run_stream(self, user_prompt: Any = None, **options: Any) -> AsyncIterator[Any]:
@@ -366,6 +405,28 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def realtime(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NotProtected("amends does not protect realtime sessions. Use run(), run_stream() or iter().")
+
+
+async def _retry(run: Run, agent_run: Any, task: str) -> None:
+    """If the task to resume was undone, turn the run into a new try from before its first undone call."""
+    undone = await asyncio.to_thread(run.find_undone)
+    if undone is None or not undone.is_recorded:
+        return
+    messages = agent_run.all_messages()
+    own = ((at, each) for at, each in enumerate(messages) if _last_marker([each]).get("task") == task)
+    calls = {at: {call.tool_call_id for call in response.tool_calls} for at, response in own}
+    is_hidden = not undone.call_ids <= set[str]().union(*calls.values())  # as is the call of a sub-agent
+    end = next((at for at, ids in calls.items() if is_hidden or ids & undone.call_ids), len(messages))
+    if _list_parts(messages[end:], UserPromptPart):  # A task that was kept open has had further messages.
+        return
+    run.retry(task)
+    agent_run.ctx.state.message_history = messages[:end]
+    if end < len(messages):  # An application that stores only new messages keeps the undone calls.
+        agent_run.enqueue(_RETRY_NOTE)
+
+
+def _list_parts(messages: Sequence[ModelMessage], kind: type[_Part]) -> list[_Part]:
+    return [part for message in messages for part in message.parts if isinstance(part, kind)]
 
 
 def _find_unanswered(recorder: _Recorder, messages: Sequence[ModelMessage]) -> str:
@@ -439,9 +500,6 @@ class _Recorder(AbstractCapability[Any]):
 
     def get_ordering(self) -> CapabilityOrdering:
         return CapabilityOrdering(position="innermost")
-
-    def get_instructions(self) -> Any:
-        return lambda: self.run.note or None
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any]:
         # A toolset sees a tool's exception before `on_tool_execute_error` can replace it with a result.

@@ -307,6 +307,7 @@ def _stream(
     run = endings.runs.new(
         thread=agent.session_id, task=task, previous=None if resuming else last_task, resuming=resuming
     )
+    run.note_conversation()
     if lacks_responses and prompt:
         run.note_no_approval(is_message=True)
     if last_task is None and agent._session_manager is None:

@@ -359,6 +359,7 @@ class _AgentRunCall:
             previous=None if resumed else self._state.get(_TASK),
             resuming=resumed is not None,
         )
+        self._run.note_conversation()
         if (
             session
             and _TASK not in state

@@ -19,13 +19,15 @@
 - Approvals pause the workflow. The `RunState` carries the workflow id, also as JSON. Pass the protected agent to
   `RunState.from_json`.
 - Streams: The last events of the final message arrive after the workflow has ended. Closing `stream_events()` before
-  that cancels the run, and `cancel(mode="after_turn")` pauses it.
-- Conversations: The session id, `conversation_id` or `group_id` begins the workflow id. The next task is told what was
-  undone only if the same process ran the previous task, or had to wait for its rollback, because a session has no place
-  for a workflow id. `keep_open` therefore needs a session, and adds a user message that names the open task, `[amends
-  task ...]`. Leave it out when you display the conversation.
-- The note about a rollback is added to the next task's instructions and is not stored in the session, so later tasks
-  see the undone calls' results without it. To keep it, add a message with `RolledBack.report` to the session.
+  that cancels the run, except in a chat with a session, where the SDK finishes it and stores the answer.
+  `cancel(mode="after_turn")` pauses it.
+- Conversations: The session id, `conversation_id` or `group_id` begins the workflow id. A session has no place for a
+  workflow id, so `keep_open` needs a session and adds a user message that names the open task, `[amends task ...]`.
+  Leave it out when you display the conversation.
+- A note for the model is added to one task's instructions. For later tasks, it is stored as a user message that begins
+  with `[Note from amends`, in the session and in `to_input_list()`, but not in a history that the provider keeps.
+- Edit and Regenerate: If calls were removed from a session, the model is told that they stand. Only a process that
+  answered one of the removed turns notices that.
 
 amends cannot see the following:
 

@@ -11,16 +11,23 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from agents import Agent, FunctionTool, RunHooks, RunResultStreaming, RunState
+from agents import Agent, FunctionTool, ItemHelpers, RunHooks, RunResultStreaming, RunState
 from agents import run as sdk
 from agents.run import AgentRunner
 
-from amends.integrations._tasks import swap_last_task
+from amends.integrations._notes import is_asked_once
+from amends.integrations._tasks import get_last, swap_last_task
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
 from amends.integrations.openai_agents._finish_reasons import watch_models
-from amends.integrations.openai_agents._session import find_open_task, mark_open_task
+from amends.integrations.openai_agents._session import (
+    build_item,
+    find_open_task,
+    list_evidence,
+    mark_open_task,
+    read_text,
+)
 from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, ToolExecution
 
 # RunState has no field for extensions. Its map of used tools survives to_json(), and unknown keys are ignored.
@@ -47,7 +54,7 @@ class _ProtectingRunner(AgentRunner):
         await execution.read_session()
         try:
             async with execution.scope.run:
-                execution.begin()
+                await execution.begin()
                 with execution.entered():
                     result = await self._inner.run(execution.agent, input, **execution.options)
                 await execution.conclude(result)
@@ -71,7 +78,7 @@ class _ProtectingRunner(AgentRunner):
         result.run_loop_task = asyncio.create_task(execution.supervise(result, loop))
         result.run_loop_task.add_done_callback(lambda _: loop.cancel())
         read = result.stream_events
-        result.stream_events = lambda: _events(result, read())
+        result.stream_events = lambda: _events(result, read(), execution.outlives_reader)
         return result
 
 
@@ -86,9 +93,13 @@ class _Execution:
         guard: Any = guard_of(agent) or (outer and outer.guard) or guard_of_target(agent)
         protection = guard.protect_sub_agent(agent) if outer and outer.guard is guard else guard.protection
         turn = None
-        self._session = options.get("session")
+        self._session: Any = options.get("session")
         self._may_continue = False
         self._is_new_message = not outer and not isinstance(input, RunState)
+        self._notes: list[Any] = []
+        self._evidence_key = None if self._session is None else f"evidence in {_thread(options)}"
+        self._evidence = get_last(self._evidence_key) if self._is_new_message else None
+        self.outlives_reader = protection.is_chat and self._session is not None and not outer
         if isinstance(input, RunState):
             snapshot = input.get_tool_use_tracker_snapshot()
             stored = snapshot.get(_STATE_KEY)
@@ -112,11 +123,19 @@ class _Execution:
             task = uuid.uuid4().hex
             run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task), may_be_unsaved=True)
             self._may_continue = protection.keeps_tasks_open
+            if protection.can_regenerate and self._session is not None:
+                run.allow_regenerating(partial(self._lacks_message, input, asyncio.get_running_loop()))
         self.agent = guard.agent(agent)
         self.scope = Scope(run, guard, turn=turn)
         self.options = {**options, "hooks": self._witness(options.get("hooks"))}
         if handlers := options.get("error_handlers"):
             self.options["error_handlers"] = watch_error_handlers(handlers, run)
+
+    def _lacks_message(self, input: Any, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return whether the session lacks an earlier copy of the message, which a duplicate would find. Blocks."""
+        stored = asyncio.run_coroutine_threadsafe(self._session.get_items(), loop).result()
+        items = (*stored, *ItemHelpers.input_to_new_input_list(input))
+        return is_asked_once(map(read_text, items))
 
     def _witness(self, hooks: Any) -> RunHooks[Any]:
         """Return the user's hooks, extended to report each executed call, so that an unrecorded one is an error."""
@@ -134,9 +153,14 @@ class _Execution:
                     self.scope.run.note_invalid(unknown[1])
             await hooks.on_llm_start(context, agent, system_prompt, input_items)
 
+        async def on_agent_start(context: Any, agent: Any) -> None:
+            await self._check_branch(context.turn_input)
+            await hooks.on_agent_start(context, agent)
+
         witness: RunHooks[Any] = RunHooks()
         callbacks = {name: getattr(hooks, name) for name in dir(witness) if name.startswith("on_")}
-        for name, callback in {**callbacks, "on_tool_end": on_tool_end, "on_llm_start": on_llm_start}.items():
+        callbacks.update(on_tool_end=on_tool_end, on_llm_start=on_llm_start, on_agent_start=on_agent_start)
+        for name, callback in callbacks.items():
             setattr(witness, name, partial(self.scope.call_back, callback))
         return witness
 
@@ -154,8 +178,12 @@ class _Execution:
         await self.read_session()
         try:
             async with self.scope.run:
-                self.begin()
-                await loop
+                await self.begin()
+                try:
+                    await loop
+                except asyncio.CancelledError:
+                    if not self.outlives_reader or result.final_output is None:  # The SDK sets it once it is stored.
+                        raise
                 result._check_errors()  # Guardrails and the turn limit end the loop without an exception.
                 if result._stored_exception is not None:
                     raise result._stored_exception
@@ -167,13 +195,34 @@ class _Execution:
         if self._may_continue and self._session is not None and (task := await find_open_task(self._session)):
             self.scope.run.follow(task)
 
-    def begin(self) -> None:
+    async def begin(self) -> None:
         run = self.scope.run
         if self._session is None:
             run.forbid_keeping("the run has no session, so no message could continue it")
         if self._is_new_message and run.task:  # `answering` and `keep_open` choose another task id.
             swap_last_task(_thread(self.options), run.task)
+        await self._store_note(run.note)
         self.scope.started.set()
+
+    async def _store_note(self, note: str) -> None:
+        if note:
+            self._notes.append(build_item(note))
+            if self._session is not None:
+                await self._session.add_items([build_item(note)])
+
+    async def _check_branch(self, items: list[Any]) -> None:
+        """Tell the model of the calls that stand, if the session has lost what this process last saw in it.
+
+        A session names no task, and reading the ledger for every turn would be slow.
+        """
+        latest = self._evidence
+        self._evidence = None  # A handoff starts another agent.
+        if not latest or latest in list_evidence(items):
+            return
+        stored = await self._session.get_items()  # The model may be given only a part of it.
+        shown = list_evidence(stored)
+        if latest not in shown and all(item.get("type") != "compaction" for item in stored):
+            await self._store_note(await asyncio.to_thread(self.scope.run.add_standing_note, shown))
 
     async def write_session(self) -> None:
         if self.scope.run.kept_open and self.scope.run.task:
@@ -195,6 +244,11 @@ class _Execution:
                 self._caller.paused = True
         elif reason := explain_last_response(result, self.options.get("run_config"), self.scope.finish_reasons):
             run.give_up(reason)
+        if self._notes:  # `to_input_list()` is the conversation of an application without a session.
+            result.input = [*ItemHelpers.input_to_new_input_list(result.input), *self._notes]
+        if self._evidence_key and not result.interruptions:
+            evidence = list_evidence(result.to_input_list())
+            swap_last_task(self._evidence_key, evidence[-1] if evidence else "")
         run.finish(result)
 
 
@@ -204,7 +258,7 @@ def _thread(options: dict[str, Any]) -> str | None:
     return getattr(options.get("session"), "session_id", None) or options.get("conversation_id") or group
 
 
-async def _events(result: Any, source: Any) -> AsyncIterator[Any]:
+async def _events(result: Any, source: Any, outlives_reader: bool) -> AsyncIterator[Any]:
     """Hold back the end of a message until it is known not to be final, or until the workflow has ended."""
     held: list[Any] = []
     async with aclosing(source):
@@ -220,7 +274,7 @@ async def _events(result: Any, source: Any) -> AsyncIterator[Any]:
                     yield held.pop(0)
                 yield event
         except GeneratorExit:
-            if result._cancel_mode != "after_turn":
+            if result._cancel_mode != "after_turn" and not outlives_reader:  # The SDK itself finishes the run.
                 result.cancel()
             raise
     for event in held:

@@ -1,19 +1,26 @@
-"""Names a task that is kept open in its session, which has no place for that other than an item."""
+"""What amends writes to a session and reads from it. A session has no place for either, other than an item."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Any
+
+from amends.integrations.agents.conversation.differences import NOTE_MARK
 
 # Users' sessions store this text, so do not reword it.
 _MARKER = re.compile(r"\[amends task (\w+): bookkeeping, not a message from the user\]")
 _ITEMS_MAX = 100
 
 
+def build_item(text: str) -> dict[str, str]:
+    """Return an item of amends' own. Some providers reject a system message inside a conversation."""
+    return {"role": "user", "content": text}
+
+
 async def mark_open_task(session: Any, task: str) -> None:
-    """Add the item that names the task. Some providers reject a system message inside a conversation."""
-    text = f"[amends task {task}: bookkeeping, not a message from the user]"
-    await session.add_items([{"role": "user", "content": text}])
+    """Add the item that names a task that is kept open."""
+    await session.add_items([build_item(f"[amends task {task}: bookkeeping, not a message from the user]")])
 
 
 async def find_open_task(session: Any) -> str | None:
@@ -21,9 +28,20 @@ async def find_open_task(session: Any) -> str | None:
     for item in reversed(await session.get_items(_ITEMS_MAX)):
         if item.get("role") == "assistant":
             break
-        content = item.get("content") if item.get("role") == "user" else None
-        if isinstance(content, list) and len(content) == 1:  # as OpenAI's Conversations API returns it
-            content = content[0].get("text")
-        if isinstance(content, str) and (found := _MARKER.fullmatch(content)):
+        if found := _MARKER.fullmatch(read_text(item)):
             return found[1]
     return None
+
+
+def read_text(item: Any) -> str:
+    """Return the text of a user's message, or "" for any other item."""
+    content = item.get("content", "") if item.get("role") == "user" else ""
+    if isinstance(content, list):  # as OpenAI's Conversations API returns it
+        return "".join(part.get("text", "") for part in content)
+    return str(content)
+
+
+def list_evidence(items: Iterable[Any]) -> list[str]:
+    """Return what tells a model of effects, oldest first: the ids of the calls that have a result, and the notes."""
+    telling = (item for item in items if "output" in item or read_text(item).startswith(NOTE_MARK))
+    return [item.get("call_id") or read_text(item) for item in telling]

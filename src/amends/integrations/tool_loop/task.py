@@ -42,7 +42,7 @@ class Task:
 
     @property
     def note(self) -> str:
-        """What was undone in the thread's last task, or "". Add it to the messages once the block is entered."""
+        """What the conversation shows wrongly or lacks, or "". Once the block is entered, store it as a message."""
         self._require_open("note", is_open=self._was_entered)
         return self.run.note
 

@@ -67,6 +67,8 @@ class ProtectedTools:
             previous=None if before is None else before.task,
             resuming=resume is not None,
         )
+        if before is not None:
+            run.note_conversation()
         return Task(run, state, self._dispatcher)
 
 

@@ -1,0 +1,87 @@
+"""Notes, shortened sessions and a reader who leaves, in the OpenAI Agents SDK."""
+
+import asyncio
+import uuid
+from contextlib import aclosing
+
+import pytest
+
+pytest.importorskip("agents")
+
+from agents import RunConfig, Runner, SessionSettings
+from tests.frameworks.drivers.openai_agents import DRIVER, Session, session
+from tests.frameworks.trips import ModelDown, Trip, flight, hotel
+
+NOTE = "[Note from amends, not from the user]"
+
+
+@pytest.fixture
+def trip(backend):
+    return Trip(DRIVER, chat=True, thread=uuid.uuid4().hex)
+
+
+def send(trip, input, *turns, is_streamed=False, **options):
+    async def run():
+        if not is_streamed:
+            return await Runner.run(trip.agent, input, **options)
+        result = Runner.run_streamed(trip.agent, input, **options)
+        async for _ in result.stream_events():
+            pass
+        return result
+
+    trip.script.turns[:] = turns
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_note_is_stored_once_before_the_message_that_retries(trip, world, is_streamed):
+    stored = session(trip.agent, trip.thread)
+    with pytest.raises(ModelDown):
+        send(trip, "Book.", flight(), ModelDown(), session=stored, is_streamed=is_streamed)
+    send(trip, "Again.", flight(), "Booked.", session=stored, is_streamed=is_streamed)
+    send(trip, "Thanks.", "Welcome.", session=stored, is_streamed=is_streamed)
+    texts = [item["content"][: len(NOTE)] for item in stored.items if item.get("role") == "user"]
+    assert (texts, world.booked()) == (["Book.", NOTE, "Again.", "Thanks."], ["flight Rome"])
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_conversation_without_a_session_keeps_its_note(trip, backend, is_streamed):
+    options = {"run_config": RunConfig(group_id=trip.thread), "is_streamed": is_streamed}
+    items = send(trip, "Book.", flight(), "Booked.", **options).to_input_list()
+    backend.roll_back(trip.workflow_id)
+    for text in ("Hello?", "Thanks."):
+        items = send(trip, [*items, {"role": "user", "content": text}], "Fine.", **options).to_input_list()
+        assert trip.script.requests[-1].count(NOTE) == 1
+
+
+@pytest.mark.parametrize("limit", [None, 2])
+def test_a_whole_session_gets_no_note_and_is_not_read_again(trip, monkeypatch, limit):
+    reads, read = [], Session.get_items
+    monkeypatch.setattr(Session, "get_items", lambda self, limit=None: reads.append(limit) or read(self, limit))
+    stored = session(trip.agent, trip.thread)
+    stored.session_settings = SessionSettings(limit=limit)
+    send(trip, "Book.", hotel(), "Booked.", session=stored)
+    for _ in range(3):
+        reads.clear()
+        send(trip, "Thanks.", "Welcome.", session=stored)
+    assert (reads, NOTE in str(trip.script.requests)) == ([limit], False)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_reader_who_leaves_undoes_nothing_if_the_answer_is_stored(trip, backend, world, is_stopped):
+    stored = session(trip.agent, trip.thread)
+    trip.script.turns[:] = flight(), hotel(), "Booked."
+
+    async def leave():
+        result = Runner.run_streamed(trip.agent, "Book.", session=stored)
+        async with aclosing(result.stream_events()) as events:
+            async for event in events:
+                if getattr(event, "name", None) == "tool_output":
+                    if is_stopped:
+                        result.cancel()
+                    break
+
+    asyncio.run(leave())
+    backend.advance("2d")
+    assert ("Booked." in str(stored.items), len(world.booked())) == ((False, 0) if is_stopped else (True, 2))
+    assert len(trip.runs) == 1
