@@ -302,12 +302,12 @@ def test_a_killed_run_continues_from_its_checkpoint_without_booking_twice(backen
     assert outcome() == (["car Avis", "flight Rome"], [])
 
 
-def test_a_run_that_an_exception_rolled_back_cannot_continue_from_its_checkpoint(outcome):
+def test_a_run_that_an_exception_rolled_back_is_retried_from_before_its_calls(outcome):
     agent = protected(agent_of(flight(), ModelDown(), checkpointer=InMemorySaver()))
-    with pytest.raises(ModelDown):
-        agent.invoke(ASK, THREAD)
-    with pytest.raises(RolledBack):
-        agent.invoke(None, THREAD)
+    for input in (ASK, None):
+        with pytest.raises(ModelDown):
+            agent.invoke(input, THREAD)
+    assert [each.type for each in agent.get_state(THREAD).values["messages"]] == ["human"]
     assert outcome() == ([], ["flight Rome"])
 
 

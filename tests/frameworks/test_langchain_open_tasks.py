@@ -46,10 +46,21 @@ def test_no_input_resumes_the_task_after_each_error_of_the_provider(invoke, back
     assert world.booked() == world.requests() == ["car Avis", "flight Rome", "hotel Rome"]
 
 
-def test_no_input_cannot_resume_a_task_whose_pause_has_expired(invoke, backend, world):
+def test_no_input_retries_a_failed_task_whose_pause_has_expired(invoke, backend, world):
     trip = Trip(DRIVER, flight(), ModelDown(), keep_open=is_unfinished)
     with pytest.raises(ModelDown):
         invoke(trip.agent, asking("Go."))
+    backend.advance("25h")
+    trip.script.turns[:] = [hotel(), "Booked."]
+    assert [each.name for each in invoke(trip.agent, None)["messages"] if each.type == "tool"] == ["book_hotel"]
+    assert (world.booked(), world.cancelled()) == (["hotel Rome"], ["flight Rome"])
+
+
+def test_a_retry_never_drops_a_later_message_of_its_task(invoke, backend, world):
+    trip = Trip(DRIVER, flight(), "A hotel too?", ModelDown(), keep_open=is_unfinished)
+    invoke(trip.agent, asking("Go."))
+    with pytest.raises(ModelDown):
+        invoke(trip.agent, asking("Yes."))
     backend.advance("25h")
     with pytest.raises(RolledBack):
         invoke(trip.agent, None)

@@ -17,10 +17,12 @@ from amends.integrations._modes import ASYNC, SYNC, complete
 from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
+from amends.integrations.langchain.leaving import AnswerWatcher
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
+from amends.integrations.langchain.notices import NOTICE, Notice
 from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.results import LangChainAdapter
-from amends.integrations.langchain.tasks import GraphInvocation, with_note
+from amends.integrations.langchain.tasks import GraphInvocation
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
 from amends.producers import Runtime
@@ -33,6 +35,7 @@ FRAGILE_NAMES = (
     "langgraph._internal._scratchpad:PregelScratchpad.subgraph_counter",
     "langgraph._internal._scratchpad:PregelScratchpad.get_null_resume",
     "langgraph.callbacks:GraphCallbackHandler.on_interrupt",
+    "langgraph.callbacks:GraphCallbackHandler.on_resume",
     "langgraph.errors:UnknownInterruptError",
     "langgraph.errors:is_invalid_resume",
     "langgraph.prebuilt:ToolNode._func",
@@ -150,48 +153,52 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         return self.protection.last_run
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:
-        invocation = GraphInvocation(self, input, config)
-        run = complete(invocation.new_run(SYNC, self.protection, self._runtime))
+        invocation = GraphInvocation(SYNC, self, input, config)
+        run = complete(invocation.new_run(self.protection, self._runtime))
         unprotected: Any = super().stream
         if run is None:
             yield from unprotected(input, invocation.config, **options)
             return
+        watcher = RunWatcher(run, self._layout)
+        answer = AnswerWatcher(SYNC, invocation.history, watcher)
 
         def items() -> Iterator[Any]:
             run.decline(*invocation.declined)
-            watcher = RunWatcher(run, self._layout)
+            noted = complete(invocation.prepare_input(run))
             lookahead = Lookahead(self._layout.direct_tools)
             handoff = None
-            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
+            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher, answer]})
             try:
-                with closing(unprotected(with_note(input, run.note), watched, **options)) as stream:
+                with closing(unprotected(noted, watched, **options)) as stream:
                     for item in stream:
                         yield from lookahead.push(item, watcher.calls_started)
             except ParentCommand as command:
                 handoff = command
             yield _End(lookahead.held, handoff)
 
-        with closing(run.stream(items, is_final=_is_end)) as scoped:
+        with closing(run.stream(items, is_final=_is_end, is_answered=lambda: complete(answer.is_answered()))) as scoped:
             for item in scoped:
                 yield from item.replay() if isinstance(item, _End) else (item,)
 
     async def astream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> AsyncIterator[Any]:
-        invocation = GraphInvocation(self, input, config)
-        run = await invocation.new_run(ASYNC, self.protection, self._runtime)
+        invocation = GraphInvocation(ASYNC, self, input, config)
+        run = await invocation.new_run(self.protection, self._runtime)
         unprotected: Any = super().astream
         if run is None:
             async for item in unprotected(input, invocation.config, **options):
                 yield item
             return
+        watcher = RunWatcher(run, self._layout)
+        answer = AnswerWatcher(ASYNC, invocation.history, watcher)
 
         async def items() -> AsyncIterator[Any]:
             await run.decline_async(*invocation.declined)
-            watcher = RunWatcher(run, self._layout)
+            noted = await invocation.prepare_input(run)
             lookahead = Lookahead(self._layout.direct_tools)
             handoff = None
-            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher]})
+            watched = merge_configs(invocation.config_for(run), {"callbacks": [watcher, answer]})
             try:
-                async with aclosing(unprotected(with_note(input, run.note), watched, **options)) as stream:
+                async with aclosing(unprotected(noted, watched, **options)) as stream:
                     async for item in stream:
                         for released in lookahead.push(item, watcher.calls_started):
                             yield released
@@ -199,8 +206,13 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
                 handoff = command
             yield _End(lookahead.held, handoff)
 
-        async with aclosing(run.stream_async(items, is_final=_is_end)) as scoped:
+        scoped = run.stream_async(items, is_final=_is_end, on_leaving=answer.on_leaving, wrap_notice=Notice)
+        async with aclosing(scoped):
             async for item in scoped:
+                if isinstance(item, Notice):
+                    for sent in await item.send(config, options):
+                        yield sent
+                    continue
                 for released in item.replay() if isinstance(item, _End) else (item,):
                     yield released
 
@@ -214,6 +226,9 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         calls_started = 0
         async with aclosing(events):
             async for event in events:
+                if event["name"] == NOTICE:  # An exception may follow, which drops what is held.
+                    yield event
+                    continue
                 calls_started += event["event"] in ("on_chat_model_start", "on_tool_start")
                 for released in lookahead.push(event, calls_started):
                     yield released

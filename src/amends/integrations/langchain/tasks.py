@@ -1,4 +1,4 @@
-"""Decides whether an invocation starts a task or resumes one. The task's id is kept in checkpoint metadata."""
+"""Decides whether an invocation starts a task or resumes one. A task that was undone may be tried again."""
 
 from __future__ import annotations
 
@@ -11,22 +11,39 @@ from langchain_core.messages import AIMessage, HumanMessage
 from langchain_core.runnables import RunnableConfig
 from langgraph._internal._config import ensure_config, merge_configs
 from langgraph._internal._constants import CONFIG_KEY_RESUMING, CONFIG_KEY_SCRATCHPAD, CONFIG_KEY_TASK_ID
+from langgraph.callbacks import GraphCallbackHandler, GraphResumeEvent
 from langgraph.checkpoint.base import CheckpointTuple
+from langgraph.constants import START
 from langgraph.pregel import Pregel
-from langgraph.types import Command
+from langgraph.types import Command, StateSnapshot
 
 from amends.integrations._modes import Mode
 from amends.integrations._notes import insert_note
-from amends.integrations.agents import Protection, Run
+from amends.integrations.agents import NotProtected, Protection, Run, ToolCall
 from amends.integrations.agents.errors import with_advice
+from amends.integrations.langchain.history import (
+    TASK_KEY,
+    History,
+    has_write,
+    id_of,
+    is_edit,
+    last_speaker,
+    list_calls,
+    list_results,
+    source_of,
+    task_of,
+)
 from amends.integrations.langchain.progress import find_messages
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
 from amends.schemas.commands import Phase
 from amends.tools.errors import Rejected
 
-TASK_KEY = "amends_task"
+NOTE_KEY = "amends_note"
+NOTE_ID_PREFIX = "do-not-render-amends-"
+"""LangGraph's chat interfaces hide a message whose id begins like this."""
 ANSWERED_KEY = "amends_answered"
 """Names the interrupts whose answer has led to a checkpoint."""
+_APPENDING_CHANNELS = ("BinaryOperatorAggregate", "DeltaChannel", "TranscriptChannel")
 _STALE = "the thread no longer waits at this interrupt, which was answered or replaced by a message. Nothing ran."
 
 
@@ -37,9 +54,15 @@ class GraphInvocation:
         declined: The calls that the input answers in place of their tools, if it has nothing but such results.
     """
 
-    def __init__(self, graph: Pregel[Any, Any, Any, Any], input: Any, config: RunnableConfig | None) -> None:
+    def __init__(
+        self, mode: Mode, graph: Pregel[Any, Any, Any, Any], input: Any, config: RunnableConfig | None
+    ) -> None:
         self.config: RunnableConfig = config or {}
+        self._mode = mode
         self._graph = graph
+        self._input = input
+        self._replayed: StateSnapshot | None = None  # where a new task without input begins
+        self._must_copy = False
         merged = graph._own_checkpoint_config(ensure_config(graph.config, config))
         settings = merged["configurable"]
         self._thread = None if settings.get("thread_id") is None else str(settings["thread_id"])
@@ -49,11 +72,11 @@ class GraphInvocation:
         self.declined = answered if all(answered) else []
         self._adds_work = isinstance(input, Command) and bool(input.goto or input.update)
         self._answer = input.resume if isinstance(input, Command) else None
-        position = {"checkpoint_ns": "", "checkpoint_id": settings.get("checkpoint_id")}
         self._is_subgraph = CONFIG_KEY_TASK_ID in settings
-        if self._is_subgraph:
-            position = {"checkpoint_ns": self._subgraph_namespace(settings), "checkpoint_id": None}
-        self._latest: RunnableConfig = {"configurable": {**settings, **position}}
+        self._at: str | None = None if self._is_subgraph else settings.get("checkpoint_id")
+        self._run_id = None if self._is_subgraph else merged.get("metadata", {}).get("run_id")
+        namespace = self._subgraph_namespace(settings) if self._is_subgraph else ""
+        self.history = History(mode, graph, self._saver, {**settings, "checkpoint_ns": namespace})
 
     def _subgraph_namespace(self, settings: dict[str, Any]) -> str:
         """Return the checkpoint namespace that LangGraph will use. It numbers the graphs that one node calls."""
@@ -65,15 +88,20 @@ class GraphInvocation:
         self.config = merge_configs(self.config, {"configurable": {CONFIG_KEY_SCRATCHPAD: same_number}})
         return f"{namespace}|{number}" if number else namespace
 
-    async def new_run(self, mode: Mode, protection: Protection, runtime: Runtime | None) -> Run | None:
+    async def new_run(self, protection: Protection, runtime: Runtime | None) -> Run | None:
         """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
-        saver = self._saver
-        graph = self._graph
-        checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, self._latest) if saver else None
-        while saver and (parent := _parent_to_ask(checkpoint)):
-            checkpoint = await mode.either(saver.get_tuple, saver.aget_tuple, parent)
-        last = _task_of(checkpoint)
-        is_at_end = self._latest["configurable"]["checkpoint_id"] is None
+        mode = self._mode
+        history = self.history
+        stored = await history.load(self._at)
+        is_same_run = bool(stored and self._run_id and stored.metadata.get("run_id") == self._run_id)
+        if is_same_run and not self._continues:  # a server runs it again, and LangGraph then ignores its input
+            self._continues = True
+            self._input = None
+            self.declined = []
+        checkpoint = await history.find_original(id_of(stored.config)) if stored and is_edit(stored) else stored
+        last = task_of(checkpoint)
+        is_at_end = self._at is None
+        is_interrupted = is_at_end and has_write(checkpoint, "__interrupt__")  # so its task cannot have succeeded
         if checkpoint and last and self.declined and is_at_end and not self._is_subgraph:
             run = self._resume(protection, last)
             if _waits_at_interrupt(await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)):
@@ -81,21 +109,118 @@ class GraphInvocation:
                     raise _refuse_stale(run)
                 return run
         if last is None or not self._continues:
-            run = self._start(protection, last)
+            run = await self._start(protection, stored, last)
             if is_at_end:  # a branch leaves the thread's end as it is
-                run.discard_pause(is_interrupted=self._is_interrupted(checkpoint))
+                run.discard_pause(is_interrupted=is_interrupted)
             return run
+        assert stored is not None
         run = self._resume(protection, last)
-        if self._is_interrupted(checkpoint):
+        may_retry = (self._input is None or is_same_run) and not self._is_subgraph
+        has_error = has_write(checkpoint, "__error__")
+        if is_interrupted and not (may_retry and has_error):
             return run
         if checkpoint is not None and _is_stale(_name_interrupts(self._answer), checkpoint):
             raise _refuse_stale(run)
         found = await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)
-        if not _has_succeeded(found) and not _is_kept(found):
+        if may_retry and (found is None or found.rolled_back):
+            await self._retry(protection, run, stored, has_broken_off=is_same_run or has_error)
             return run
-        if not self._adds_work and not (await mode.either(graph.get_state, graph.aget_state, self._latest)).tasks:
+        if not _has_succeeded(found) and not _is_kept(found):
+            # In a chat, Regenerate replaces a turn that was stopped or is paused, as a new message would.
+            is_chat_replay = may_retry and protection._settings.is_chat and await self._is_superseded()
+            if not is_chat_replay or last_speaker(await history.read(self._at)) != "human":
+                return run
+        elif not self._adds_work and not (await history.read(id_of(stored.config))).tasks:
             return None
-        return run if _is_kept(found) or self._answer is not None else self._start(protection, None)
+        if _is_kept(found) or self._answer is not None:
+            return run
+        return await (self._start(protection, stored, last) if may_retry else self._start(protection, None, None))
+
+    async def _retry(self, protection: Protection, run: Run, stored: CheckpointTuple, *, has_broken_off: bool) -> None:
+        """Turn the resume of an undone task into a new task from before its calls. Otherwise its start refuses it."""
+        history = self.history
+        task = run.task
+        assert task is not None
+        undone = await self._mode.blocking(run.find_undone)
+        if undone is None:
+            return
+        head = await history.read()
+        state = await history.read(id_of(stored.config))
+        is_head = id_of(head.config) == id_of(state.config)
+        may_wait = state.tasks and not has_broken_off and (is_head or last_speaker(state) not in ("human", "tool"))
+        if may_wait and (undone.has_paused or not undone.is_recorded):
+            return  # `None` also approves what waits at a breakpoint
+        if not undone.is_recorded:
+            first = await history.find_before(state, task, None)
+            earlier = list_results(first) if first else []
+            calls = (ToolCall(each.name or "", {}) for each in list_results(state) if each not in earlier)
+            if any(map(protection.may_have_effects, calls)):
+                return
+        are_shown = undone.call_ids <= list_calls(state) | list_calls(head)
+        start = await history.find_before(state, task, undone.call_ids if are_shown else None)
+        if start is None:
+            return
+        run.retry(str(id_of(head.config)))
+        if not is_head:
+            run.follow(task)
+            run.note_conversation(shown=[each.tool_call_id for each in list_results(start)])
+        self._input = None
+        self._replayed = start
+        # LangGraph would not fork such a head, so no checkpoint would name the new task during its first node.
+        self._must_copy = is_head and start is state and source_of(start) in ("update", "fork")
+        self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": id_of(start.config)}})
+
+    async def _is_superseded(self) -> bool:
+        """Return whether the caller has chosen another checkpoint than the head, which some clients always name."""
+        head = await self.history.load() if self._at else None
+        return head is not None and id_of(head.config) != self._at
+
+    async def _start(self, protection: Protection, stored: CheckpointTuple | None, previous: str | None) -> Run:
+        """Return the run of a new task, and tell it what the conversation shows if that may be a branch."""
+        history = self.history
+        task = uuid.uuid4().hex[:16]
+        self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
+        may_be_branch = is_edit(stored) or self._input is None or await self._is_superseded()
+        if stored is None or self._is_subgraph or not may_be_branch:
+            return protection.run(thread=self._thread, task=task, previous=previous)
+        state = await history.read(id_of(stored.config))
+        original = await history.find_original(id_of(stored.config), skips_input=not self._continues)
+        end = await history.read(id_of(original.config)) if original else state
+        run = protection.run(thread=self._thread, task=task, previous=task_of(original))
+        results = list_results(state)
+        is_whole = not end.tasks and all(each in results for each in list_results(end))
+        # An earlier turn may have used the id of a call that this one has lost.
+        is_at_start = self._input is None and last_speaker(state) == "human"
+        run.note_conversation(shown=() if is_at_start else [each.tool_call_id for each in results], is_whole=is_whole)
+        if self._at:
+            run.allow_regenerating()
+        if self._input is None:
+            self._replayed = state
+        return run
+
+    async def prepare_input(self, run: Run) -> Any:
+        """Return the input for a run that has started, with its note. Call this before `config_for`."""
+        input = self._input
+        state = self._replayed
+        if state is not None and self._must_copy:
+            await self.history.copy(str(id_of(state.config)))
+        # Without a reducer, the note would replace the conversation. Providers reject it between a call and its result.
+        has_reducer = type(self._graph.channels.get("messages")).__name__ in _APPENDING_CHANNELS
+        if state is not None and not (has_reducer and (last_speaker(state) != "ai" or state.next == (START,))):
+            return input
+        if not run.note:
+            return input
+        # Some providers reject a system message inside a conversation, and others a message's `name`.
+        note = HumanMessage(run.note, id=f"{NOTE_ID_PREFIX}{uuid.uuid4().hex}", additional_kwargs={NOTE_KEY: True})
+        if state is not None:
+            parent = id_of(state.parent_config)
+            if parent and source_of(state) == "loop" and (await self.history.read(parent)).next == (START,):
+                # From there, the user's message follows the note.
+                self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": parent}})
+            return Command(update={"messages": [note]})
+        if isinstance(input, dict) and input.get("messages") is not None:
+            return {**input, "messages": insert_note(_list_messages(input), note, _answered_call)}
+        return input
 
     def config_for(self, run: Run) -> RunnableConfig:
         """Return the configuration of a run that has started, and may have continued an earlier task."""
@@ -105,18 +230,9 @@ class GraphInvocation:
                 run.note_checkpoints()
         elif self._thread is not None and not self._saver:
             run.forbid_keeping("the graph has no checkpointer, so no message could continue it")
-        return merge_configs(self.config, {"metadata": {TASK_KEY: run.task}})
-
-    def _is_interrupted(self, checkpoint: CheckpointTuple | None) -> bool:
-        """Return whether the thread waits at an interrupt, in which case its task cannot have succeeded."""
-        is_replay = self._latest["configurable"]["checkpoint_id"] is not None
-        writes = (checkpoint and checkpoint.pending_writes) or ()
-        return not is_replay and any(channel == "__interrupt__" for _, channel, _ in writes)
-
-    def _start(self, protection: Protection, previous: str | None) -> Run:
-        task = uuid.uuid4().hex[:16]
-        self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
-        return protection.run(thread=self._thread, task=task, previous=previous)
+        expects_input = not (self._continues or self._is_subgraph) and run._context.open_calls().is_enforced
+        checks: RunnableConfig = {"callbacks": [_ResumeCheck()]} if expects_input else {}
+        return merge_configs(self.config, {"metadata": {TASK_KEY: run.task}}, checks)
 
     def _resume(self, protection: Protection, task: str) -> Run:
         metadata = {TASK_KEY: task, ANSWERED_KEY: " ".join(_name_interrupts(self._answer))}
@@ -124,11 +240,21 @@ class GraphInvocation:
         return protection.run(thread=self._thread, task=task, resuming=True)
 
 
-def with_note(input: Any, note: str) -> Any:
-    """Put a note before the new messages. Some providers reject a system message inside a conversation."""
-    if note and isinstance(input, dict) and input.get("messages") is not None:
-        return {**input, "messages": insert_note(_list_messages(input), HumanMessage(note), _answered_call)}
-    return input
+class _ResumeCheck(GraphCallbackHandler):
+    """Stops a new task before any node if LangGraph ignores its input, and goes on with the previous task's state."""
+
+    raise_error = True
+    run_inline = True
+    _graph_run_id: uuid.UUID | None = None
+
+    def on_chain_start(self, serialized: Any, inputs: Any, *, run_id: uuid.UUID, **details: Any) -> None:
+        self._graph_run_id = self._graph_run_id or run_id
+
+    def on_resume(self, event: GraphResumeEvent) -> None:
+        if event.run_id == self._graph_run_id:
+            raise NotProtected(
+                "LangGraph resumed a checkpoint instead of taking the input. No node ran. Send the request again."
+            )
 
 
 def _list_messages(input: Any) -> list[Any]:
@@ -164,20 +290,8 @@ def _name_interrupts(answer: Any) -> list[str]:
 
 def _is_stale(ids: list[str], checkpoint: CheckpointTuple) -> bool:
     """Return whether these interrupts neither wait at a checkpoint nor have led to it."""
-    has_pause = any(channel == "__interrupt__" for _, channel, _ in checkpoint.pending_writes or ())
+    has_pause = has_write(checkpoint, "__interrupt__")
     return bool(ids) and not has_pause and not any(id in str(checkpoint.metadata.get(ANSWERED_KEY)) for id in ids)
-
-
-def _task_of(checkpoint: CheckpointTuple | None) -> str | None:
-    task = None if checkpoint is None else checkpoint.metadata.get(TASK_KEY)
-    return task if isinstance(task, str) else None
-
-
-def _parent_to_ask(checkpoint: CheckpointTuple | None) -> RunnableConfig | None:
-    """Return the parent of a checkpoint that `update_state` wrote, which names no task."""
-    if checkpoint is None or _task_of(checkpoint) or checkpoint.metadata.get("source") not in ("update", "fork"):
-        return None
-    return checkpoint.parent_config
 
 
 def _waits_at_interrupt(found: WorkflowReport | None) -> bool:
