@@ -25,6 +25,7 @@ from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import RolledBack
 from amends.integrations.google_adk import protect
+from amends.integrations.google_adk._sessions import History
 from amends.producers import workflow
 from amends.tools import contract
 
@@ -211,7 +212,7 @@ def test_a_single_turn_agent_pauses_and_resumes_with_its_caller(backend, world, 
     assert world.requests().count("hotel Rome") == world.requests().count("taxi Roma") == 1
 
 
-def test_an_agent_that_an_earlier_release_paused_stays_in_its_callers_workflow(backend, world):
+def test_an_agent_that_an_earlier_release_paused_stays_in_its_callers_workflow(backend, world, monkeypatch):
     class EarlierMetadata(BasePlugin):
         async def on_event_callback(self, *, invocation_context, event):
             event.custom_metadata = {"amends_task": event.custom_metadata["amends_task"]}
@@ -219,7 +220,9 @@ def test_an_agent_that_an_earlier_release_paused_stays_in_its_callers_workflow(b
     sessions = InMemorySessionService()
     first = paused_team(sessions, [hotel(), call("book_taxi", company="Roma")], [flight(), ask()])
     first.plugin_manager.register_plugin(EarlierMetadata("earlier"))
-    reply = run(first)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(History, "name_thread", lambda self, app, user, session: session)
+        reply = run(first)
     second = paused_team(sessions, [car("Full"), "No car."], ["Sorry."])
     with pytest.raises(RolledBack):
         asyncio.run(DRIVER.resume(second, reply.pause, "trip", approve=True))

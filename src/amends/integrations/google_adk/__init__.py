@@ -1,6 +1,7 @@
-"""Protects a runner of Google's Agent Development Kit.
+"""Protects a runner or an app of Google's Agent Development Kit.
 
-`protect` changes a `Runner` and returns it. Every `run`, `run_async` and `run_debug` is then a workflow.
+`protect` changes a `Runner` and returns it. Every `run`, `run_async` and `run_debug` is then a workflow. Given an
+`App`, it protects every runner that is built from it afterwards, as by `adk api_server`.
 
 - Failures: ADK ends a run when a tool raises, unless you have an `on_tool_error_callback`. A result with an `error`
   key, or with `"status": "error"`, is a failure too.
@@ -22,24 +23,27 @@
   code, raises `RuntimeError` instead of `RolledBack`. The last round of a `LoopAgent` is a normal end. So is an answer
   from a `before_model_callback`; to fail the run there, set its `error_code`.
 - Streams: Events from the first final response are delivered after the workflow has ended. With several agents in
-  sequence, that holds back the events of the later ones.
+  sequence, that holds back the events of the later ones. Outside `answering`, a chat's notice comes before them or
+  before the exception, as `amends_notice` in the `custom_metadata` of a partial event without content.
+- Rewinds: `rewind_async` undoes nothing, and the model is told of the calls that it has hidden. Resuming the last
+  invocation after its rollback rewinds it, and sends its message again.
 
 amends cannot see the following:
 
 - Tools that the provider runs, such as Google Search and `BuiltInCodeExecutor`, and whatever a remote A2A agent does.
 - Callbacks, and graph nodes that are plain functions, unless they call a decorated tool.
-- Other runners of the same agent, outside its tools, including those that `adk web` and `adk run` create.
+- Other runners of the same agent, outside its tools, unless they are built from the protected `App`.
 - An unprotected agent that a tool runs in a thread without the tool's context, or that belongs to another framework.
-- `rewind_async`, which changes the session and undoes nothing.
 
 `run_live` and an `AgentTool` with `include_plugins=False` raise `NotProtected`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar, Unpack
@@ -47,7 +51,6 @@ from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
-from amends.integrations._notes import insert_note
 from amends.integrations.agents import (
     Adapter,
     Answer,
@@ -67,6 +70,7 @@ with needs_extra("google-adk"):
     from google.adk.agents import BaseAgent
     from google.adk.agents.context import Context
     from google.adk.agents.run_config import RunConfig
+    from google.adk.apps import App
     from google.adk.code_executors.code_execution_utils import CodeExecutionResult
     from google.adk.events import Event
     from google.adk.plugins.base_plugin import BasePlugin
@@ -79,19 +83,18 @@ with needs_extra("google-adk"):
 
     from amends.integrations.google_adk import _approvals, _code, _own_tools, _runners
     from amends.integrations.google_adk._endings import Endings
+    from amends.integrations.google_adk._sessions import CHILDREN, TASK, History, last_task
 
 __all__ = ["protect"]
 
-_RunnerT = TypeVar("_RunnerT", bound=Runner)
+_TargetT = TypeVar("_TargetT", bound=Runner | App)
 _PLUGIN = "amends"
-# The key of the task's id in the custom metadata of every event, which the session service saves.
-_TASK = "amends_task"
-# Releases in which sub-agents were not child workflows did not set this key there.
-_CHILDREN = "amends_child_workflows"
+_NOTE = "amends_note"
 # What ADK returns in place of calling a tool that needs a confirmation or credentials.
 _REQUESTS = ("This tool call requires confirmation", "Pending User Authorization", "Needs your authorization")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
 FRAGILE_NAMES = (
+    "google.adk.runners:Runner.app",
     "google.adk.runners:Runner.plugin_manager",
     "google.adk.runners:Runner.run_async",
     "google.adk.runners:Runner.run",
@@ -110,23 +113,28 @@ FRAGILE_NAMES = (
     "google.adk.tools.function_tool:FunctionTool._require_confirmation",
     *(
         f"google.adk.plugins.base_plugin:BasePlugin.{point}_callback"
-        for point in ("before_agent", "before_model", "after_model", "on_model_error", "before_tool")
+        for point in ("before_agent", "before_model", "after_model", "on_model_error", "before_tool", "on_event")
     ),
 )
 
 
-def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
-    """Make every invocation of `runner` a workflow that records its tool calls. Changes `runner` and returns it."""
-    if not isinstance(runner, Runner):
-        raise TypeError(f"protect() needs the Runner of an ADK agent, not {type(runner).__name__}.")
+def protect(runner: _TargetT, **options: Unpack[Options]) -> _TargetT:
+    """Make every invocation a workflow that records its tool calls. Changes `runner` and returns it.
+
+    Args:
+        runner: A `Runner`, or the `App` from which a server builds its runners.
+        options: The options that all frameworks share, such as `contracts` and `chat`.
+    """
+    if not isinstance(runner, Runner | App):
+        raise TypeError(f"protect() needs the Runner or the App of an ADK agent, not {type(runner).__name__}.")
     _in_place.require_unprotected(runner)
     require_names("google-adk", *FRAGILE_NAMES)
     _approvals.allow_further_requests()
-    _runners.watch_runners(_Adapter, _invoke_as_child)
-    nodes = list(_own_tools.find_nodes(runner.agent))
+    _runners.watch_runners(_Adapter, _invoke_as_child, _protect_runner)
+    nodes = list(_own_tools.find_nodes(runner.root_agent if isinstance(runner, App) else runner.agent))
     tools = {tool.name: tool for node in nodes for tool in _tools(node) if _is_local(tool)}
     code = {_code.TOOL: _code.SCHEMA} if _code.TOOL not in tools and any(map(_code.find_executor, nodes)) else {}
-    runner_protection = Protection(
+    protection = Protection(
         _Adapter(),
         {name: _own_tools.find_function(tool) for name, tool in tools.items()} | dict.fromkeys(code),
         options,
@@ -135,15 +143,27 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
         schemas={name: _schema(tool) for name, tool in tools.items()} | code,
         inner=list(_describe_inner_agents(tools.values(), set(map(id, nodes)))),
     )
-    plugin = _Plugin(runner_protection)
+    if isinstance(runner, App):
+        _in_place.replace_class(runner, _with_protection(type(runner), protection))
+    else:
+        _protect_runner(runner, protection)
+    return runner
 
-    class Protected(type(runner)):  # type: ignore[misc]
-        protection = runner_protection
 
+def _with_protection(plain: type, protection: Protection) -> type:
+    class Protected(plain):  # type: ignore[misc]
         @property
         def last_run(self) -> Run | None:
-            return self.protection.last_run
+            return protection.last_run
 
+    Protected.protection = protection  # In the body of an app's class, pydantic would take it for a field.
+    return Protected
+
+
+def _protect_runner(runner: Runner, protection: Protection) -> None:
+    plugin = _Plugin(protection)
+
+    class Protected(_with_protection(type(runner), protection)):  # type: ignore[misc]
         # `run` and `run_debug` call this method.
         def run_async(self, **kwargs: Any) -> AsyncIterator[Event]:
             return _invoke(self, plugin, super().run_async, kwargs)
@@ -154,7 +174,6 @@ def protect(runner: _RunnerT, **options: Unpack[Options]) -> _RunnerT:
     # First, because a plugin that answers a callback hides it from the later ones.
     runner.plugin_manager.plugins.insert(0, plugin)
     _in_place.replace_class(runner, Protected)
-    return runner
 
 
 def _describe_inner_agents(tools: Iterable[BaseTool], visited: set[int]) -> Iterator[AgentTools]:
@@ -205,51 +224,53 @@ def _invoke_as_child(
 async def _invoke(
     runner: Any, plugin: _Plugin, run_async: Callable[..., Any], kwargs: dict[str, Any]
 ) -> AsyncIterator[Event]:
-    session = await runner.session_service.get_session(
-        app_name=runner.app_name, user_id=kwargs["user_id"], session_id=kwargs["session_id"]
-    )
-    history = list(session.events) if session else []
+    key = {"user_id": kwargs["user_id"], "session_id": kwargs["session_id"]}
+    session = await runner.session_service.get_session(app_name=runner.app_name, **key)
+    history = History(session.events if session else [])
     message = kwargs.get("new_message")
     replies = [part.function_response for part in getattr(message, "parts", None) or () if part.function_response]
-    answered = {reply.id for reply in replies}
-    resumed = _last_task(
-        [
-            event
-            for event in history
-            if event.invocation_id == kwargs.get("invocation_id")
-            or any(call.id in answered for call in event.get_function_calls())
-        ]
-    )
+    resumed = history.find_resumed(kwargs.get("invocation_id"), replies)
     task = resumed or uuid.uuid4().hex
     run = plugin.protection.run(
-        thread=kwargs["session_id"],
+        thread=history.name_thread(runner.app_name, *key.values()),
         task=task,
-        previous=None if resumed else _last_task(history),
+        previous=None if resumed else last_task(history.events),
         resuming=bool(resumed),
     )
-    if session and not history and _in_place.GENERATED_ID.fullmatch(session.id):
+    if history.is_rewound:
+        run.note_conversation(shown=history.list_results())
+        run.allow_regenerating()
+    opening = history.find_opening(resumed, kwargs.get("invocation_id")) if resumed and message is None else None
+    retried = opening if opening and await _try_again(run, history) else None
+    if session and not session.events and _in_place.GENERATED_ID.fullmatch(session.id):
         run.note_generated_thread("Pass `session_id=` to create_session()", may_be_lost=False)
     endings = plugin.endings[run] = Endings()
     is_agent_tool = type(runner).__module__ == AgentTool.__module__
 
+    waiting = set[str]() if retried else history.find_waiting(task, replies)
+    last = None
+
     async def events() -> AsyncIterator[Event]:
+        nonlocal last
         config = kwargs.get("run_config") or RunConfig()
-        metadata = {**(config.custom_metadata or {}), _TASK: run.task, _CHILDREN: True}
+        metadata = {**(config.custom_metadata or {}), **history.build_metadata(run.task)}
         changed = {**kwargs, "run_config": config.model_copy(update={"custom_metadata": metadata})}
-        if run.note and message is not None:
-            parts = insert_note(message.parts or (), types.Part(text=run.note), lambda part: part.function_response)
-            changed["new_message"] = message.model_copy(update={"parts": parts})
-        waiting = _waiting([event for event in history if _last_task([event]) == task], replies)
-        last = None
+        if retried:
+            await runner.rewind_async(**key, rewind_before_invocation_id=retried.invocation_id)
+            state = {**retried.actions.state_delta, **(kwargs.get("state_delta") or {})}
+            changed.update(invocation_id=None, new_message=retried.content, state_delta=state)
+        if run.note:  # It comes last, so that the application still finds the user's words in `parts[0]`.
+            parts = getattr(changed.get("new_message"), "parts", None) or ()
+            changed["new_message"] = types.Content(role="user", parts=[*parts, types.Part(text=run.note)])
         if replies:
-            await run.decline_async(*_approvals.find_declined(history, replies))
+            await run.decline_async(*_approvals.find_declined(history.events, replies))
         try:
             async with aclosing(run_async(**changed)) as stream:
                 async for event in stream:
                     run.note_progress()
-                    waiting |= event.long_running_tool_ids or set()
+                    waiting.update(event.long_running_tool_ids or ())
                     if is_agent_tool:  # It takes a long-running tool's first response for the answer.
-                        waiting -= {reply.id for reply in event.get_function_responses()}
+                        waiting.difference_update(reply.id for reply in event.get_function_responses())
                     _account_for(event, run)
                     endings.on_event(event)
                     last = event if event.content or event.error_code else last
@@ -270,9 +291,30 @@ async def _invoke(
         elif reason := endings.find_reason():
             run.give_up(reason)
 
-    async with aclosing(run.stream_async(events, is_final=_is_final)) as stream:
+    def on_leaving() -> Awaitable[bool] | None:
+        if waiting or not endings.is_answered():
+            return None
+        run.finish(last)
+        return asyncio.sleep(0, result=True)  # ADK stores an event before it yields it
+
+    stream = run.stream_async(events, is_final=_is_final, on_leaving=on_leaving, wrap_notice=_wrap_notice)
+    async with aclosing(stream):
         async for event in stream:
             yield event
+
+
+async def _try_again(run: Run, history: History) -> bool:
+    """Turn a resume into a new try if its task was undone, and return whether it was."""
+    undone = await asyncio.to_thread(run.find_undone)
+    if undone is None or not undone.is_recorded:
+        return False
+    run.retry(history.events[-1].id)
+    return True
+
+
+def _wrap_notice(notice: str) -> Event:
+    """Return an event that is partial, so that no client takes it for the final response."""
+    return Event(author=_PLUGIN, partial=True, custom_metadata={"amends_notice": notice})
 
 
 def _stop(run: Run, why: str) -> None:
@@ -280,17 +322,6 @@ def _stop(run: Run, why: str) -> None:
     if not run.is_sub_agent:
         raise RuntimeError(f"The agent stopped before it finished its task: {why}.")
     run.give_up(f"the agent stopped before it finished its task ({why})")
-
-
-def _last_task(events: list[Event]) -> str | None:
-    return next(filter(None, ((event.custom_metadata or {}).get(_TASK) for event in reversed(events))), None)
-
-
-def _waiting(events: list[Event], replies: list[types.FunctionResponse]) -> set[str]:
-    """Return the ids of the confirmations and long-running calls that the client has not answered."""
-    asked = {call_id for event in events for call_id in event.long_running_tool_ids or ()}
-    earlier = [reply for event in events if event.author == "user" for reply in event.get_function_responses()]
-    return asked - {reply.id for reply in (*earlier, *replies) if not reply.will_continue}
 
 
 def _account_for(event: Event, run: Run) -> None:
@@ -420,6 +451,11 @@ class _Plugin(BasePlugin):  # type: ignore[misc]
         self.protection.current().note_progress()
         self.current_endings().on_request(callback_context)
 
+    async def on_event_callback(self, *, invocation_context: Any, event: Event) -> None:
+        for reply in event.get_function_responses():
+            if note := event.actions.state_delta.pop(_name_note(reply.id), None):
+                reply.response = {**reply.response, _NOTE: note}
+
     async def before_tool_callback(self, *, tool: BaseTool, tool_args: dict[str, Any], tool_context: Any) -> None:
         # A later callback or a pending confirmation may answer the call, so that the tool does not run.
         self.current_reader().skipped(tool_context.function_call_id, tool.name)
@@ -476,9 +512,15 @@ def _recording(tool_class: type) -> type:
                 if isinstance(self, AgentTool):  # The caller's model must learn that the work was undone.
                     tool_context.actions.skip_summarization = False
                 return {"error": reply.text}
-            return {"result": reply.value, "note": reply.note} if reply.note else reply.value
+            if reply.note:  # The plugin adds it to the event, after the callbacks that read the result.
+                tool_context.actions.state_delta[_name_note(call_id)] = reply.note
+            return reply.value
 
     return Recording
+
+
+def _name_note(call_id: str | None) -> str:
+    return f"temp:{_NOTE}:{call_id}"
 
 
 def _find_response(context: Any) -> Event | None:
@@ -496,4 +538,4 @@ def _turn(context: Any) -> str | None:
 def _began_without_children(context: Any) -> bool:
     """Return whether an earlier release paused this call. Its agent's steps so far are in the caller's workflow."""
     metadata = getattr(_find_response(context), "custom_metadata", None) or {}
-    return _TASK in metadata and _CHILDREN not in metadata
+    return TASK in metadata and CHILDREN not in metadata

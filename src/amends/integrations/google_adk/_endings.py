@@ -25,10 +25,16 @@ class Endings:
         self._team = Team()
         self._errors: dict[Hashable, str] = {}
         self._agents: set[str] = set()
+        self._open_calls: set[str] = set()
+        self._has_answer = False
 
     def find_reason(self) -> str:
         """Return why the invocation is unfinished, or "" if it is not."""
         return self._team.find_reason()
+
+    def is_answered(self) -> bool:
+        """Return whether an agent has given its whole answer, and no other agent or call has anything in progress."""
+        return self._has_answer and not self._open_calls and not self.find_reason()
 
     def is_from_agent(self, event: Any) -> bool:
         """Tell an agent's event from that of a function node. A graph retries such a node, or raises its error."""
@@ -36,9 +42,10 @@ class Endings:
 
     def on_agent(self, name: str) -> None:
         self._agents.add(name)
+        self._has_answer = False
 
     def on_request(self, context: Any) -> None:
-        self._agents.add(context.agent_name)
+        self.on_agent(context.agent_name)
         self._errors.pop(self._job(context), None)
         self._team.report(_RAISED, "")
         self._report(context, "")
@@ -64,6 +71,10 @@ class Endings:
         """Follow an event of the runner's stream, unless it comes from the agent of a child workflow."""
         if event.partial or not self.is_from_agent(event):
             return
+        self._open_calls.update(call.id for call in event.get_function_calls())
+        self._open_calls.difference_update(reply.id for reply in event.get_function_responses())
+        if event.content:
+            self._has_answer = event.is_final_response()
         if event.error_code or (event.error_message and not event.content):
             reason = _explain(event) or "it reported an error"
             self._team.report(event.author, "" if event.get_function_calls() else f"{event.author} stopped: {reason}")

@@ -1,6 +1,7 @@
-"""Lets amends see the runners that a protected agent's tools use, including those that a tool builds when it runs.
+"""Lets amends see the runners that are built from a protected app, and those that a protected agent's tools use.
 
-ADK has no plugin for all runners, so two methods of `Runner` are wrapped. Elsewhere, they behave as before.
+A plugin is not enough, because it misses a cancellation and takes a closed stream for a success. Three methods of
+`Runner` are therefore wrapped. Elsewhere, they behave as before.
 """
 
 from __future__ import annotations
@@ -22,11 +23,19 @@ RunChild = Callable[[Any, Protection, Callable[..., Any], dict[str, Any]], Async
 
 
 @functools.cache
-def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
+def watch_runners(
+    adapter_class: type[Adapter], run_child: RunChild, protect: Callable[[Runner, Protection], None]
+) -> None:
     """From now on, call `run_child(runner, protection, run_async, kwargs)` for an unprotected runner inside a tool.
 
-    `runner` is a copy with its own list of plugins, and `run_async` is its unwrapped method.
+    `runner` is a copy with its own list of plugins, and `run_async` is its unwrapped method. `protect` is called
+    with each new runner of a protected app.
     """
+
+    def init(plain_init: Callable[..., None], self: Runner, /, *args: Any, **kwargs: Any) -> None:
+        plain_init(self, *args, **kwargs)
+        if _in_place.is_protected(self.app):
+            protect(self, self.app.protection)
 
     def run_async(plain_run_async: Callable[..., Any], self: Runner, **kwargs: Any) -> Any:
         if _in_place.is_protected(self) or (parent := find_parent(adapter_class)) is None:
@@ -40,7 +49,7 @@ def watch_runners(adapter_class: type[Adapter], run_child: RunChild) -> None:
         is_watched = _in_place.is_protected(self) or find_parent(adapter_class) is not None
         return plain_run(_with_callers_workflow(self) if is_watched else self, **kwargs)
 
-    patch((Runner, "run", run), (Runner, "run_async", run_async))
+    patch((Runner, "__init__", init), (Runner, "run", run), (Runner, "run_async", run_async))
 
 
 def _with_callers_workflow(runner: Any) -> Any:
