@@ -47,6 +47,12 @@ MCP_CLIENTS = {
     "google_adk": ["google-adk[mcp]"],
     "llama_index": ["llama-index-tools-mcp"],
 }
+# What serves a framework's agent in the tests' own process.
+PROTOCOLS = {"langchain": ["ag-ui-langgraph[fastapi]"]}
+# The databases in which generated chats are stored.
+CHECKPOINTERS = {"langchain": ["langgraph-checkpoint-sqlite"]}
+# `langgraph dev` would hold back packages of the LangChain suite, so it has its own environment, which this names.
+LANGGRAPH_SERVER = "LANGGRAPH_SERVER_PYTHON"
 PLAIN_LOOP = "tool_loop"
 SUITES = [*FRAMEWORKS, PLAIN_LOOP, GATEWAY]  # the last two need no environment of their own
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
@@ -76,11 +82,22 @@ TELEMETRY_OFF = {
 def environment_for(name):
     return Environment(
         name,
-        [*FRAMEWORKS[name], *MCP_CLIENTS.get(name, ()), *COMMON],
+        [
+            *FRAMEWORKS[name],
+            *MCP_CLIENTS.get(name, ()),
+            *PROTOCOLS.get(name, ()),
+            *CHECKPOINTERS.get(name, ()),
+            *COMMON,
+        ],
         EXTRAS,
         LOCKS / f"{name}.txt",
         EXCLUDED.get(name, ()),
     )
+
+
+def server_environment():
+    requirements = ["langchain", "langgraph", "langgraph-cli[inmem]", "pytest"]
+    return Environment("langgraph_server", requirements, "overlay", LOCKS / "langgraph_server.txt")
 
 
 def files_of(name):
@@ -172,11 +189,15 @@ def main(arguments):
         pins = read_pins(CHECKOUT / "constraints.txt")
         for name in FRAMEWORKS.keys() & names:
             environment_for(name).write_lock([f"{each}=={pins[each]}" for each in FRAMEWORKS[name]])
+        if "langchain" in names:
+            server_environment().write_lock([f"{each}=={pins[each]}" for each in ("langchain", "langgraph")])
         return 0
 
     pythons, problems = {}, {}
     for name in names:
         try:
+            if name == "langchain":
+                os.environ[LANGGRAPH_SERVER] = str(server_environment().install(newest=options.newest))
             is_own = name in FRAMEWORKS
             pythons[name] = environment_for(name).install(newest=options.newest) if is_own else sys.executable
         except subprocess.CalledProcessError:

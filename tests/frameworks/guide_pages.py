@@ -14,6 +14,21 @@ from tests.frameworks.trips import car, flight
 from amends.integrations import RolledBack
 
 HERE = Path(__file__).parent
+MODELS = """
+from tests.frameworks.driver import Script
+from tests.frameworks.drivers.{name} import ScriptedModel
+from tests.frameworks.trips import ModelDown, flight, hotel
+
+model = ScriptedModel(script=Script(flight(), flight(), "Booked!", hotel(), ModelDown()))
+"""
+
+
+def write_served_example(name, folder, file):
+    """Write `examples/<name>_served.py` as `file`, and its imports. One turn repeats a flight, and the next fails."""
+    (folder / file).parent.mkdir(exist_ok=True)
+    (folder / file).write_text((HERE / "examples" / f"{name}_served.py").read_text())
+    (folder / "travel_models.py").write_text(MODELS.format(name=name))
+    (folder / "travel_tools.py").write_text("from tests.frameworks.travel import *")
 
 
 def check_example(name, new_model, world, monkeypatch):

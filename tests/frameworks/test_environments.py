@@ -5,7 +5,15 @@ from pathlib import Path
 
 import pytest
 from tests.frameworks import driver
-from tests.frameworks.environments import FRAMEWORKS, SUITES, environment_for, files_of, main, missing_cases
+from tests.frameworks.environments import (
+    FRAMEWORKS,
+    SUITES,
+    environment_for,
+    files_of,
+    main,
+    missing_cases,
+    server_environment,
+)
 from tests.support.environments import CHECKOUT, read_pins
 
 PASSED = '<testcase classname="test_shared" name="test_a[crewai-flight]"/>'
@@ -48,6 +56,8 @@ def test_each_lock_has_the_release_that_the_constraints_pin():
     for name, distributions in FRAMEWORKS.items():
         locked = read_pins(environment_for(name).lock)
         assert [locked[each] for each in distributions] == [pinned[each] for each in distributions], name
+    locked = read_pins(server_environment().lock)
+    assert (locked["langchain"], locked["langgraph"]) == (pinned["langchain"], pinned["langgraph"])
 
 
 def test_an_unknown_framework_is_refused(capsys):

@@ -78,6 +78,7 @@ def test_the_printed_lines_protect_a_chat_and_show_each_notice(framework, driver
     script = Script(flight(), car("Full"), "Booked!", hotel(), ModelDown())
     shown = []
     variables = build_variables(framework, driver, script) | {"text": PROMPT, "chat_id": THREAD, "print": shown.append}
+    lines = lines.partition("\nUnder ")[0]
     start = lines.index("with answering")
     exec(lines[:start], variables)
     handler = compile(lines[start:], "chat", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

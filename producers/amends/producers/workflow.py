@@ -562,6 +562,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
     async def __aenter__(self) -> Self:
         session = self._session
+        await session.prepare()
         outer = session.enclosing_scope()
         parent = None
         if outer is not None:

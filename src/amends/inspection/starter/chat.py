@@ -39,6 +39,31 @@ _USAGE = {
     ),
 }
 
+_SERVED = """
+
+Under {servers}, which {loads}, step 2 is only:
+
+from amends.integrations.{adapter} import protect
+
+# The client receives the notice as `amends_notice`; see `amends docs {page}`.
+{name} = protect({name}, contracts={sources}, chat=True)"""
+
+# For each adapter whose framework has a server: what the server loads, and the page that describes it.
+_SERVERS = {
+    "google_adk": {
+        "servers": "`adk api_server`",
+        "loads": "loads the `App` in agent.py",
+        "name": "app",
+        "page": "reference/frameworks",
+    },
+    "langchain": {
+        "servers": "`langgraph dev` or AG-UI",
+        "loads": "calls the graph for you",
+        "name": "graph",
+        "page": "guide/langgraph",
+    },
+}
+
 # A module that only defines tools imports these packages without their frameworks' agents.
 _TOOL_PACKAGES = {
     "agent_framework": "agent_framework",
@@ -63,4 +88,7 @@ def render_chat(sources: Sequence[str]) -> str:
     """Return the lines for the project's framework."""
     adapter = _find_adapter()
     name, call = _USAGE[adapter]
-    return _LINES.format(adapter=adapter, name=name, sources=list(sources), call=call)
+    lines = _LINES.format(adapter=adapter, name=name, sources=list(sources), call=call)
+    if adapter in _SERVERS:
+        lines += _SERVED.format(adapter=adapter, sources=list(sources), **_SERVERS[adapter])
+    return lines
