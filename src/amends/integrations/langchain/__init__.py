@@ -23,12 +23,20 @@ again from its `builder` is not protected.
   other answer pauses the run again.
 - Tasks: A `Command` continues the thread's task. So does an input of only tool results at a pause, which declines
   the waiting calls that it answers. Any other input starts a task, whose id is stored in the checkpoint's
-  metadata as `amends_task`. A replay from a checkpoint of a successful task is a new task. What was undone is added to
-  the next input's `messages`; a graph with another kind of input can read it from `last_run.report`. A task that is
-  kept open needs a checkpointer. New input continues it, and `None` resumes it after an exception.
+  metadata as `amends_task`. A server's retry of a run, under the same `run_id`, continues its task. A task that is kept
+  open needs a checkpointer. New input continues it, and `None` resumes it after an exception.
+- Retry: After a complete rollback, `None` or a retried run begins a new task at the checkpoint before the first undone
+  call, or at the task's beginning if the messages do not show every such call. Plain nodes after that point run again.
+  It raises `RolledBack` instead after an operator's rollback, if it could be the late answer to a pause, if a later
+  message or `update_state` would be lost, if `durability="exit"` has stored no such checkpoint, or in a subgraph.
+- Branches: A run from an earlier checkpoint is a new task, and undoes no finished one. Its model and its notice are
+  told of the calls that are in effect although the branch does not show them.
+- Notes about such calls, and about undone ones, are stored in `messages`, as a `HumanMessage` with `amends_note` in its
+  `additional_kwargs` and an id that begins with `do-not-render-`. A graph with another kind of input gets only the
+  notice, and so does a replay from a model's response or of `messages` that have no reducer.
 - Streams: After a model's answer without tool calls, or an interrupt, amends holds back items until the graph ends or
   starts another model or tool call. Earlier tokens arrive at once. If your graph does not end in a message, read its
-  stream to the end.
+  stream to the end. If the reader of a chat leaves early, the turn succeeds if its answer is stored all the same.
 - Subgraphs that are nodes belong to the same workflow. A graph that a node's function or a tool calls is a sub-agent,
   and its failure in a node's function raises `RolledBack` there. Inside a tool with declared side effects it needs its
   own `protect`, or else amends raises `NotProtected` before its tools run.

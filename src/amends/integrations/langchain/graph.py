@@ -210,7 +210,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         async with aclosing(scoped):
             async for item in scoped:
                 if isinstance(item, Notice):
-                    for sent in await item.send(config, options):
+                    for sent in await item.send(config, options, may_be_first=not watcher.calls_started):
                         yield sent
                     continue
                 for released in item.replay() if isinstance(item, _End) else (item,):
