@@ -25,7 +25,7 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.settings import ProcessorSettings
 from amends.processors.state_machine.partition import Partition
 from amends.producers import ProducerSettings, Succeeded, look_up, workflow
-from amends.producers.execution import task_reader
+from amends.producers.execution import kafka_ledger
 from amends.producers.execution.kafka_ledger import RECENT_RECORDS, kafka_runtime
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
@@ -41,12 +41,14 @@ PATIENT = ProducerSettings(standing_within_ms=300_000, confirm_within_ms=300_000
 class Pipeline:
     """A processor that soon evicts closed workflows, and that can be stopped."""
 
-    def __init__(self, settings, **config):
+    def __init__(self, settings):
         self.settings = settings
         self.config = PartitionConfig(
             settings.topics,
             frozenset({"files"}),
-            **{"grace_ms": 3_000, "partitions": PARTITIONS, "status_shards": settings.wanted_shards, **config},
+            grace_ms=3_000,
+            partitions=PARTITIONS,
+            status_shards=settings.wanted_shards,
         )
         self.partitions = {}
         self._running = None
@@ -236,24 +238,13 @@ def test_the_task_of_an_older_agent_is_found(pipeline, open_chat, monkeypatch, i
     assert newer.lines() == ["do room", "undo room", "do room"]
 
 
-def test_a_processor_that_cannot_write_to_the_shards_still_serves_turns(kafka, open_chat, monkeypatch):
-    monkeypatch.setattr(task_reader, "brief_wait_ms", lambda _: 500)
-    unrouted = Pipeline(create_settings(kafka), status_shards=0)
-    unrouted.start()
-    try:
-        chat = open_chat(unrouted.settings)
-        assert chat.ask("room").run.outcome == Succeeded()
-    finally:
-        unrouted.stop()
-
-
 @pytest.fixture
 def outage(pipeline, monkeypatch):
     """A function that stops the processor. A turn then soon goes ahead, but its side effects stay patient."""
 
     def begin():
         pipeline.stop()
-        monkeypatch.setattr(task_reader, "brief_wait_ms", lambda _: 200)
+        monkeypatch.setattr(kafka_ledger, "brief_wait_ms", lambda _: 200)
 
     return begin
 
@@ -282,12 +273,9 @@ def test_a_turn_that_has_run_ahead_of_a_rollback_is_refused_once(pipeline, open_
 
 
 def test_a_refused_turn_and_a_refused_job_are_in_nobodys_way(pipeline, open_chat):
-    chat = open_chat(producer=ProducerSettings(standing_within_ms=500, lease_ms=600_000))
-    with workflow(uuid.uuid4().hex, runtime=open_chat().runtime):
-        pass
-    eventually(lambda: _is_answered(chat))
+    chat = open_chat(producer=ProducerSettings(standing_within_ms=2_000, lease_ms=600_000))
     pipeline.stop()
-    with pytest.raises(LedgerUnavailable, match="no processor"):
+    with pytest.raises(LedgerUnavailable, match="Nothing was"):
         chat.ask("room", message="m1")
     with pytest.raises(LedgerUnavailable), workflow(chat.thread, on_existing="retry", runtime=chat.runtime):
         pytest.fail("a job has run ahead")
@@ -299,17 +287,12 @@ def test_a_refused_turn_and_a_refused_job_are_in_nobodys_way(pipeline, open_chat
     assert later.lines() == ["do room"]
 
 
-def _is_answered(chat):
-    with contextlib.suppress(LedgerUnavailable):
-        return chat.ask().run.outcome == Succeeded()
-
-
 def test_a_resume_that_is_refused_in_an_outage_leaves_the_pause_alone(pipeline, open_chat):
     chat = open_chat()
     with chat.turn() as task:
         chat.book(task, "room")
         task.pause("confirm?")
-    hasty = open_chat(producer=ProducerSettings(standing_within_ms=2_000))  # a process that has heard no processor
+    hasty = open_chat(producer=ProducerSettings(standing_within_ms=2_000))
     pipeline.stop()
     with pytest.raises(LedgerUnavailable), hasty.tools.task(resume=task.state):
         pytest.fail("a resume has run ahead")

@@ -29,9 +29,10 @@ from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.start_limit import StartLimit
 from amends.producers.execution.status_reader import StatusReader
 from amends.producers.execution.task_reader import CannotAskError, TaskReader
+from amends.producers.flows.lifecycle import brief_wait_ms
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.model.followers import is_answered
-from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten, Patience
+from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
@@ -197,9 +198,9 @@ class KafkaLedger:
             raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read ({error}).") from error
         return list({each.workflow_id: each for each in sorted(found, key=lambda status: status.folded_to)}.values())
 
-    def find_task(self, workflow_id: str, thread: str, within_ms: int, patience: Patience) -> WorkflowEcho | None:
+    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_brief: bool) -> WorkflowEcho | None:
         with _looking_up(workflow_id):
-            return self._tasks.find_status(workflow_id, thread, within_ms, patience)
+            return self._tasks.find_status(workflow_id, thread, brief_wait_ms(within_ms) if is_brief else within_ms)
         return self.last_status(workflow_id)
 
     def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:

@@ -80,8 +80,6 @@ class StatusReader:
         self._wake = threading.Event()
         self._followers = Followers(settings.partitions)
         self._awaited: dict[bytes | None, Callable[[Record], None]] = {}  # by the key of a lookup's answer
-        self.has_heard_shard = False
-        """Whether a processor has been seen to write to the shard."""
         self._activation: Future[None] | None = None  # the pending request to start reading
         self._is_active = False
         self._used_at = self._busy_at = 0.0
@@ -404,7 +402,6 @@ class StatusReader:
         last = {(record.topic, record.partition): record.offset for record in records}
         for tp, offset in last.items():
             self._next[TopicPartition(*tp)] = offset + 1
-            self.has_heard_shard |= tp[0] != self._topic
 
     def _deliver(self, heard: list[tuple[Record, WorkflowEcho]]) -> None:
         followers = self._followers
@@ -442,5 +439,5 @@ def _unavailable(workflow_id: str, error: Exception) -> LedgerUnavailable:
     if isinstance(error, LedgerReplaced):
         return wrong_ledger(f"workflow {workflow_id!r}: {error}.")
     return LedgerUnavailable(
-        f"workflow {workflow_id!r}: cannot read its status from Kafka: {str(error) or 'no answer in time'}"
+        f"workflow {workflow_id!r}: cannot read its status from Kafka: {str(error) or 'no answer in time'}."
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amends.producers.model.ledger import AsksProcessors, Ledger, Patience
+from amends.producers.model.ledger import AsksProcessors, Ledger
 from amends.schemas.commands import WorkflowEcho
 
 
@@ -17,11 +17,15 @@ class TaskLookup:
         self._asking = ledger if isinstance(ledger, AsksProcessors) else None
         self._within_ms = within_ms
 
-    def find(self, workflow_id: str, thread: str = "", patience: Patience = Patience.OR_SCAN) -> WorkflowEcho | None:
-        """Return a task's status. Given the key of its `thread`, that also finds a success that has been evicted."""
+    def find(self, workflow_id: str, thread: str = "", *, is_brief: bool = False) -> WorkflowEcho | None:
+        """Return a task's status. Given the key of its `thread`, that also finds a success that has been evicted.
+
+        Args:
+            is_brief: The caller can go on without the answer, and gives up soon.
+        """
         if self._asking is None:
             return self.ledger.last_status(workflow_id)
-        return self._asking.find_task(workflow_id, thread, self._within_ms, patience)
+        return self._asking.find_task(workflow_id, thread, self._within_ms, is_brief=is_brief)
 
     def list_thread(self, thread: str, prefix: str, *, joining: str = "", is_vital: bool = False) -> list[WorkflowEcho]:
         """Return the statuses of a thread's latest tasks, and perhaps of other workflows whose ids have this prefix.

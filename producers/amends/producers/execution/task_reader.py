@@ -12,9 +12,7 @@ from amends.kafka.records import Ack, Record
 from amends.kafka.settings import KafkaSettings
 from amends.producers.execution.condition import SharedCondition
 from amends.producers.execution.status_reader import StatusReader
-from amends.producers.flows.lifecycle import brief_wait_ms
 from amends.producers.model.error_messages import no_answer
-from amends.producers.model.ledger import Patience
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.keys import partition_for, record_key
 from amends.schemas.rules.lookups import Lookup
@@ -37,10 +35,10 @@ class TaskReader:
         self._statuses = statuses
         self._workflows = workflows
 
-    def find_status(self, workflow_id: str, thread: str, within_ms: int, patience: Patience) -> WorkflowEcho | None:
+    def find_status(self, workflow_id: str, thread: str, within_ms: int) -> WorkflowEcho | None:
         """Return a workflow's status record. The index of its `thread` still has that after an eviction."""
         questions = [(workflow_id, ""), *([("", thread)] if thread else [])]
-        own, *index = self._ask(workflow_id, questions, within_ms, patience)
+        own, *index = self._ask(workflow_id, questions, within_ms)
         copy = _read_index(index[0]).get(workflow_id) if index else None
         return parse_answer(own).status or copy or self._find_stored(workflow_id, own)
 
@@ -67,16 +65,11 @@ class TaskReader:
         partitions = self._settings.partitions
         return partition_of_thread(thread, partitions) if thread else partition_for(record_key(workflow_id), partitions)
 
-    def _ask(
-        self, subject: str, questions: Iterable[tuple[str, str]], within_ms: int, patience: Patience = Patience.OR_SCAN
-    ) -> list[Record]:
+    def _ask(self, subject: str, questions: Iterable[tuple[str, str]], within_ms: int) -> list[Record]:
         """Write a lookup for each workflow id and thread, all at once, and return their answers in order."""
-        brief_ms = brief_wait_ms(within_ms)
-        shard = self._statuses.find_shard(subject, brief_ms if patience is Patience.BRIEF else within_ms)
+        shard = self._statuses.find_shard(subject, within_ms)
         if shard is None or self._settings.is_beside_0_3:
             raise CannotAskError("this process uses no status shard")
-        may_be_unrouted = patience is Patience.OR_SCAN and not self._statuses.has_heard_shard
-        wait_ms = brief_ms if patience is Patience.BRIEF or may_be_unrouted else within_ms
         lookups = [Lookup(id, shard, secrets.token_hex(12), thread) for id, thread in questions]
         keys = [lookup.answer_key for lookup in lookups]
         answers: dict[bytes | None, Record] = {}
@@ -90,14 +83,12 @@ class TaskReader:
         with self._statuses.awaiting(keys, note_answer):
             for lookup in lookups:
                 self._workflows.send_lookup(lookup, self._locate(lookup.workflow_id, lookup.thread), writes.append)
-            if changed.wait(lambda: len(answers) == len(keys) or None, wait_ms):
+            if changed.wait(lambda: len(answers) == len(keys) or None, within_ms):
                 return [answers[key] for key in keys]
-        if may_be_unrouted:
-            raise CannotAskError("no processor has answered on its status shard")
         errors = [write for write in writes if isinstance(write, WriteError)]
         if errors or len(writes) < len(lookups):
-            raise errors[0] if errors else KafkaFault(f"Kafka did not answer within {wait_ms} ms")
-        raise no_answer(subject, wait_ms)
+            raise errors[0] if errors else KafkaFault(f"Kafka did not answer within {within_ms} ms")
+        raise no_answer(subject, within_ms)
 
 
 def _read_index(answer: Record) -> dict[str, WorkflowEcho | None]:

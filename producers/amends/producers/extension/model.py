@@ -40,7 +40,6 @@ from amends.producers.model.ledger import (
     Ledger,
     Listener,
     OnWritten,
-    Patience,
     filter_by_run,
 )
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure
@@ -75,7 +74,6 @@ __all__ = [
     "NotDone",
     "OnWritten",
     "ParentReference",
-    "Patience",
     "Preflight",
     "QueueEvent",
     "Raised",

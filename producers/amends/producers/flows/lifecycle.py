@@ -115,7 +115,7 @@ class Unconfirmed:
     Attributes:
         reason: Why there is no confirmation.
         in_ledger: Whether Kafka has acknowledged the report of success, so that it counts once a processor reads it.
-            Otherwise the work is undone, unless this process reaches Kafka before the workflow's lease expires.
+            Otherwise the work may be undone, unless this process reaches Kafka before the workflow's lease expires.
     """
 
     reason: str

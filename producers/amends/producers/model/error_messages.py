@@ -45,7 +45,7 @@ def no_processor(workflow_id: str, waited_ms: int) -> AmendsError:
 def no_answer(workflow_id: str, waited_ms: int) -> AmendsError:
     return still_waiting(
         f"workflow {workflow_id!r}: no processor answered a lookup within {waited_ms} ms. Nothing was called. "
-        "Check that `amends processor` is running, keeps up with the ledger and has the ACLs of `amends acls`."
+        "Check that `amends processor` is running and keeps up, and that its log has no warning about status shards."
     )
 
 
@@ -58,7 +58,7 @@ def overloaded(workflow_id: str) -> AmendsError:
 
 def success_not_written(workflow_id: str, reason: str) -> NotConfirmed:
     return NotConfirmed(
-        f"workflow {workflow_id!r}: its success is not in the ledger: {reason}. Its work will be undone, unless this "
+        f"workflow {workflow_id!r}: its success is not in the ledger: {reason}. Its work may be undone, unless this "
         "process reaches Kafka before the workflow's lease expires."
     )
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum, auto
 from typing import Any, Protocol, runtime_checkable
 
 from amends.producers.model.effects import Write
@@ -60,21 +59,11 @@ class ChecksOffsets(Protocol):
         ...
 
 
-class Patience(Enum):
-    """How a lookup meets the processor's silence."""
-
-    BRIEF = auto()  # It soon raises, because its caller can go on without the answer.
-    FULL = auto()  # It raises after the whole timeout.
-    # Like FULL, once this process has heard from a processor on its shard. Until then it soon scans instead, because
-    # the processors may be running but unable to write there.
-    OR_SCAN = auto()
-
-
 @runtime_checkable
 class AsksProcessors(Protocol):
     """A ledger client that gets the statuses of tasks from the processors. Use it through `TaskLookup`."""
 
-    def find_task(self, workflow_id: str, thread: str, within_ms: int, patience: Patience) -> WorkflowEcho | None:
+    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_brief: bool) -> WorkflowEcho | None:
         """See `TaskLookup.find`."""
         ...
 

@@ -255,7 +255,7 @@ def test_a_plain_workflow_warns(ledger, caplog):
         book("room")
         ledger.down()
     assert not flow.outcome.in_ledger
-    assert "will be undone" in caplog.text
+    assert "may be undone" in caplog.text
 
 
 @pytest.mark.parametrize("is_chat", [True, False])

@@ -54,7 +54,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import ChecksOffsets, History, Patience
+from amends.producers.model.ledger import ChecksOffsets, History
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
@@ -260,8 +260,7 @@ class Scope:
         if effect.workflow_id or self.opening.exclusive is None:
             return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
         # This raises if the processor is down. A STARTED would end the task's pause later, with nobody to continue.
-        lookup = TaskLookup(self._ledger, self.standing_within_ms)
-        return lookup.find(self.terms.workflow_id, self.opening.thread, Patience.FULL)
+        return TaskLookup(self._ledger, self.standing_within_ms).find(self.terms.workflow_id, self.opening.thread)
 
     def _read_history(self, effect: ReadHistory) -> History:
         return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)

@@ -74,7 +74,9 @@ class Notice:
         sentences += [f"One try of {tool} failed, and a different one succeeded." for tool in self.replaced]
         sentences += [f"{tool} was asked for again, and was not repeated." for tool in self.not_repeated]
         if self.may_be_undone:
-            sentences.append("What was done for this request could not be confirmed, so it may be undone.")
+            sentences.append(
+                "This request could not be confirmed, so it may be undone. If so, the next reply will say it."
+            )
         return sentences
 
 

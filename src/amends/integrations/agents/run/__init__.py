@@ -153,6 +153,7 @@ class Run:
         message ends a pause, and the task is kept.
         """
         self._reports.discards_pause = True
+        self._reports.is_interrupted = is_interrupted
         self._reports.discards_kept_task = is_interrupted or self._context.settings.keep_open is None
 
     def note_no_approval(self, *, is_message: bool) -> None:

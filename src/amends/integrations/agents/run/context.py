@@ -234,7 +234,8 @@ class RunContext:
         is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
         is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
         is_only_link = self.previous and self.id_form is None  # the next task could not find the previous one
-        return self.is_new_task and settings.keep_open is None and not (is_job or is_only_link) and self.is_root
+        may_end_pause = settings.keep_open is not None or self.reports.is_interrupted
+        return self.is_new_task and not (is_job or is_only_link or may_end_pause) and self.is_root
 
     @property
     def is_ahead(self) -> bool:

@@ -25,6 +25,7 @@ class Reports:
     resumed_response: str | None = None  # note_response, before the start
     response: str | None = None  # note_response
     discards_pause: bool = False  # discard_pause
+    is_interrupted: bool = False  # discard_pause
     discards_kept_task: bool = False  # discard_pause
     approves_nothing: bool = False  # note_no_approval
     is_message: bool = False  # note_no_approval

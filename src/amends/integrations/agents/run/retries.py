@@ -13,7 +13,7 @@ from amends.integrations.agents.conversation.differences import is_clean_failure
 from amends.integrations.agents.run.context import RunContext
 from amends.producers import look_up
 from amends.producers.extension import TaskLookup
-from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, Patience, is_rollback_over
+from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, is_rollback_over
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import PAUSED
 
@@ -39,10 +39,10 @@ def find_undone(run: RunContext) -> UndoneTask | None:
     if runtime is None or runtime.settings.mode != "enforce" or not run.is_root or run.id_form is None:
         return None
     lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
-    status = lookup.find(id, run.id_form.key, Patience.FULL)
+    status = lookup.find(id, run.id_form.key)
     if status is not None and status.phase in TURNED_PHASES and not is_rollback_over(status):
         look_up(id, within=run.settings.report_within, runtime=runtime)
-        status = lookup.find(id, run.id_form.key, Patience.FULL)
+        status = lookup.find(id, run.id_form.key)
     if status is None:
         return UndoneTask()
     if not is_clean_failure(status):

@@ -28,9 +28,10 @@ call, and in LangGraph either task can hide the other's checkpoints. amends logs
 If Kafka or the processor does not answer within two seconds, a new task runs ahead without a workflow. Its first side
 effect or pause then waits for the start and for the checks above. It raises `EarlierTaskOpen` if they find a rollback,
 because the model has not been told of that. A turn that only talks or reads leaves no record. These runs wait at their
-start instead, because their end decides on other work: a resume, a run inside another workflow, and an agent with
-`keep_open`, `requires` or `on_existing`. So does a run whose id leaves out its task, or leaves out the thread although
-it has a previous task. A run that goes ahead under the id of a task that was stopped does not resume that task.
+start instead, because their end decides on other work: a resume, a message that is known to end a pause, a run inside
+another workflow, and an agent with `keep_open`, `requires` or `on_existing`. So does a run whose id leaves out its
+task, or leaves out the thread although it has a previous task. A run that goes ahead under the id of a task that was
+stopped does not resume that task.
 """
 
 from __future__ import annotations
@@ -79,7 +80,6 @@ from amends.producers.extension.model import (
     NEWEST,
     TURNED_PHASES,
     HistoryGone,
-    Patience,
     build_workflow_report,
     has_live_owner,
     overloaded,
@@ -143,11 +143,11 @@ def _may_have_earlier_tasks(run: RunContext) -> bool:
 
 
 def _find_status(
-    run: RunContext, runtime: Runtime, id: str, task: str | None, patience: Patience = Patience.OR_SCAN
+    run: RunContext, runtime: Runtime, id: str, task: str | None, *, is_brief: bool = False
 ) -> WorkflowEcho | None:
     """Return the status of one of the thread's tasks. Blocks."""
     lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
-    return lookup.find(id, run.find_thread_key(id, task), patience)
+    return lookup.find(id, run.find_thread_key(id, task), is_brief=is_brief)
 
 
 def _leave_ended_task(run: RunContext) -> None:
@@ -185,7 +185,7 @@ async def _open_workflow(run: RunContext, mode: Mode, running: list[str]) -> boo
             if is_optional and runtime.starts.limits and not runtime.starts.admit(run.workflow.id):
                 raise overloaded(run.workflow.id)
             if run.message or is_optional:
-                choose = partial(_choose_try, run, runtime, Patience.BRIEF if is_optional else Patience.OR_SCAN)
+                choose = partial(_choose_try, run, runtime, is_brief=is_optional)
                 await in_own_thread(choose) if mode.is_async else choose()
         except LedgerUnavailable as error:
             if not is_optional:
@@ -254,18 +254,18 @@ def _catching_up(run: RunContext, runtime: Runtime, began_ms: int) -> Iterator[N
         raise
 
 
-def _choose_try(run: RunContext, runtime: Runtime, patience: Patience) -> None:
+def _choose_try(run: RunContext, runtime: Runtime, *, is_brief: bool) -> None:
     """Give the run the id of the next try at its message. Without one, only see whether amends answers. Blocks."""
     if not run.message:
-        _find_status(run, runtime, run.workflow.id, run.task, patience)
+        _find_status(run, runtime, run.workflow.id, run.task, is_brief=is_brief)
         return
-    run.task = _find_next_try(run, runtime, patience)
+    run.task = _find_next_try(run, runtime, is_brief=is_brief)
     run.workflow = run.build_workflow(run.name_task(run.task))
 
 
-def _find_next_try(run: RunContext, runtime: Runtime, patience: Patience = Patience.OR_SCAN) -> str:
+def _find_next_try(run: RunContext, runtime: Runtime, *, is_brief: bool = False) -> str:
     def find(task: str) -> WorkflowEcho | None:
-        return _find_status(run, runtime, run.name_task(task), task, patience)
+        return _find_status(run, runtime, run.name_task(task), task, is_brief=is_brief)
 
     def end_dead(id: str) -> Story:
         if not runtime.can_acquire:  # a live owner would lose the task too
