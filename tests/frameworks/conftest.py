@@ -42,6 +42,13 @@ def pytest_itemcollected(item):
         item.add_marker(pytest.mark.skip(f"{GATEWAY} lacks {gap}"))
 
 
+def pytest_collection_modifyitems(items):
+    def applies(item):
+        return all(item.callspec.params["framework"] in mark.args for mark in item.iter_markers("only_for"))
+
+    items[:] = filter(applies, items)
+
+
 @pytest.fixture
 def driver(framework):
     return load_driver(framework)

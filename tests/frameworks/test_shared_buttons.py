@@ -16,6 +16,10 @@ from amends.tools import Rejected
 NOTE = "[Note from amends, not from the user]"
 STANDING = "still in effect"
 
+reads_messages = pytest.mark.only_for("openai_agents", "pydantic_ai")
+# LangGraph, ADK and LlamaIndex store conversations in ways of their own, and have their own tests of these buttons.
+pytestmark = pytest.mark.only_for(*reads_messages.args, "agent_framework", "strands", "tool_loop", "gateway")
+
 
 class Chat(Trip):
     def __init__(self, driver, backend, folder):
@@ -44,17 +48,9 @@ class Chat(Trip):
 
 
 @pytest.fixture
-def chat(framework, driver, needs, backend, tmp_path):
+def chat(driver, needs, backend, tmp_path):
     needs("threads")
-    if framework in ("langchain", "google_adk", "llama_index"):
-        pytest.skip("its own tests press these buttons")
     return Chat(driver, backend, tmp_path)
-
-
-@pytest.fixture
-def reads_messages(framework):
-    if framework not in ("openai_agents", "pydantic_ai"):
-        pytest.skip("amends does not read this framework's messages")
 
 
 def test_later_turns_still_see_a_note_without_the_exception(chat, world):
@@ -82,7 +78,8 @@ def test_an_edit_undoes_nothing_and_names_what_stands(chat, world):
     assert sorted(world.booked()) == ["flight Oslo", "hotel Rome"]
 
 
-def test_an_edit_of_the_first_message_names_what_stands(chat, reads_messages):
+@reads_messages
+def test_an_edit_of_the_first_message_names_what_stands(chat):
     chat.say("A hotel.", hotel(), "Booked.")
     chat.say("A flight.", flight(), "Booked.")
     chat.go_back({})
@@ -91,7 +88,8 @@ def test_an_edit_of_the_first_message_names_what_stands(chat, reads_messages):
 
 
 @pytest.mark.parametrize("lookups", [0, 1])
-def test_an_answer_without_effects_is_regenerated_but_a_duplicate_is_refused(chat, reads_messages, lookups):
+@reads_messages
+def test_an_answer_without_effects_is_regenerated_but_a_duplicate_is_refused(chat, lookups):
     chat.say("Hello.", *[call("search", city="Rome")] * lookups, "Hi.", id="m1")
     with pytest.raises(Rejected):
         chat.say("Hello.", "Hi again.", id="m1")

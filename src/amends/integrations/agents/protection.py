@@ -23,7 +23,7 @@ from amends.integrations.agents.run.states import Request
 from amends.integrations.agents.subagents.foreign_agents import warn_of_foreign_agents
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.agents.toolbox import Toolbox
-from amends.producers.extension import check_id, recording_runtime
+from amends.producers.extension import check_id, prepare_runtime, recording_runtime
 from amends.schemas.contract import Contract, Effect
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.errors import AlreadyRunning
@@ -187,6 +187,13 @@ class Protection:
     def can_regenerate(self) -> bool:
         """Whether the agent is a chat that records every effect, so that a task without steps has changed nothing."""
         return self.is_chat and self._settings.unclassified is not Unclassified.ALLOW
+
+    async def _is_beside_0_6(self) -> bool:
+        """Return whether agents of release 0.6.0 or older may share this agent's conversations."""
+        chosen = self._settings.of_workflow.get("runtime")
+        await prepare_runtime(chosen)
+        runtime = recording_runtime(chosen)
+        return runtime is not None and runtime.is_beside_0_6
 
     def may_have_effects(self, call: ToolCall) -> bool:
         """Return whether a call may change something, which it may unless its tool is declared to have no effect."""
