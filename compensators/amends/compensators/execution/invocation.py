@@ -151,7 +151,7 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
             if asked.connection is not None and isinstance(value, Unknown):
                 return Inconclusive(Failure("amends.NotRead", f"the current value could not be read: {value.evidence}"))
             return check_capture_result(value) or compare_with_images(asked.step, asked.contract, value)
-        case Role.FORWARD if asked.contract is not None and is_refused(asked.contract, value):
+        case Role.FORWARD if (contract := _contract(asked)) is not None and is_refused(contract, value):
             return Refused(Failure("amends.ReturnedError", REFUSAL), retryable=True)
         case Role.FORWARD:
             sent = _with_arguments(asked, call_answer(value), value)
