@@ -393,7 +393,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             return False
         runtime = self.protection._settings.of_workflow.get("runtime")
         found = await look_up_async(marker["workflow_id"], runtime=runtime)
-        return found is not None and found.phase is Phase.SUCCEEDED
+        return found is not None and found.phase in (Phase.FINISHING, Phase.SUCCEEDED)
 
     @asynccontextmanager
     async def run_stream(self, user_prompt: Any = None, **options: Any) -> AsyncIterator[Any]:
@@ -419,7 +419,7 @@ async def _retry(run: Run, agent_run: Any, task: str) -> None:
     end = next((at for at, ids in calls.items() if is_hidden or ids & undone.call_ids), len(messages))
     if _list_parts(messages[end:], UserPromptPart):  # A task that was kept open has had further messages.
         return
-    run.retry(task)
+    run.retry(task, [part.tool_call_id for part in _list_parts(messages[:end], ToolReturnPart)])
     agent_run.ctx.state.message_history = messages[:end]
     if end < len(messages):  # An application that stores only new messages keeps the undone calls.
         agent_run.enqueue(_RETRY_NOTE)

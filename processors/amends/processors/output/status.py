@@ -12,6 +12,7 @@ from amends.processors.output.status_attributes import status_attributes
 from amends.processors.transitions import approvals, child_side
 from amends.schemas.commands import EndedEpoch, Phase, Resumption, ToldApproval, ToldStep, WorkflowEcho
 from amends.schemas.facts import UNDONE_STEPS, Origin
+from amends.schemas.rules.threads import ROLLED_BACK_AT
 
 STEPS_MAX = 200
 """How many steps a status record lists after a rollback."""
@@ -64,6 +65,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     is_being_refused = header.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
     attributes = status_attributes(workflow)
+    if header.thread and header.rollbacks:
+        attributes[ROLLED_BACK_AT] = str(header.rollback_at_ms)
     lists_steps = goes_on or (header.rollbacks and not open_undos)
     steps: tuple[ToldStep, ...] = ()
     if reported and lists_steps:

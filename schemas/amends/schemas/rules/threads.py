@@ -28,6 +28,8 @@ THREAD = "thread"
 """The attribute of a STARTED, a report or a lookup that has the thread's key."""
 THREAD_TASKS = "amends-thread"
 """The header of an answer whose value is a thread's index."""
+ROLLED_BACK_AT = "rolled_back_at_ms"
+"""The attribute of a task's status record that has the append time at which its last rollback began."""
 KEY_LENGTH = 32
 _TASK = "task"
 

@@ -179,6 +179,16 @@ class Toolbox:
         """Return the tool of this name, without adding an unknown one to the agent's tools."""
         return self._tools.get(name) or self._resolve(name, None)
 
+    def list_parameters(self, recorded_name: str) -> list[str]:
+        """Return the arguments that a model gives to the tool whose calls have this name in the ledger."""
+        for name, known in self._tools.items():
+            if known.entry.tool.name == recorded_name:
+                shape = known.entry.tool.shape
+                schema = self._schemas.get(name)
+                given = schema.get("properties", ()) if isinstance(schema, Mapping) else shape.recorded
+                return [each for each in given if each not in shape.supplied and each not in shape.may_be_context]
+        return []
+
     def rules_of(self, tool: Tool) -> AgentRules:
         """Return how to read a tool's text results and interrupts. A contract file may override a decorator."""
         if isinstance(tool, ForeignTool) or tool.wrapper is None:

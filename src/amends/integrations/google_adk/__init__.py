@@ -241,7 +241,7 @@ async def _invoke(
         run.note_conversation(shown=history.list_results())
         run.allow_regenerating()
     opening = history.find_opening(resumed, kwargs.get("invocation_id")) if resumed and message is None else None
-    retried = opening if opening and await _try_again(run, history) else None
+    retried = opening if opening and await _try_again(run, history, opening) else None
     if session and not session.events and _in_place.GENERATED_ID.fullmatch(session.id):
         run.note_generated_thread("Pass `session_id=` to create_session()", may_be_lost=False)
     endings = plugin.endings[run] = Endings()
@@ -303,12 +303,12 @@ async def _invoke(
             yield event
 
 
-async def _try_again(run: Run, history: History) -> bool:
+async def _try_again(run: Run, history: History, opening: Event) -> bool:
     """Turn a resume into a new try if its task was undone, and return whether it was."""
     undone = await asyncio.to_thread(run.find_undone)
     if undone is None or not undone.is_recorded:
         return False
-    run.retry(history.events[-1].id)
+    run.retry(history.events[-1].id, history.list_results(before=opening))
     return True
 
 

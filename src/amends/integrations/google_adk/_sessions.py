@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import Any
 
 from google.adk.events import Event
@@ -58,9 +59,10 @@ class History:
         first = next(event for event in self.events if last_task([event]) == task)
         return first if first.invocation_id == self.events[-1].invocation_id == invocation else None
 
-    def list_results(self) -> list[str]:
-        """Return the ids of the calls whose results the model sees."""
-        return [reply.id for event in self.events for reply in event.get_function_responses()]
+    def list_results(self, *, before: Event | None = None) -> list[str]:
+        """Return the ids of the calls whose results the model sees, or would see after a rewind to `before`."""
+        events = takewhile(lambda event: event is not before, self.events)
+        return [reply.id for event in events for reply in event.get_function_responses()]
 
     def find_waiting(self, task: str, replies: list[types.FunctionResponse]) -> set[str]:
         """Return the ids of a task's confirmations and long-running calls that the client has not answered."""

@@ -127,7 +127,7 @@ class GraphInvocation:
             return run
         if not _has_succeeded(found) and not _is_kept(found):
             # In a chat, Regenerate replaces a turn that was stopped or is paused, as a new message would.
-            is_chat_replay = may_retry and protection._settings.is_chat and await self._is_superseded()
+            is_chat_replay = may_retry and protection.is_chat and await self._is_superseded()
             if not is_chat_replay or last_speaker(await history.read(self._at)) != "human":
                 return run
         elif not self._adds_work and not (await history.read(id_of(stored.config))).tasks:
@@ -160,10 +160,7 @@ class GraphInvocation:
         start = await history.find_before(state, task, undone.call_ids if are_shown else None)
         if start is None:
             return
-        run.retry(str(id_of(head.config)))
-        if not is_head:
-            run.follow(task)
-            run.note_conversation(shown=[each.tool_call_id for each in list_results(start)])
+        run.retry(str(id_of(head.config)), [each.tool_call_id for each in list_results(start)])
         self._input = None
         self._replayed = start
         # LangGraph would not fork such a head, so no checkpoint would name the new task during its first node.

@@ -13,7 +13,7 @@ import logging
 from amends.schemas.contract import REFUSED_WHEN, Contract
 from amends.schemas.payload.codec import decoded_form
 from amends.tools.arguments.error_results import find_structured, find_text, parse_json
-from amends.tools.arguments.expressions import evaluate_condition
+from amends.tools.arguments.expressions import evaluate_condition, paths_read
 from amends.tools.arguments.misfits import REMEDY, find_misfit
 
 logger = logging.getLogger(__name__)
@@ -30,7 +30,8 @@ def is_refused(contract: Contract, result: object) -> bool:
         parsed = text and parse_json(text)
     except RecursionError:
         parsed = None
-    for form in (*filter(None, (find_structured(result), parsed, text)), result):
+    reads_field = any(len(path) > 1 for path in paths_read(condition))  # `not_null` would let that fit any text
+    for form in (*filter(None, (find_structured(result), parsed, None if reads_field else text)), result):
         root = {"output": decoded_form(form)}
         if not (misfit := find_misfit(condition, root)):
             return evaluate_condition(condition, root) is True

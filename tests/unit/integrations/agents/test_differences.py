@@ -7,8 +7,12 @@ import pytest
 
 from amends.integrations import answering
 from amends.integrations.agents import ToolCall
+from amends.integrations.agents.conversation.differences import describe_standing, is_untold
 from amends.integrations.tool_loop import protect
 from amends.producers import Succeeded
+from amends.schemas._record import replace
+from amends.schemas.commands import Phase
+from amends.schemas.facts import StepEvent, StepStatus
 from amends.testing import Sandbox
 from amends.tools import contract
 
@@ -98,7 +102,7 @@ def test_an_undone_task_is_tried_again_without_a_word_of_the_earlier_tries(chat)
         run = chat.begin(task, resuming=True)
         undone = run.find_undone()
         assert (undone.call_ids, undone.has_paused) == ({"call-room"}, False)
-        run.retry(f"after {task}")
+        run.retry(f"after {task}", shown=())
         task = chat.finish(run, "room", error=error).task
     assert (run.outcome, run.note, run.notice, chat.booked) == (Succeeded(), "", "", ["room"])
 
@@ -136,3 +140,31 @@ def test_a_reader_who_leaves_undoes_nothing_if_the_answer_is_stored(chat, is_sto
     asyncio.run(leave())
     chat.sandbox.advance("5m")
     assert (chat.booked, chat.ended) == (["room"] * is_stored, [run])
+
+
+def test_a_retry_hears_of_an_earlier_turns_rollback_and_of_a_later_success(chat):
+    chat.turn("a", None, "room", error=ConnectionError())
+    chat.turn("b", "a", "car", error=ConnectionError())
+    run = chat.begin("b", resuming=True)
+    run.retry("after b", shown=["call-room"])
+    chat.finish(run, "car")
+    assert ("call-room" in run.note, "call-car" in run.note) == (True, False)
+
+    stale = chat.begin("b", resuming=True)
+    stale.retry("in another tab", shown=["call-room"])
+    assert 'still in effect:\n- book {"item": "car"}' in chat.finish(stale).note
+
+
+def test_a_note_has_only_the_arguments_that_a_model_gives():
+    call = StepEvent("w", "s", "a", 0, StepStatus.STARTED, "book", input_payload=b'{"item":"car","config":"hunter2"}')
+    assert describe_standing([call], lambda tool: ["item"]).endswith('- book {"item": "car"}')
+    assert describe_standing([call], lambda tool: []).endswith("- book")
+
+
+def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_looked_up(chat):
+    chat.sandbox.fail_undo("book", times=None)
+    chat.turn("a", None, "room", error=ConnectionError())
+    chat.sandbox.advance("1d")
+    assert chat.turn("b", "a").note
+    looked_up = replace(chat.sandbox.status("chat/a"), timestamp_ms=chat.sandbox.now_ms + 1_000)
+    assert (looked_up.phase, is_untold(looked_up, chat.sandbox.status("chat/b"))) == (Phase.TURNED, False)

@@ -6,14 +6,18 @@ both. It may be stored with the conversation and shown to its user, so it never 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import json
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent
+from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.abandoned_calls import REFUSED_LATER
-from amends.schemas.rules.jobs import REVOKED
+from amends.schemas.rules.jobs import REVOKED, Attempt, judge_attempt
+from amends.schemas.rules.threads import ROLLED_BACK_AT
 
 NOTE_MARK = "[Note from amends, not from the user]"
 """The beginning of every note."""
@@ -30,7 +34,7 @@ _FAILED = "task in this conversation did not succeed, whatever was said above."
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """A stored conversation that ends with the previous task.
+    """What an adapter knows of the stored conversation, whose last task is the run's previous one.
 
     Attributes:
         call_ids: The calls whose results it shows, if it is a branch and may end in the middle of that task.
@@ -40,6 +44,10 @@ class Shown:
     call_ids: frozenset[str] | None = None
     is_whole: bool = False
 
+    def has_call_of(self, task: WorkflowEcho) -> bool:
+        """Return whether a branch shows a call of a task that was rolled back."""
+        return any(step.call_id.partition("#")[0] in (self.call_ids or ()) for step in task.steps)
+
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
     """Return whether a task was rolled back too late for the note that `last_told` got.
@@ -47,7 +55,8 @@ def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
     A task waits for the rollback of a failed one, and is told of it. An operator's rollback can come at any time.
     """
     since_ms = last_told.started_at_ms if REVOKED in task.attributes else last_told.timestamp_ms
-    return task.phase in TURNED_PHASES and bool(task.steps) and task.timestamp_ms > since_ms
+    rolled_back_at_ms = int(task.attributes.get(ROLLED_BACK_AT, task.timestamp_ms))
+    return task.phase in TURNED_PHASES and bool(task.steps) and rolled_back_at_ms > since_ms
 
 
 def list_refused_later(tasks: Iterable[WorkflowEcho], last_told: WorkflowEcho) -> list[str]:
@@ -58,7 +67,7 @@ def list_refused_later(tasks: Iterable[WorkflowEcho], last_told: WorkflowEcho) -
 
 def is_clean_failure(task: WorkflowEcho) -> bool:
     """Return whether a task has failed by itself and was undone entirely, so that it may be tried again."""
-    return task.phase is Phase.COMPENSATED and is_rollback_over(task) and REVOKED not in task.attributes
+    return judge_attempt(task) is Attempt.UNDONE
 
 
 def describe_rollback(task: WorkflowEcho, *, is_previous: bool) -> str:
@@ -83,13 +92,21 @@ def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
     return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
 
 
-def describe_standing(calls: list[StepEvent]) -> str:
-    """List the calls that are in effect although the conversation does not show them."""
+def describe_standing(calls: list[StepEvent], list_parameters: Callable[[str], Collection[str]]) -> str:
+    """List the calls that are in effect although the conversation does not show them.
+
+    Args:
+        list_parameters: Returns the arguments that a model gives to a tool. The others can come from a run's context.
+    """
     lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
     for call in calls[-CALLS_MAX:]:
-        arguments = (call.input_payload or b"").decode(errors="replace")[:ARGUMENTS_CHARACTERS_MAX]
-        lines.append(f"- {call.tool_name} {arguments}")
-    return "\n".join(lines)
+        given = {}
+        with suppress(UnreadablePayload):
+            recorded = decode_payload(call.input_payload or b"{}")
+            given = {name: recorded[name] for name in list_parameters(call.tool_name) if name in recorded}
+        arguments = json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX] if given else ""
+        lines.append(f"- {call.tool_name} {arguments}".rstrip())
+    return "\n".join(lines) if calls else ""
 
 
 def join_note(parts: Iterable[str]) -> str:

@@ -61,6 +61,7 @@ logger = logging.getLogger(__name__)
 THREADS_MAX = 10_000
 TASKS_PER_THREAD_MAX = 100
 RECENT_MS = 15 * 60_000
+_ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
@@ -160,7 +161,7 @@ class EarlierTasks:
         self._overlapping.update(self._watched)
         # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
         known = list(filter(None, self._statuses.values()))
-        ended = (each for each in known if each.steps or each.phase is Phase.SUCCEEDED)
+        ended = (each for each in known if each.steps or each.phase in _ANSWERED)
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
         if latest is not None:
             is_unlisted_rollback = latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone
@@ -170,8 +171,10 @@ class EarlierTasks:
             untold = (each.workflow_id for each in known if is_untold(each, last_told))
             self._undone = list(dict.fromkeys([*self._undone, *untold]))
             self.refused_later = list_refused_later(filter(self._is_of_conversation, known), last_told)
-        if self.is_retry:  # the conversation has gone back to before the earlier tries
-            self._undone = [id for id in self._undone if not ((it := self._statuses[id]) and is_clean_failure(it))]
+        if self.is_retry:  # an earlier try may not have got its note, or the conversation has gone back to before it
+            answered_ms = max((each.started_at_ms for each in known if each.phase in _ANSWERED), default=0)
+            failed = (each.workflow_id for each in known if each.steps and each.started_at_ms > answered_ms)
+            self._undone = [id for id in dict.fromkeys([*self._undone, *failed]) if not self._is_replaced(id)]
         others = (each for id, each in self._statuses.items() if each and id != self._id)
         last = max(others, key=lambda each: each.started_at_ms, default=None)
         if last is not None:
@@ -179,6 +182,13 @@ class EarlierTasks:
             if is_paused:
                 self._paused_id = last.workflow_id
         return list(self._watched)
+
+    def _is_replaced(self, id: str) -> bool:
+        """Return whether a retry need not hear of a task whose work neither the world nor the conversation has."""
+        task = self._statuses.get(id)
+        if not self.is_retry or task is None or not is_clean_failure(task):
+            return False
+        return id == self._previous_id or self.shown is None or not self.shown.has_call_of(task)
 
     def list_undone(self) -> dict[str, Story]:
         """Return the report of each earlier task of which something was undone, or should have been."""
@@ -276,7 +286,7 @@ class EarlierTasks:
         for task in filter(None, self._statuses.values()):
             is_later = last is None or task.started_at_ms > last.started_at_ms
             is_cut = task is last and shown.call_ids is not None and not shown.is_whole
-            if task.phase is Phase.SUCCEEDED and (is_later or is_cut) and self._is_of_conversation(task):
+            if task.phase in _ANSWERED and (is_later or is_cut) and self._is_of_conversation(task):
                 known = (shown.call_ids or ()) if is_cut or last is None else ()
                 calls += [it for it in read_calls(self._ledger, task) if it.call_id.partition("#")[0] not in known]
         return calls
@@ -285,8 +295,7 @@ class EarlierTasks:
         """Return what the model must know about the tasks that were undone or are paused."""
         previous = self._read_previous(previous_id)
         undone = {id: status for id in self._undone if (status := self._statuses[id]) is not None}
-        is_replaced = self.is_retry and previous is not None and is_clean_failure(previous)
-        if previous is not None and previous.phase in TURNED_PHASES and not is_replaced:
+        if previous is not None and previous.phase in TURNED_PHASES and not self._is_replaced(previous.workflow_id):
             undone[previous.workflow_id] = previous
         # A task that was refused before its first call must not hide the rollback that it was refused for.
         tasks = [each for each in undone.values() if each.steps] or list(undone.values())[-1:]
@@ -349,7 +358,7 @@ class EarlierTasks:
         if status is not None and not status.parent_workflow_id:
             if state is TaskState.LEFT_OPEN and PAUSED in status.attributes:
                 self.paused_calls.read(self._ledger, status, "paused", overlaps=overlaps)
-            elif overlaps and status.phase in (Phase.FINISHING, Phase.SUCCEEDED):  # this run's model has not seen it
+            elif overlaps and status.phase in _ANSWERED:  # this run's model has not seen it
                 self.paused_calls.read(self._ledger, status, "finished", overlaps=True)
         if state is TaskState.OVER:
             _forget(self._thread, id)

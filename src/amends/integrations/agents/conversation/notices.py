@@ -6,7 +6,7 @@ It names tools, and never quotes their arguments or errors, so an application ca
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import EarlierTaskOpen
@@ -91,7 +91,10 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
     for number, notice in enumerate(notices):
         is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
         is_replaced = is_tried_again and notice.report is not None and notice.report.is_undone
-        yield Notice(undone_before=notice.undone_before, standing=notice.standing) if is_replaced else notice
+        if is_replaced:
+            yield replace(notice, report=None, failed=[], replaced=[], not_repeated=[], done_before="")
+        else:
+            yield notice
 
 
 def name_step(step: ToldStep) -> str:

@@ -16,13 +16,14 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
+from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents import streams
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
-from amends.integrations.agents.conversation.differences import Shown, describe_standing, join_note
+from amends.integrations.agents.conversation.differences import Shown, join_note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notices import join_notices
 from amends.integrations.agents.ending import CallRecord
@@ -172,7 +173,8 @@ class Run:
             when: Tells a request for another answer from a duplicate. It is called only if the message has been
                 answered before, and may block.
         """
-        self._reports.may_regenerate = when
+        if self._context.settings.unclassified is not Unclassified.ALLOW:  # or else an effect may have no record
+            self._reports.may_regenerate = when
 
     def note_conversation(self, *, shown: Iterable[str] | None = None, is_whole: bool = False) -> None:
         """Report, before the start, that the stored conversation ends with the previous task, or has no task.
@@ -192,12 +194,8 @@ class Run:
         Returns what this has added to `note`, as a note of its own, or "".
         """
         run = self._context
-        standing = run.earlier.find_standing(Shown(frozenset(shown)), None) if run.earlier else []
-        if not standing:
-            return ""
-        run.notice.standing = [call.tool_name for call in standing]
-        note = join_note([describe_standing(standing)])
-        run.note = f"{run.note}\n{note}".lstrip()
+        note = join_note([run.find_standing(Shown(frozenset(shown)), None)])
+        run.note = f"{run.note}\n{note}".strip()
         return note
 
     def find_undone(self) -> UndoneTask | None:
@@ -210,15 +208,16 @@ class Run:
         """
         return find_undone(self._context)
 
-    def retry(self, name: str) -> None:
+    def retry(self, name: str, shown: Iterable[str]) -> None:
         """Turn the resume of such a task into a new task, from a state of the conversation without its calls.
 
         Args:
             name: Identifies the state in which the earlier try has ended, so that a second click is a duplicate.
+            shown: The ids of the calls whose results the conversation shows in the state from which the task begins.
         """
         run = self._context
         run.begin_next_task(run.turn_message or name)
-        run.previous = None
+        self.note_conversation(shown=shown)
         self._reports.is_retry = True
         self.allow_regenerating()
 

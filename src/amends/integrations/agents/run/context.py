@@ -11,6 +11,7 @@ from amends.integrations.agents.adapter import Adapter
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
 from amends.integrations.agents.conversation.call_names import CallNames
+from amends.integrations.agents.conversation.differences import Shown, describe_standing
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.messages import join_turn, name_tasks
 from amends.integrations.agents.conversation.notes import Note
@@ -164,7 +165,7 @@ class RunContext:
             exclusive=exclusive,
             shortens_waits=True,
             thread=thread,
-            keeps_answer=task_settings.is_chat and not has_own_rule,
+            keeps_answer=task_settings.is_chat and not (has_own_rule or self.is_child),  # only a root's is reported
         )
         return built
 
@@ -234,8 +235,10 @@ class RunContext:
         is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
         is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
         is_only_link = self.previous and self.id_form is None  # the next task could not find the previous one
+        shown = self.reports.shown
+        is_branch = self.previous and shown is not None and shown.call_ids is not None  # no later turn would know that
         may_end_pause = settings.keep_open is not None or self.reports.is_interrupted
-        return self.is_new_task and not (is_job or is_only_link or may_end_pause) and self.is_root
+        return self.is_new_task and not (is_job or is_only_link or is_branch or may_end_pause) and self.is_root
 
     @property
     def is_ahead(self) -> bool:
@@ -295,6 +298,12 @@ class RunContext:
             await mode.either(calls.handle.run, calls.handle.run_async, calls.handle.start_flow())
         except AmendsError as error:
             calls.stop(error)
+
+    def find_standing(self, shown: Shown, last_id: str | None) -> str:
+        """Put the calls that a branch lacks into the notice, and return their part of the note. Blocks."""
+        calls = [] if self.earlier is None else self.earlier.find_standing(shown, last_id)
+        self.notice.standing += [call.tool_name for call in calls]
+        return describe_standing(calls, self.toolbox.list_parameters)
 
     def has_unsettled(self, call_id: str | None = None) -> bool:
         """Return whether a late rollback could revert the next effect: that of another task or of a cancelled child.

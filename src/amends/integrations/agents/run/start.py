@@ -28,10 +28,10 @@ call, and in LangGraph either task can hide the other's checkpoints. amends logs
 If Kafka or the processor does not answer within two seconds, a new task runs ahead without a workflow. Its first side
 effect or pause then waits for the start and for the checks above. It raises `EarlierTaskOpen` if they find a rollback,
 because the model has not been told of that. A turn that only talks or reads leaves no record. These runs wait at their
-start instead, because their end decides on other work: a resume, a message that is known to end a pause, a run inside
-another workflow, and an agent with `keep_open`, `requires` or `on_existing`. So does a run whose id leaves out its
-task, or leaves out the thread although it has a previous task. A run that goes ahead under the id of a task that was
-stopped does not resume that task.
+start instead, because their end decides on other work: a resume, a branch, a message that is known to end a pause, a
+run inside another workflow, and an agent with `keep_open`, `requires` or `on_existing`. So does a run whose id leaves
+out its task, or leaves out the thread although it has a previous task. A run that goes ahead under the id of a task
+that was stopped does not resume that task.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from itertools import takewhile
 from amends.integrations._modes import Mode
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls
-from amends.integrations.agents.conversation.differences import describe_standing, join_note
+from amends.integrations.agents.conversation.differences import join_note
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.messages import find_next_task, name_tasks
 from amends.integrations.agents.conversation.notes import Note, read_notes
@@ -85,7 +85,6 @@ from amends.producers.extension.model import (
     overloaded,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import StepEvent
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AlreadyRunning, AmendsError, LedgerUnavailable, Rejected, WorkflowTurned
@@ -442,7 +441,7 @@ def _meet_other_tasks(run: RunContext, running: list[str]) -> None:
 def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
     """Deal with the thread's other tasks, and write the note about those that were undone. Blocks."""
     assert run.earlier is not None
-    standing: list[StepEvent] = []
+    standing = ""
     if run.is_new_task:
         _meet_other_tasks(run, running)
         undone = run.earlier.list_undone()
@@ -456,9 +455,8 @@ def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
         for id in run.earlier.ended_pauses:
             _note_discarded(run, id)
         if run.reports.shown is not None:
-            standing = run.earlier.find_standing(run.reports.shown, run.previous_id)
-            run.notice.standing = [call.tool_name for call in standing]
+            standing = run.find_standing(run.reports.shown, run.previous_id)
     try:
-        run.note = join_note([*run.earlier.describe(run.previous_id), describe_standing(standing) if standing else ""])
+        run.note = join_note([*run.earlier.describe(run.previous_id), standing])
     except LedgerUnavailable as error:
         logger.warning("cannot tell whether workflow %r was rolled back: %s", run.previous_id, error.message)
