@@ -99,6 +99,7 @@ def test_the_notice_is_not_taken_for_the_answer(backend):
         "Booked!"
     ]
     assert not any(event.is_final_response() for event in events if event.author == "amends")
+    assert [event.content.parts[0].text for event in events if event.author == "amends"] == [""]
 
 
 @pytest.mark.parametrize(("tool", "arguments"), [("book_flight", {"city": "Rome"}), ("write_itinerary", {"text": "x"})])

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 from contextlib import closing, suppress
 
 import pytest
@@ -14,13 +15,14 @@ from langchain_core.messages import AIMessageChunk
 from langchain_core.outputs import ChatGenerationChunk
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, MessagesState, StateGraph
-from langgraph.types import Command
+from langgraph.prebuilt import ToolNode
+from langgraph.types import Command, Send
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.langchain import ScriptedModel, asking, in_thread
-from tests.frameworks.trips import ModelDown, flight, hotel
+from tests.frameworks.trips import ModelDown, begin_during_outage, flight, hotel
 
-from amends.integrations import NotProtected, RolledBack, answering
+from amends.integrations import EarlierTaskOpen, NotProtected, RolledBack, answering
 from amends.integrations.langchain import protect
 from amends.tools import Rejected
 
@@ -137,6 +139,20 @@ def test_a_task_that_was_never_recorded_is_retried_unless_it_shows_an_effect(bac
     assert world.booked() == ["flight Rome" if has_booked else "hotel Rome"]
 
 
+def test_a_retry_tells_a_model_what_it_missed_before_its_call_runs(backend, world):
+    script = Script(flight(), ModelDown())
+    agent = protected(graph_of(script), chat=True)
+    fail(agent)
+    backend.advance("5s")
+    script.turns[:] = [hotel(), "The flight is gone."]
+    begin_during_outage(backend, script)
+    with pytest.raises(EarlierTaskOpen):
+        agent.invoke(asking("And a hotel."), THREAD)
+    backend.advance("5s")
+    agent.invoke(None, THREAD)
+    assert (script.requests[-1].count("[Note from amends"), world.booked()) == (1, [])
+
+
 def test_a_regenerated_turn_has_a_marked_note_before_its_message(backend, world):
     agent = protected(graph_of(Script(flight(), "Booked.", "It is booked.")), chat=True)
     agent.invoke(ASK, THREAD)
@@ -225,3 +241,23 @@ def test_a_reader_who_leaves_during_the_answer_finds_a_conversation_that_is_true
     backend.advance("5m")
     is_stored = agent.get_state(THREAD).values["messages"][-1].text.startswith("Booked.")
     assert (world.booked(), len(ended)) == (["flight Rome"] * is_stored, 1)
+
+
+@pytest.mark.parametrize("then", ["__end__", "checkout", Send("checkout", {})], ids=["end", "edge", "send"])
+def test_a_turn_whose_reader_leaves_is_unfinished_if_a_node_follows_the_answer(backend, world, then):
+    model, has_left = TalkingModel(script=Script()), threading.Event()
+
+    def talk(state):
+        reply = model.invoke(state["messages"])
+        assert reply.tool_calls or has_left.wait(30)
+        return {"messages": [reply]}
+
+    builder = StateGraph(MessagesState).add_node(talk).add_node("tools", ToolNode(travel.TOOLS))
+    builder.add_node("checkout", lambda state: None).add_edge(START, "talk").add_edge("tools", "talk")
+    builder.add_conditional_edges("talk", lambda state: "tools" if state["messages"][-1].tool_calls else then)
+    agent = protected(builder.compile(checkpointer=InMemorySaver()), chat=True)
+    with closing(agent.stream(ASK, THREAD, stream_mode="messages")) as stream:
+        next(chunk for chunk, _ in stream if chunk.text == "Booked.")
+        has_left.set()
+    backend.advance("5m")
+    assert world.booked() == ["flight Rome"] * (then == "__end__")

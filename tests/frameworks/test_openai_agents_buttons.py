@@ -12,6 +12,9 @@ from agents import RunConfig, Runner, SessionSettings
 from tests.frameworks.drivers.openai_agents import DRIVER, Session, session
 from tests.frameworks.trips import ModelDown, Trip, flight, hotel
 
+from amends.integrations import answering
+from amends.tools import Rejected
+
 NOTE = "[Note from amends, not from the user]"
 
 
@@ -85,3 +88,32 @@ def test_a_reader_who_leaves_undoes_nothing_if_the_answer_is_stored(trip, backen
     backend.advance("2d")
     assert ("Booked." in str(stored.items), len(world.booked())) == ((False, 0) if is_stopped else (True, 2))
     assert len(trip.runs) == 1
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_trimming_old_items_is_no_edit(trip, is_streamed):
+    stored = session(trip.agent, trip.thread)
+    send(trip, "Book.", flight(), "Booked.", session=stored, is_streamed=is_streamed)
+    for number in range(3):
+        send(trip, f"Question {number}?", "Yes.", session=stored, is_streamed=is_streamed)
+        del stored.items[:-2]
+    assert NOTE not in str(trip.script.requests)
+
+
+def test_an_edit_is_noticed_although_an_earlier_answer_has_the_same_words(trip):
+    stored = session(trip.agent, trip.thread)
+    send(trip, "Book.", hotel(), "Booked.", session=stored)
+    send(trip, "Book.", flight(), "Booked.", session=stored)
+    del stored.items[4:]
+    send(trip, "A train.", "There is none.", session=stored)
+    assert trip.runs[-1].notice.endswith("still in effect: book_flight.")
+
+
+def test_a_session_that_hangs_does_not_hold_a_duplicate(trip, monkeypatch):
+    stored = session(trip.agent, trip.thread)
+    with answering("m1"):
+        send(trip, "Hello.", "Hi.", session=stored)
+    monkeypatch.setattr("amends.integrations.openai_agents._runner._READ_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(Session, "get_items", lambda self, limit=None: asyncio.Event().wait())
+    with answering("m1"), pytest.raises(Rejected):
+        send(trip, "Hello.", "Hi.", session=stored)

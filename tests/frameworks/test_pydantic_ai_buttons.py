@@ -12,9 +12,9 @@ from pydantic_ai.messages import UserPromptPart
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
 from tests.frameworks.drivers.pydantic_ai import scripted_model
-from tests.frameworks.trips import ModelDown, call, flight, hotel
+from tests.frameworks.trips import ModelDown, begin_during_outage, call, flight, hotel
 
-from amends.integrations import RolledBack, answering
+from amends.integrations import EarlierTaskOpen, RolledBack, answering
 from amends.integrations.pydantic_ai import protect
 from amends.tools import Rejected
 
@@ -90,3 +90,36 @@ def test_a_cancelled_reader_undoes_only_an_unfinished_answer(backend, world, is_
         asyncio.run(leave())
     backend.advance("2d")
     assert (world.booked(), len(chat.ended)) == (["flight Rome"] * is_read, 1)
+
+
+def test_retry_tells_a_model_what_it_missed_before_its_call_runs(backend, world):
+    chat = Chat(chat=True)
+    history = chat.fail("Book.", [], flight())
+    backend.advance("5s")
+    begin_during_outage(backend, chat.script)
+    with capture_run_messages() as captured, pytest.raises(EarlierTaskOpen):
+        chat.run("And a hotel.", history, hotel())
+    backend.advance("5s")
+    chat.run(None, list(captured), "The flight is gone.")
+    request = chat.script.requests[-1]
+    assert ("did not succeed" in request, "book_hotel" in request, world.booked()) == (True, False, [])
+
+
+@pytest.mark.parametrize("history", [None, []])
+def test_only_a_history_that_is_passed_can_be_an_edit(backend, history):
+    chat = Chat(chat=True)
+    chat.run("Book.", history, flight(), "Booked.")
+    backend.advance("1s")
+    chat.run("Hello.", history, "Hi.")
+    assert ("still in effect" in chat.ended[-1].notice) == (history is not None)
+
+
+def test_agents_with_their_own_names_can_share_a_conversation_id(backend):
+    desk, booker = Chat(chat=True, agent_name="desk"), Chat(chat=True, agent_name="booker")
+    booker.id = desk.id
+    history = desk.run("Hello.", [], "Hi.").all_messages()
+    backend.advance("1s")
+    booker.run("Book.", [], flight(), "Booked.")
+    backend.advance("1s")
+    desk.run("Thanks.", history, "Welcome.")
+    assert desk.ended[-1].notice == ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from contextlib import ExitStack
 
 import pytest
 from tests.frameworks import travel
@@ -33,6 +34,18 @@ def hotel(city="Rome"):
 def car(company):
     """`travel.book_car` misbehaves for the companies Full, Busy, Deaf, Slow and Fatal."""
     return call("book_car", company=company)
+
+
+def begin_during_outage(backend, script):
+    """Keep the ledger down until the model is next asked."""
+    outage, respond = ExitStack(), script.respond
+    outage.enter_context(backend.ledger_down())
+
+    def end_outage(request):
+        outage.close()
+        return respond(request)
+
+    script.respond = end_outage
 
 
 class Trip:

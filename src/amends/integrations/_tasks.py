@@ -1,26 +1,29 @@
-"""Remembers the last task or call of each conversation, for frameworks that have no place to store it."""
+"""Remembers what this process last saw in each conversation, for frameworks that have no place to store it.
+
+A value is a short text, such as the id of a task or of a call. The oldest keys are forgotten.
+"""
 
 from __future__ import annotations
 
 import threading
 
-_CAPACITY = 10_000
+_CAPACITY = 30_000
 _last: dict[str, str] = {}
 _lock = threading.Lock()
 
 
-def get_last(thread: str | None) -> str | None:
-    """Return what `swap_last_task` was last given for `thread`."""
-    return _last.get(thread or "")
+def get_last(key: str | None) -> str | None:
+    """Return what `swap_last` was last given for `key`."""
+    return _last.get(key or "")
 
 
-def swap_last_task(thread: str | None, task: str) -> str | None:
-    """Note that this process started `task` in `thread`, and return the task that it started there before."""
-    if thread is None:
+def swap_last(key: str | None, value: str) -> str | None:
+    """Remember a value, and return the one that it replaces."""
+    if key is None:
         return None
     with _lock:
-        previous = _last.pop(thread, None)
-        _last[thread] = task
+        previous = _last.pop(key, None)
+        _last[key] = value
         if len(_last) > _CAPACITY:
             del _last[next(iter(_last))]
     return previous

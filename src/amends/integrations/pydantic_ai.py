@@ -27,7 +27,9 @@
   `keep_open` then reads all status records of the last 15 minutes, which is slow on a busy cluster.
 - A note for the model is a `UserPromptPart` that begins with `[Note from amends`. It is among the run's new messages.
 - Retry: If you run the captured messages of a task that was undone without a prompt, a new task begins from before its
-  first undone call. Edit and Regenerate: If a history lacks calls that stand, the model is told of them.
+  first undone call.
+- Edit and Regenerate: If a history lacks calls that are still in effect, the model is told of them. To edit the first
+  message, pass `message_history=[]`, because a run without a history is no edit.
 - Sub-agents are the agents with tools that your tools run. If one returns `DeferredToolRequests`, resume it in the
   tool, or raise `ApprovalRequired` and resume it when the tool runs again.
 
@@ -57,7 +59,7 @@ from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
 from amends.integrations._notes import is_asked_once
 from amends.integrations._patching import patch
-from amends.integrations._tasks import swap_last_task
+from amends.integrations._tasks import swap_last
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import (
     Adapter,
@@ -262,9 +264,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         swallowed = ""
         try:
             async with super().iter(user_prompt, **options) as agent_run:
-                results = options.get("deferred_tool_results")
-                is_named = any(options.get(name) is not None for name in ("conversation_id", "conversation"))
-                await self._start(recorder, agent_run, user_prompt, results, is_named)
+                await self._start(recorder, agent_run, user_prompt, options)
                 try:
                     yield agent_run
                 except GeneratorExit as error:  # The caller is a generator whose reader has stopped.
@@ -318,7 +318,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             return "the model's response was cut off (incomplete)"
         return explain_finish_reason(response.finish_reason)
 
-    async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, results: Any, is_named: bool) -> None:
+    async def _start(self, recorder: _Recorder, agent_run: Any, prompt: Any, options: dict[str, Any]) -> None:
+        results = options.get("deferred_tool_results")
+        is_named = any(options.get(name) is not None for name in ("conversation_id", "conversation"))
+        has_history = any(options.get(name) is not None for name in ("message_history", "conversation"))
         messages = agent_run.all_messages()
         earlier = _last_marker(messages)
         thread = agent_run.conversation_id
@@ -351,8 +354,9 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             elif not continuing:
                 await _retry(recorder.run, agent_run, earlier["task"])
         else:
-            previous = swap_last_task(thread, agent_run.run_id)
-            is_blank = self.protection.is_chat and not any(isinstance(each, ModelResponse) for each in messages)
+            previous = swap_last(thread, agent_run.run_id)
+            has_response = any(isinstance(each, ModelResponse) for each in messages)
+            is_blank = self.protection.is_chat and has_history and not has_response
             recorder.run = self.protection.run(
                 thread=thread,
                 task=agent_run.run_id,
@@ -376,7 +380,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             await recorder.run.start_async()
         finally:
             recorder.task = recorder.run.task or ""
-            swap_last_task(thread, recorder.task)
+            swap_last(thread, recorder.task)
         if earlier.get("task") == recorder.task:
             recorder.run.note_unsaved("")  # The history names the task already.
         elif lacks_results:  # A new task has begun, so the waiting calls will never run.
@@ -416,7 +420,10 @@ async def _retry(run: Run, agent_run: Any, task: str) -> None:
     own = ((at, each) for at, each in enumerate(messages) if _last_marker([each]).get("task") == task)
     calls = {at: {call.tool_call_id for call in response.tool_calls} for at, response in own}
     is_hidden = not undone.call_ids <= set[str]().union(*calls.values())  # as is the call of a sub-agent
-    end = next((at for at, ids in calls.items() if is_hidden or ids & undone.call_ids), len(messages))
+    # A model that asked for a call may have missed a note, which it must get before that call runs.
+    answered = {part.tool_call_id for part in _list_parts(messages, ToolReturnPart)}
+    redone = undone.call_ids or set[str]().union(*calls.values()) - answered
+    end = next((at for at, ids in calls.items() if is_hidden or ids & redone), len(messages))
     if _list_parts(messages[end:], UserPromptPart):  # A task that was kept open has had further messages.
         return
     run.retry(task, [part.tool_call_id for part in _list_parts(messages[:end], ToolReturnPart)])

@@ -24,7 +24,7 @@
   from a `before_model_callback`; to fail the run there, set its `error_code`.
 - Streams: Events from the first final response are delivered after the workflow has ended. With several agents in
   sequence, that holds back the events of the later ones. Outside `answering`, a chat's notice comes before them or
-  before the exception, as `amends_notice` in the `custom_metadata` of a partial event without content.
+  before the exception, as `amends_notice` in the `custom_metadata` of a partial event whose text is empty.
 - Rewinds: `rewind_async` undoes nothing, and the model is told of the calls that it has hidden. Resuming the last
   invocation after its rollback rewinds it, and sends its message again.
 
@@ -314,7 +314,8 @@ async def _try_again(run: Run, history: History, opening: Event) -> bool:
 
 def _wrap_notice(notice: str) -> Event:
     """Return an event that is partial, so that no client takes it for the final response."""
-    return Event(author=_PLUGIN, partial=True, custom_metadata={"amends_notice": notice})
+    blank = types.Content(role="model", parts=[types.Part(text="")])  # Many clients read `content.parts[0].text`.
+    return Event(author=_PLUGIN, partial=True, content=blank, custom_metadata={"amends_notice": notice})
 
 
 def _stop(run: Run, why: str) -> None:

@@ -9,7 +9,7 @@ from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import BaseCheckpointSaver, CheckpointTuple
 from langgraph.constants import START
-from langgraph.types import StateSnapshot
+from langgraph.types import Send, StateSnapshot
 
 from amends.integrations._modes import Mode
 from amends.integrations.langchain.inner_graphs import AnyGraph
@@ -43,6 +43,17 @@ class History:
     async def read(self, id: str | None = None) -> StateSnapshot:
         """Return the graph's state at a checkpoint. Without an id, it includes the output of finished nodes."""
         return await self._mode.either(self._graph.get_state, self._graph.aget_state, self._address(id))
+
+    async def list_next(self, state: StateSnapshot) -> list[str]:
+        """Return the nodes that have yet to run. `state.next` lacks those that only a pending write has triggered."""
+        checkpoint = await self.load(id_of(state.config))
+        nodes = list(state.next)
+        for _, channel, value in (checkpoint and checkpoint.pending_writes) or ():
+            if isinstance(value, Send):
+                nodes.append(value.node)
+            elif channel.startswith(("branch:to:", "join:")):
+                nodes.append(channel.rpartition(":")[2])
+        return nodes
 
     async def copy(self, id: str) -> None:
         """Store a copy of a checkpoint as the head."""
@@ -111,6 +122,12 @@ def list_calls(state: StateSnapshot) -> set[str | None]:
     """Return the ids of the calls that a conversation's model has asked for."""
     messages = find_messages(state.values)
     return {call["id"] for each in messages if isinstance(each, AIMessage) for call in each.tool_calls}
+
+
+def list_pending_calls(state: StateSnapshot) -> set[str]:
+    """Return the ids of the calls with which a conversation ends."""
+    last = find_messages(state.values)[-1:]
+    return {call["id"] or "" for each in last if isinstance(each, AIMessage) for call in each.tool_calls}
 
 
 def list_results(state: StateSnapshot) -> list[ToolMessage]:

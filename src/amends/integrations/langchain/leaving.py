@@ -62,7 +62,8 @@ class AnswerWatcher(BaseCallbackHandler):
             state = await self._history.read()
             if _find_answer(state.values) == self._answer:
                 # Any other node may have been stopped in the middle of work that no message shows.
-                if not all(node.endswith((".after_model", ".after_agent")) for node in state.next):
+                following = await self._history.list_next(state)
+                if not all(node.endswith((".after_model", ".after_agent")) for node in following):
                     return False
                 assert self._graph_run_id is not None
                 self._watcher.on_chain_end(state.values, run_id=self._graph_run_id)

@@ -29,6 +29,7 @@ from amends.integrations.langchain.history import (
     is_edit,
     last_speaker,
     list_calls,
+    list_pending_calls,
     list_results,
     source_of,
     task_of,
@@ -157,7 +158,9 @@ class GraphInvocation:
             if any(map(protection.may_have_effects, calls)):
                 return
         are_shown = undone.call_ids <= list_calls(state) | list_calls(head)
-        start = await history.find_before(state, task, undone.call_ids if are_shown else None)
+        # A model that asked for a call may have missed a note, and none can be put between a call and its result.
+        redone = undone.call_ids or list_pending_calls(state)
+        start = await history.find_before(state, task, redone if are_shown else None)
         if start is None:
             return
         run.retry(str(id_of(head.config)), [each.tool_call_id for each in list_results(start)])

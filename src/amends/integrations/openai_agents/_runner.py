@@ -16,7 +16,7 @@ from agents import run as sdk
 from agents.run import AgentRunner
 
 from amends.integrations._notes import is_asked_once
-from amends.integrations._tasks import get_last, swap_last_task
+from amends.integrations._tasks import get_last, swap_last
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
@@ -24,6 +24,7 @@ from amends.integrations.openai_agents._finish_reasons import watch_models
 from amends.integrations.openai_agents._session import (
     build_item,
     find_open_task,
+    list_endings,
     list_evidence,
     mark_open_task,
     read_text,
@@ -33,6 +34,7 @@ from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, To
 # RunState has no field for extensions. Its map of used tools survives to_json(), and unknown keys are ignored.
 _STATE_KEY = "amends:workflow"
 _TASK_KEY = "amends:task"
+_READ_SECONDS_MAX = 10
 _UNKNOWN_TOOL = re.compile(r"Tool '(.+)' not found\.")  # with `tool_not_found_behavior="return_error_to_model"`
 
 
@@ -121,7 +123,7 @@ class _Execution:
         else:
             thread = _thread(options)
             task = uuid.uuid4().hex
-            run = protection.run(thread=thread, task=task, previous=swap_last_task(thread, task), may_be_unsaved=True)
+            run = protection.run(thread=thread, task=task, previous=swap_last(thread, task), may_be_unsaved=True)
             self._may_continue = protection.keeps_tasks_open
             if protection.can_regenerate and self._session is not None:
                 run.allow_regenerating(partial(self._lacks_message, input, asyncio.get_running_loop()))
@@ -133,7 +135,12 @@ class _Execution:
 
     def _lacks_message(self, input: Any, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether the session lacks an earlier copy of the message, which a duplicate would find. Blocks."""
-        stored = asyncio.run_coroutine_threadsafe(self._session.get_items(), loop).result()
+        reading = asyncio.run_coroutine_threadsafe(self._session.get_items(), loop)
+        try:
+            stored = reading.result(_READ_SECONDS_MAX)
+        except TimeoutError:
+            reading.cancel()
+            return False
         items = (*stored, *ItemHelpers.input_to_new_input_list(input))
         return is_asked_once(map(read_text, items))
 
@@ -200,7 +207,7 @@ class _Execution:
         if self._session is None:
             run.forbid_keeping("the run has no session, so no message could continue it")
         if self._is_new_message and run.task:  # `answering` and `keep_open` choose another task id.
-            swap_last_task(_thread(self.options), run.task)
+            swap_last(_thread(self.options), run.task)
         await self._store_note(run.note)
         self.scope.started.set()
 
@@ -211,7 +218,7 @@ class _Execution:
                 await self._session.add_items([build_item(note)])
 
     async def _check_branch(self, items: list[Any]) -> None:
-        """Tell the model of the calls that stand, if the session has lost what this process last saw in it.
+        """Tell the model of calls that are still in effect, if the session has lost what this process last saw.
 
         A session names no task, and reading the ledger for every turn would be slow.
         """
@@ -221,7 +228,9 @@ class _Execution:
             return
         stored = await self._session.get_items()  # The model may be given only a part of it.
         shown = list_evidence(stored)
-        if latest not in shown and all(item.get("type") != "compaction" for item in stored):
+        # An edit removes the newest items, whereas trimming removes the oldest.
+        is_trimmed = get_last(f"{self._evidence_key}/ending") in list_endings(stored)
+        if latest not in shown and not is_trimmed and all(item.get("type") != "compaction" for item in stored):
             await self._store_note(await asyncio.to_thread(self.scope.run.add_standing_note, shown))
 
     async def write_session(self) -> None:
@@ -244,11 +253,13 @@ class _Execution:
                 self._caller.paused = True
         elif reason := explain_last_response(result, self.options.get("run_config"), self.scope.finish_reasons):
             run.give_up(reason)
+        if self._evidence_key:
+            swap_last(f"{self._evidence_key}/ending", "".join(list_endings(result.to_input_list()[-2:])))
         if self._notes:  # `to_input_list()` is the conversation of an application without a session.
             result.input = [*ItemHelpers.input_to_new_input_list(result.input), *self._notes]
         if self._evidence_key and not result.interruptions:
             evidence = list_evidence(result.to_input_list())
-            swap_last_task(self._evidence_key, evidence[-1] if evidence else "")
+            swap_last(self._evidence_key, evidence[-1] if evidence else "")
         run.finish(result)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import pairwise
 from typing import Any
 
 from amends.integrations.agents.conversation.differences import NOTE_MARK
@@ -35,7 +36,11 @@ async def find_open_task(session: Any) -> str | None:
 
 def read_text(item: Any) -> str:
     """Return the text of a user's message, or "" for any other item."""
-    content = item.get("content", "") if item.get("role") == "user" else ""
+    return _read_content(item) if item.get("role") == "user" else ""
+
+
+def _read_content(item: Any) -> str:
+    content = item.get("content") or ""
     if isinstance(content, list):  # as OpenAI's Conversations API returns it
         return "".join(part.get("text", "") for part in content)
     return str(content)
@@ -45,3 +50,8 @@ def list_evidence(items: Iterable[Any]) -> list[str]:
     """Return what tells a model of effects, oldest first: the ids of the calls that have a result, and the notes."""
     telling = (item for item in items if "output" in item or read_text(item).startswith(NOTE_MARK))
     return [item.get("call_id") or read_text(item) for item in telling]
+
+
+def list_endings(items: Iterable[Any]) -> list[str]:
+    """Return a fingerprint of each item together with the one before it, because an answer alone may recur."""
+    return [str(hash(pair)) for pair in pairwise(item.get("call_id") or _read_content(item) for item in items)]

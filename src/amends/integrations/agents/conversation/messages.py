@@ -6,7 +6,8 @@ the message with `answering`, the task's id is derived from that name, and a fur
 | The first delivery | The further delivery |
 |---|---|
 | is running | raises `AlreadyRunning` |
-| has succeeded or is paused | raises `Rejected` |
+| has succeeded or is paused | raises `Rejected`, except as in the next row |
+| has succeeded without effects | runs again where amends cannot tell it from Regenerate |
 | was cancelled or killed | rolls it back, and runs if that ends within `report_within` |
 | has failed and was undone | runs |
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
