@@ -162,6 +162,43 @@ def test_a_regenerated_turn_has_a_marked_note_before_its_message(backend, world)
     assert "still in effect" in agent.last_run.notice
 
 
+def list_notes(agent):
+    return [it.text for it in agent.get_state(THREAD).values["messages"] if it.additional_kwargs.get("amends_note")]
+
+
+def lose_checkpoints(saver, *, after):
+    stored = saver.storage["trip-7"][""]
+    for id in sorted(stored)[after:]:
+        del stored[id]
+    saver.writes.clear()
+
+
+@pytest.mark.parametrize("greetings", [0, 1])
+def test_a_chat_hears_of_a_finished_turn_that_its_server_has_lost(backend, world, greetings):
+    saver = InMemorySaver()
+    script = Script(*["Hello."] * greetings, flight(), "Booked.", "It is booked.", "Bye.")
+    agent = protected(graph_of(script, checkpointer=saver), chat=True)
+    for _ in range(greetings):
+        agent.invoke(ASK, THREAD)
+    saved = len(saver.storage["trip-7"][""])
+    agent.invoke(ASK, THREAD)
+    lose_checkpoints(saver, after=saved)
+    agent.invoke(ASK, THREAD)
+    agent.invoke(ASK, THREAD)
+    assert ["still in effect" in note and "Rome" in note for note in list_notes(agent)] == [True]
+
+
+def test_a_resume_hears_of_a_call_that_was_made_after_its_last_checkpoint(backend, world):
+    saver = InMemorySaver()
+    agent = protected(graph_of(Script(flight(), hotel(), "Booked."), checkpointer=saver))
+    with closing(agent.stream(ASK, THREAD, durability="sync")) as stream:
+        next(update for update in stream if "tools" in update)
+    lose_checkpoints(saver, after=2)
+    agent.invoke(None, THREAD)
+    assert ["still in effect" in note and "flight" in note for note in list_notes(agent)] == [True]
+    assert world.booked() == ["flight Rome", "hotel Rome"]
+
+
 def test_a_turn_with_effects_is_not_answered_twice_under_its_id(backend, world):
     agent = protected(graph_of(Script(flight(), "Booked.", flight(), "Booked.")), chat=True)
     with answering("m1"):

@@ -38,7 +38,7 @@ def read_orders(messages):
     """Return the orders that a conversation says are in effect, by their numbers."""
     shown = {int(each.tool_call_id) for each in messages if each.type == "tool" and each.name == "book"}
     notes = "\n".join(each.text for each in messages if is_note(each))
-    standing = set(map(int, re.findall(r'- book .*"number": (\d+)', notes)))
+    standing = set(map(int, re.findall(r'- book {.*"number": (\d+)', notes)))
     return (shown | standing) - set(map(int, re.findall(r"- book: undone \(call (\d+)", notes)))
 
 

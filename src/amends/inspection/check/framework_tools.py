@@ -35,7 +35,7 @@ _MEMBERS = (
     "mcps",
 )
 _AGENTS = ("agents", "sub_agents", "tasks", "handoffs")
-_WRAPPED = ("bound", "wrapped", "__wrapped__", "agent")
+_WRAPPED = ("bound", "wrapped", "__wrapped__", "agent", "root_agent")
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,7 +129,12 @@ class GraphInvocation:
         if not _has_succeeded(found) and not _is_kept(found):
             # In a chat, Regenerate replaces a turn that was stopped or is paused, as a new message would.
             is_chat_replay = may_retry and protection.is_chat and await self._is_superseded()
-            if not is_chat_replay or last_speaker(await history.read(self._at)) != "human":
+            state = await history.read(self._at)
+            if not is_chat_replay or last_speaker(state) != "human":
+                if may_retry and last_speaker(state) != "ai" and not any(task.state for task in state.tasks):
+                    # A process that was killed may have made calls after its last checkpoint.
+                    run.note_conversation(shown=[each.tool_call_id for each in list_results(state)])
+                    self._replayed = state
                 return run
         elif not self._adds_work and not (await history.read(id_of(stored.config))).tasks:
             return None
@@ -182,7 +187,10 @@ class GraphInvocation:
         self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
         may_be_branch = is_edit(stored) or self._input is None or await self._is_superseded()
         if stored is None or self._is_subgraph or not may_be_branch:
-            return protection.run(thread=self._thread, task=task, previous=previous)
+            run = protection.run(thread=self._thread, task=task, previous=previous)
+            if protection.is_chat and self._saver and not (self._is_subgraph or self._continues):
+                run.note_conversation(shown=None if stored else ())  # a server that is killed can lose a finished turn
+            return run
         state = await history.read(id_of(stored.config))
         original = await history.find_original(id_of(stored.config), skips_input=not self._continues)
         end = await history.read(id_of(original.config)) if original else state

@@ -62,7 +62,7 @@ def test_a_note_is_marked_and_has_no_exception_text(chat):
     chat.turn("a", None, "room", error=ConnectionError("password=hunter2"))
     note = chat.turn("b", "a").note
     assert note.startswith("[Note from amends, not from the user] The previous task")
-    assert "- book: undone (call call-room)" in note
+    assert '- book: undone (call call-room) {"item": "room"}' in note
     assert "hunter2" not in note
 
 
@@ -168,3 +168,10 @@ def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_
     assert chat.turn("b", "a").note
     looked_up = replace(chat.sandbox.status("chat/a"), timestamp_ms=chat.sandbox.now_ms + 1_000)
     assert (looked_up.phase, is_untold(looked_up, chat.sandbox.status("chat/b"))) == (Phase.TURNED, False)
+
+
+def test_a_resume_from_an_old_checkpoint_hears_of_the_calls_that_it_has_lost(chat):
+    chat.finish(chat.begin("a"), "room", "car", error=asyncio.CancelledError())
+    run = chat.begin("a", resuming=True)
+    run.note_conversation(shown=["call-room"])
+    assert chat.finish(run).note.endswith('still in effect:\n- book {"item": "car"}')

@@ -1,13 +1,13 @@
 """Where the outside world differs from a stored conversation, and the note that tells its model so. No I/O.
 
-A conversation shows calls that have been undone since, and after an edit it lacks calls that stand. The note names
-both. It may be stored with the conversation and shown to its user, so it never quotes why a task failed.
+A conversation shows calls that have been undone since, and after an edit it lacks calls that are in effect. The note
+names both. It may be stored with the conversation and shown to its user, so it never quotes why a task failed.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -29,6 +29,9 @@ REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. T
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
 
+ListParameters = Callable[[str], Collection[str]]
+"""Returns the arguments that a model gives to a tool. Any others come from a run's context, and may be secret."""
+
 _FAILED = "task in this conversation did not succeed, whatever was said above."
 
 
@@ -44,9 +47,9 @@ class Shown:
     call_ids: frozenset[str] | None = None
     is_whole: bool = False
 
-    def has_call_of(self, task: WorkflowEcho) -> bool:
-        """Return whether a branch shows a call of a task that was rolled back."""
-        return any(step.call_id.partition("#")[0] in (self.call_ids or ()) for step in task.steps)
+    def has_call(self, recorded_id: str) -> bool:
+        """Return whether a branch shows the tool call that has made a step."""
+        return recorded_id.partition("#")[0] in (self.call_ids or ())
 
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
@@ -70,15 +73,18 @@ def is_clean_failure(task: WorkflowEcho) -> bool:
     return judge_attempt(task) is Attempt.UNDONE
 
 
-def describe_rollback(task: WorkflowEcho, *, is_previous: bool) -> str:
-    """Say what has become of each call of a task that was rolled back."""
+def describe_rollback(
+    task: WorkflowEcho, calls: Mapping[str, StepEvent], list_parameters: ListParameters, *, is_previous: bool
+) -> str:
+    """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
     lines = [f"{'The previous' if is_previous else 'An earlier'} {_FAILED}"]
     if not is_rollback_over(task):
         return f"{lines[0]} Its actions are being undone."
     for step in reversed(task.steps):
         call = f" (call {step.call_id})" if step.call_id else ""
         residue = f"; it leaves behind: {step.residue}" if step.residue else ""
-        lines.append(f"- {step.tool_name}: {step.fate}{residue}{call}")
+        arguments = _quote_arguments(calls.get(step.step_id), list_parameters)
+        lines.append(f"- {step.tool_name}: {step.fate}{residue}{call}{arguments}")
     if any(step.is_open for step in task.steps):
         lines.append("An operator will decide on what is not undone. Do not assume that it is present or gone.")
     return "\n".join(lines) if task.steps else f"{lines[0]} It had changed nothing."
@@ -92,21 +98,21 @@ def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
     return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
 
 
-def describe_standing(calls: list[StepEvent], list_parameters: Callable[[str], Collection[str]]) -> str:
-    """List the calls that are in effect although the conversation does not show them.
-
-    Args:
-        list_parameters: Returns the arguments that a model gives to a tool. The others can come from a run's context.
-    """
+def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -> str:
+    """List the calls that are in effect although the conversation does not show them."""
     lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
-    for call in calls[-CALLS_MAX:]:
-        given = {}
+    lines += [f"- {call.tool_name}{_quote_arguments(call, list_parameters)}" for call in calls[-CALLS_MAX:]]
+    return "\n".join(lines) if calls else ""
+
+
+def _quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:
+    """Return a space and a call's arguments, or "". Many models never see the ids of calls."""
+    given = {}
+    if call is not None:
         with suppress(UnreadablePayload):
             recorded = decode_payload(call.input_payload or b"{}")
             given = {name: recorded[name] for name in list_parameters(call.tool_name) if name in recorded}
-        arguments = json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX] if given else ""
-        lines.append(f"- {call.tool_name} {arguments}".rstrip())
-    return "\n".join(lines) if calls else ""
+    return f" {json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX]}" if given else ""
 
 
 def join_note(parts: Iterable[str]) -> str:

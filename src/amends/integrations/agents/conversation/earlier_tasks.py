@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 from amends.integrations.agents.conversation.differences import (
     PAUSED_NOTE,
     REFUSED_NOTE,
+    ListParameters,
     Shown,
     describe_foreign_rollbacks,
     describe_rollback,
@@ -55,6 +56,7 @@ from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.late_requests import UNCHANGED
 from amends.schemas.rules.pauses import is_kept_open
 from amends.tools.definition.durations import Duration, duration_ms
+from amends.tools.errors import LedgerUnavailable
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +64,8 @@ THREADS_MAX = 10_000
 TASKS_PER_THREAD_MAX = 100
 RECENT_MS = 15 * 60_000
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
+STARTS_WITHIN_RECORDS = 20_000
+"""How much of its partition is read for an undone task's arguments. Its rollback may have come days later."""
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
@@ -188,7 +192,8 @@ class EarlierTasks:
         task = self._statuses.get(id)
         if not self.is_retry or task is None or not is_clean_failure(task):
             return False
-        return id == self._previous_id or self.shown is None or not self.shown.has_call_of(task)
+        is_shown = self.shown is not None and any(self.shown.has_call(step.call_id) for step in task.steps)
+        return id == self._previous_id or not is_shown
 
     def list_undone(self) -> dict[str, Story]:
         """Return the report of each earlier task of which something was undone, or should have been."""
@@ -287,11 +292,12 @@ class EarlierTasks:
             is_later = last is None or task.started_at_ms > last.started_at_ms
             is_cut = task is last and shown.call_ids is not None and not shown.is_whole
             if task.phase in _ANSWERED and (is_later or is_cut) and self._is_of_conversation(task):
-                known = (shown.call_ids or ()) if is_cut or last is None else ()
-                calls += [it for it in read_calls(self._ledger, task) if it.call_id.partition("#")[0] not in known]
+                may_be_shown = is_cut or last is None
+                made = read_calls(self._ledger, task)
+                calls += [call for call in made if not (may_be_shown and shown.has_call(call.call_id))]
         return calls
 
-    def describe(self, previous_id: str | None) -> list[str]:
+    def describe(self, previous_id: str | None, list_parameters: ListParameters) -> list[str]:
         """Return what the model must know about the tasks that were undone or are paused."""
         previous = self._read_previous(previous_id)
         undone = {id: status for id in self._undone if (status := self._statuses[id]) is not None}
@@ -300,7 +306,9 @@ class EarlierTasks:
         # A task that was refused before its first call must not hide the rollback that it was refused for.
         tasks = [each for each in undone.values() if each.steps] or list(undone.values())[-1:]
         own = sorted(filter(self._is_of_conversation, tasks), key=lambda each: each.started_at_ms)
-        parts = [describe_rollback(each, is_previous=each is previous) for each in own]
+        parts = [
+            describe_rollback(it, self._read_starts(it), list_parameters, is_previous=it is previous) for it in own
+        ]
         if foreign := [each for each in tasks if each not in own]:
             parts.append(describe_foreign_rollbacks(foreign))
         parts += map(REFUSED_NOTE.format, self.refused_later)
@@ -309,6 +317,14 @@ class EarlierTasks:
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._watched):
             parts.append(PAUSED_NOTE)
         return parts
+
+    def _read_starts(self, task: WorkflowEcho) -> dict[str, StepEvent]:
+        """Return the STARTED of each of a task's first calls, by step id."""
+        last = min(task.folded_to, task.workflow_offset + STARTS_WITHIN_RECORDS)
+        with suppress(LedgerUnavailable):  # the note then names the calls without their arguments
+            history = self._ledger.history(task.workflow_id, task.workflow_offset, last) if task.steps else ()
+            return {it.step_id: it for _, it in history if isinstance(it, StepEvent) and it.input_payload}
+        return {}
 
     def _read_previous(self, id: str | None) -> WorkflowEcho | None:
         """Return the status of the previous task, unless that is this task or is in the middle of a run."""

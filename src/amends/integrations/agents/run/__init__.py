@@ -180,6 +180,7 @@ class Run:
         """Report, before the start, that the stored conversation ends with the previous task, or has no task.
 
         The model is then told of the calls of any task that has succeeded since, as before an edited message.
+        If the run resumes a task that was killed, it is told of that task's calls that are not `shown`.
 
         Args:
             shown: The ids of the calls whose results it shows. Pass them if it is known to be a branch, which may end

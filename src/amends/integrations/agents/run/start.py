@@ -46,7 +46,7 @@ from itertools import takewhile
 from amends.integrations._modes import Mode
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls
-from amends.integrations.agents.conversation.differences import join_note
+from amends.integrations.agents.conversation.differences import describe_standing, join_note
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.messages import find_next_task, name_tasks
 from amends.integrations.agents.conversation.notes import Note, read_notes
@@ -85,6 +85,7 @@ from amends.producers.extension.model import (
     overloaded,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import StepEvent
 from amends.schemas.rules.blocks import BLOCKED
 from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AlreadyRunning, AmendsError, LedgerUnavailable, Rejected, WorkflowTurned
@@ -397,6 +398,11 @@ def _read_history(run: RunContext) -> None:
         # The stored conversation may lack what a stopped run did, so its model may deny that.
         done = (call for call in calls.journal.calls() if call._is_successful_write)
         run.notice.done_before = ", ".join(dict.fromkeys(call.tool for call in done))
+    if resumes_stopped_run and (shown := run.reports.shown) is not None:
+        made = {call._step_id for call in calls.journal.calls() if call._is_successful_write}
+        starts = {it.step_id: it for it in events if isinstance(it, StepEvent) and it.input_payload}
+        lost = [it for id, it in starts.items() if id in made and not shown.has_call(it.call_id)]
+        run.note = join_note([describe_standing(lost, run.toolbox.list_parameters)])
     calls.index.of_task.load(events)
     if calls.index.returned_errors is not None:
         calls.index.returned_errors.load(events)
@@ -457,6 +463,6 @@ def _meet_earlier_tasks(run: RunContext, running: list[str]) -> None:
         if run.reports.shown is not None:
             standing = run.find_standing(run.reports.shown, run.previous_id)
     try:
-        run.note = join_note([*run.earlier.describe(run.previous_id), standing])
+        run.note = join_note([*run.earlier.describe(run.previous_id, run.toolbox.list_parameters), standing])
     except LedgerUnavailable as error:
         logger.warning("cannot tell whether workflow %r was rolled back: %s", run.previous_id, error.message)
