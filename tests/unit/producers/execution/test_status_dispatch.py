@@ -37,10 +37,10 @@ class BusyCluster:
     def __init__(self, *args, **options):
         self.holder = TOPICS.status
 
-    def __enter__(self):
-        return self
+    def release(self):
+        pass
 
-    def __exit__(self, *error):
+    def close(self):
         pass
 
     def partitions_of(self, topic):
