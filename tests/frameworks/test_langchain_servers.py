@@ -51,6 +51,7 @@ def test_langgraph_dev_runs_a_protected_graph(deployment, tmp_path, monkeypatch)
     assert (World().booked(), World().cancelled()) == (["flight Rome"], ["hotel Rome"])
 
 
+@pytest.mark.filterwarnings("ignore::langgraph.warnings.LangGraphDeprecationWarning")  # AG-UI's own calls
 def test_an_ag_ui_client_gets_each_notice(backend, world):
     ag_ui = pytest.importorskip("ag_ui_langgraph")
     from ag_ui.core import RunAgentInput

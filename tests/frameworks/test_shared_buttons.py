@@ -38,7 +38,7 @@ class Chat(Trip):
 
     def save(self, storage=None):
         saved = copy.deepcopy(self.blueprint.storage if storage is None else storage)
-        if files := saved.get("sessions"):  # Strands keeps them in a folder.
+        if isinstance(files := saved.get("sessions"), str):  # Strands keeps them in a folder.
             saved["sessions"] = shutil.copytree(files, tempfile.mkdtemp(dir=self.folder), dirs_exist_ok=True)
         return saved
 

@@ -27,7 +27,7 @@ from langgraph.types import Command
 from tests.frameworks.driver import Driver, EarlyEnding, Reply
 from tests.frameworks.trips import call
 
-from amends.integrations.langchain import protect
+from amends.integrations.langchain import node_calls, protect
 
 # The fields of a message that reach a provider.
 SENT = {"type", "content", "name", "tool_calls", "tool_call_id", "status"}
@@ -252,6 +252,7 @@ class LangChainDriver(Driver):
         node = agent.nodes["tools"].bound
         monkeypatch.delattr(node, "_execute_tool_sync")
         monkeypatch.delattr(node, "_execute_tool_async")
+        monkeypatch.setattr(node_calls, "_hook", lambda *call: None)  # which would record the call instead
 
 
 DRIVER = LangChainDriver()

@@ -179,14 +179,17 @@ class Toolbox:
         """Return the tool of this name, without adding an unknown one to the agent's tools."""
         return self._tools.get(name) or self._resolve(name, None)
 
-    def list_parameters(self, recorded_name: str) -> list[str]:
-        """Return the arguments that a model gives to the tool whose calls have this name in the ledger."""
+    def list_parameters(self, recorded_name: str, recorded: Collection[str]) -> list[str]:
+        """Return those of a call's recorded arguments that a model has given."""
         for name, known in self._tools.items():
             if known.entry.tool.name == recorded_name:
                 shape = known.entry.tool.shape
                 schema = self._schemas.get(name)
-                given = schema.get("properties", ()) if isinstance(schema, Mapping) else shape.recorded
-                return [each for each in given if each not in shape.supplied and each not in shape.may_be_context]
+                # A tool without a function runs elsewhere, as behind the gateway, so nothing here adds arguments.
+                taken = recorded if known.function is None else shape.recorded
+                given = schema.get("properties", ()) if isinstance(schema, Mapping) else taken
+                hidden = {*shape.supplied, *shape.may_be_context}
+                return [each for each in recorded if each in given and each not in hidden]
         return []
 
     def rules_of(self, tool: Tool) -> AgentRules:

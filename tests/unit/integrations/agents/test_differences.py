@@ -157,8 +157,8 @@ def test_a_retry_hears_of_an_earlier_turns_rollback_and_of_a_later_success(chat)
 
 def test_a_note_has_only_the_arguments_that_a_model_gives():
     call = StepEvent("w", "s", "a", 0, StepStatus.STARTED, "book", input_payload=b'{"item":"car","config":"hunter2"}')
-    assert describe_standing([call], lambda tool: ["item"]).endswith('- book {"item": "car"}')
-    assert describe_standing([call], lambda tool: []).endswith("- book")
+    assert describe_standing([call], lambda tool, recorded: ["item"]).endswith('- book {"item": "car"}')
+    assert describe_standing([call], lambda tool, recorded: []).endswith("- book")
 
 
 def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_looked_up(chat):

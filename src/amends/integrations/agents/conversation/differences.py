@@ -29,8 +29,8 @@ REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. T
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
 
-ListParameters = Callable[[str], Collection[str]]
-"""Returns the arguments that a model gives to a tool. Any others come from a run's context, and may be secret."""
+ListParameters = Callable[[str, Collection[str]], Collection[str]]
+"""Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""
 
 _FAILED = "task in this conversation did not succeed, whatever was said above."
 
@@ -111,7 +111,7 @@ def _quote_arguments(call: StepEvent | None, list_parameters: ListParameters) ->
     if call is not None:
         with suppress(UnreadablePayload):
             recorded = decode_payload(call.input_payload or b"{}")
-            given = {name: recorded[name] for name in list_parameters(call.tool_name) if name in recorded}
+            given = {name: recorded[name] for name in list_parameters(call.tool_name, recorded)}
     return f" {json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX]}" if given else ""
 
 
