@@ -111,7 +111,14 @@ def test_a_partition_that_stays_is_restored_only_if_it_had_another_owner(world, 
 
 
 @pytest.fixture
-def no_automatic_collections():
+def no_automatic_collections(monkeypatch):
+    turns = threading.Lock()
+
+    def collect():
+        with turns:  # The members share a process, and Python skips a collection while another one is running.
+            gc.collect()
+
+    monkeypatch.setattr(engine, "gc", SimpleNamespace(collect=collect))
     gc.disable()
     yield
     gc.enable()
