@@ -109,6 +109,29 @@ def test_an_edit_is_noticed_although_an_earlier_answer_has_the_same_words(trip):
     assert trip.runs[-1].notice.endswith("still in effect: book_flight.")
 
 
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_another_worker_notices_an_edit(trip, world, monkeypatch, is_streamed):
+    stored = session(trip.agent, trip.thread)
+    send(trip, "Book.", flight(), "Booked.", session=stored, is_streamed=is_streamed)
+    send(trip, "Thanks.", "Welcome.", session=stored, is_streamed=is_streamed)
+    stored.items.clear()
+    for text in ("A train.", "A bus."):
+        monkeypatch.setattr("amends.integrations._tasks._last", {})
+        trip.rebuild()
+        send(trip, text, "There is none.", session=stored, is_streamed=is_streamed)
+        assert trip.script.requests[-1].count('- book_flight {"city": "Rome"}') == 1
+    assert world.booked() == ["flight Rome"]
+
+
+def test_an_edit_of_a_turn_that_waits_for_the_user_is_noticed(backend, world):
+    trip = Trip(DRIVER, chat=True, thread=uuid.uuid4().hex, needs_approval=["book_hotel"])
+    stored = session(trip.agent, trip.thread)
+    assert send(trip, "Book.", flight(), hotel(), session=stored).interruptions
+    stored.items.clear()
+    send(trip, "A train.", "There is none.", session=stored)
+    assert (world.booked(), "still in effect: book_flight." in trip.runs[-1].notice) == (["flight Rome"], True)
+
+
 def test_a_session_that_hangs_does_not_hold_a_duplicate(trip, monkeypatch):
     stored = session(trip.agent, trip.thread)
     with answering("m1"):

@@ -439,6 +439,7 @@ class Header(Record, array_like=True, gc=False):
     undone_ids: str = ""  # the `UNDONE_IDS` of its job's earlier runs
     thread: str = ""  # the key of the thread to which its status is reported (`schemas.rules.threads`)
     keeps_answer: bool = False  # a call without effect does not fail its success (`schemas.rules.abandoned_calls`)
+    bookmark: str = ""  # only for its status (`schemas.rules.threads`)
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -16,6 +16,7 @@ from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
+from amends.schemas.rules.threads import BOOKMARK
 
 _TOOLS_MAX = 10
 
@@ -41,6 +42,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
         if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
             found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
+    if header.bookmark:
+        found[BOOKMARK] = header.bookmark
     if header.refusal:
         found[BLOCKED] = header.refusal
     if header.is_revoked:

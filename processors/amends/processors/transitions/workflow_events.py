@@ -65,7 +65,7 @@ from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, PAUSED_BY, SILE
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import SHARED
-from amends.schemas.rules.threads import find_thread
+from amends.schemas.rules.threads import BOOKMARK, find_thread
 from amends.schemas.rules.unanswered_pauses import IF_UNANSWERED
 
 AGENT: Final = Party.AGENT
@@ -173,6 +173,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         _note_interruption(workflow, event)
         if IF_UNANSWERED in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
             workflow.put_header(replace(workflow.header, if_unanswered=event.attributes[IF_UNANSWERED]))
+        if BOOKMARK in event.attributes:
+            workflow.put_header(replace(workflow.header, bookmark=truncate_text(event.attributes[BOOKMARK])))
         if REPLIES_WITHIN in event.attributes:
             unanswered_calls.note_reply(workflow, event, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and event.attributes:

@@ -30,6 +30,8 @@ THREAD_TASKS = "amends-thread"
 """The header of an answer whose value is a thread's index."""
 ROLLED_BACK_AT = "rolled_back_at_ms"
 """The attribute of a task's status record that has the append time at which its last rollback began."""
+BOOKMARK = "bookmark"
+"""The attribute of a task's heartbeat that says how its conversation ends. Its status record has the latest one."""
 KEY_LENGTH = 32
 _TASK = "task"
 

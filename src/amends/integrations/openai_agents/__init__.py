@@ -26,9 +26,8 @@
   Leave it out when you display the conversation.
 - A note for the model is added to one task's instructions. For later tasks, it is stored as a user message that begins
   with `[Note from amends`, in the session and in `to_input_list()`, but not in a history that the provider keeps.
-- Edit and Regenerate: If calls were removed from a session, the model is told that they are still in effect. Only a
-  process that answered one of the removed turns notices that. Trimming old items is no edit, provided that the session
-  keeps the last answer of that process and the item before it.
+- Edit and Regenerate: If calls were removed from a session, the model is told that they are still in effect.
+  Trimming old items is no edit, provided that the session keeps the last answer and the item before it.
 
 amends cannot see the following:
 

@@ -16,18 +16,20 @@ from agents import run as sdk
 from agents.run import AgentRunner
 
 from amends.integrations._notes import is_asked_once
-from amends.integrations._tasks import get_last, swap_last
+from amends.integrations._tasks import swap_last
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
 from amends.integrations.openai_agents._finish_reasons import watch_models
 from amends.integrations.openai_agents._session import (
+    build_bookmark,
     build_item,
     find_open_task,
-    list_endings,
+    is_edited,
     list_evidence,
     mark_open_task,
     read_text,
+    shows_latest,
 )
 from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, ToolExecution
 
@@ -99,9 +101,9 @@ class _Execution:
         self._may_continue = False
         self._is_new_message = not outer and not isinstance(input, RunState)
         self._notes: list[Any] = []
-        self._evidence_key = None if self._session is None else f"evidence in {_thread(options)}"
-        self._evidence = get_last(self._evidence_key) if self._is_new_message else None
-        self.outlives_reader = protection.is_chat and self._session is not None and not outer
+        self._is_stored = self._session is not None and not outer
+        self._bookmark = ""
+        self.outlives_reader = protection.is_chat and self._is_stored
         if isinstance(input, RunState):
             snapshot = input.get_tool_use_tracker_snapshot()
             stored = snapshot.get(_STATE_KEY)
@@ -208,6 +210,8 @@ class _Execution:
             run.forbid_keeping("the run has no session, so no message could continue it")
         if self._is_new_message and run.task:  # `answering` and `keep_open` choose another task id.
             swap_last(_thread(self.options), run.task)
+        if self._is_new_message and self._is_stored:
+            self._bookmark = run.find_bookmark()
         await self._store_note(run.note)
         self.scope.started.set()
 
@@ -218,20 +222,17 @@ class _Execution:
                 await self._session.add_items([build_item(note)])
 
     async def _check_branch(self, items: list[Any]) -> None:
-        """Tell the model of calls that are still in effect, if the session has lost what this process last saw.
+        """Tell the model of calls that are still in effect, if the session has lost what the last task saw.
 
         A session names no task, and reading the ledger for every turn would be slow.
         """
-        latest = self._evidence
-        self._evidence = None  # A handoff starts another agent.
-        if not latest or latest in list_evidence(items):
+        bookmark = self._bookmark
+        self._bookmark = ""  # A handoff starts another agent.
+        if not bookmark or shows_latest(items, bookmark):
             return
         stored = await self._session.get_items()  # The model may be given only a part of it.
-        shown = list_evidence(stored)
-        # An edit removes the newest items, whereas trimming removes the oldest.
-        is_trimmed = get_last(f"{self._evidence_key}/ending") in list_endings(stored)
-        if latest not in shown and not is_trimmed and all(item.get("type") != "compaction" for item in stored):
-            await self._store_note(await asyncio.to_thread(self.scope.run.add_standing_note, shown))
+        if is_edited(stored, bookmark):
+            await self._store_note(await asyncio.to_thread(self.scope.run.add_standing_note, list_evidence(stored)))
 
     async def write_session(self) -> None:
         if self.scope.run.kept_open and self.scope.run.task:
@@ -239,6 +240,10 @@ class _Execution:
 
     async def conclude(self, result: Any) -> None:
         run = self.scope.run
+        if self._notes:  # `to_input_list()` is the conversation of an application without a session.
+            result.input = [*ItemHelpers.input_to_new_input_list(result.input), *self._notes]
+        if self._is_stored and (bookmark := build_bookmark(result.to_input_list())):
+            run.save_bookmark(bookmark)
         await run.decline_async(*run.find_left_out([each.call_id for each in result.interruptions]))
         is_stopped = isinstance(result, RunResultStreaming) and result._cancel_mode == "after_turn"
         stopped_early = is_stopped and result.final_output is None
@@ -253,13 +258,6 @@ class _Execution:
                 self._caller.paused = True
         elif reason := explain_last_response(result, self.options.get("run_config"), self.scope.finish_reasons):
             run.give_up(reason)
-        if self._evidence_key:
-            swap_last(f"{self._evidence_key}/ending", "".join(list_endings(result.to_input_list()[-2:])))
-        if self._notes:  # `to_input_list()` is the conversation of an application without a session.
-            result.input = [*ItemHelpers.input_to_new_input_list(result.input), *self._notes]
-        if self._evidence_key and not result.interruptions:
-            evidence = list_evidence(result.to_input_list())
-            swap_last(self._evidence_key, evidence[-1] if evidence else "")
         run.finish(result)
 
 

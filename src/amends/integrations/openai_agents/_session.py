@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from itertools import pairwise
 from typing import Any
+from zlib import crc32
 
 from amends.integrations.agents.conversation.differences import NOTE_MARK
 
@@ -52,6 +53,29 @@ def list_evidence(items: Iterable[Any]) -> list[str]:
     return [item.get("call_id") or read_text(item) for item in telling]
 
 
-def list_endings(items: Iterable[Any]) -> list[str]:
+def build_bookmark(items: list[Any]) -> str:
+    """Return the fingerprints of a conversation's latest evidence and of its ending, or "" if it has no evidence."""
+    evidence = list_evidence(items)
+    return " ".join([_fingerprint(evidence[-1]), *_list_endings(items)[-1:]]) if evidence else ""
+
+
+def shows_latest(items: Iterable[Any], bookmark: str) -> bool:
+    """Return whether the items have the evidence that a bookmark names."""
+    return bookmark.partition(" ")[0] in map(_fingerprint, reversed(list_evidence(items)))
+
+
+def is_edited(stored: list[Any], bookmark: str) -> bool:
+    """Return whether a session has lost its newest items. Trimming and compaction remove the oldest."""
+    is_compacted = any(item.get("type") == "compaction" for item in stored)
+    return not (is_compacted or shows_latest(stored, bookmark) or bookmark.partition(" ")[2] in _list_endings(stored))
+
+
+def _list_endings(items: Iterable[Any]) -> list[str]:
     """Return a fingerprint of each item together with the one before it, because an answer alone may recur."""
-    return [str(hash(pair)) for pair in pairwise(item.get("call_id") or _read_content(item) for item in items)]
+    texts = (item.get("call_id") or _read_content(item) for item in items)
+    without_notes = (text for text in texts if not text.startswith(NOTE_MARK))  # A result has them in another place.
+    return [_fingerprint(first + second) for first, second in pairwise(without_notes)]
+
+
+def _fingerprint(text: str) -> str:
+    return format(crc32(text.encode(errors="backslashreplace")), "x")

@@ -55,6 +55,7 @@ from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatu
 from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.late_requests import UNCHANGED
 from amends.schemas.rules.pauses import is_kept_open
+from amends.schemas.rules.threads import BOOKMARK
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.errors import LedgerUnavailable
 
@@ -281,6 +282,12 @@ class EarlierTasks:
         statuses = filter(None, map(self._lookup.find, (self._id, *ids)))
         oldest = min(statuses, key=lambda each: (each.started_at_ms, each.workflow_id), default=None)
         return oldest is not None and oldest.workflow_id == self._id
+
+    def find_bookmark(self) -> str:
+        """Return the bookmark of the conversation's last successful task, or ""."""
+        answered = (it for it in self._statuses.values() if it and it.phase in _ANSWERED)
+        last = max(filter(self._is_of_conversation, answered), key=lambda each: each.started_at_ms, default=None)
+        return "" if last is None else last.attributes.get(BOOKMARK, "")
 
     def find_standing(self, shown: Shown, last_id: str | None) -> list[StepEvent]:
         """Return the calls of successful tasks that a conversation lacks, which ends with the task `last_id`."""

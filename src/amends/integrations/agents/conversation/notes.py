@@ -81,6 +81,7 @@ class Note(msgspec.Struct, omit_defaults=True):
         change: What it has done to that step.
         open_children: Replaces the earlier list.
         awaits_approvals: Replaces the earlier list.
+        bookmark: How the stored conversation ends, for the thread's next task (`schemas.rules.threads`).
     """
 
     kept_open: bool = False
@@ -96,6 +97,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     change: str = ""
     open_children: OpenChildren | None = None
     awaits_approvals: WaitingCalls | None = None
+    bookmark: str = ""
 
     def to_attributes(self) -> dict[str, str]:
         """Return the attributes of the heartbeat."""

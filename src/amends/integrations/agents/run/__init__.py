@@ -24,6 +24,7 @@ from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
 from amends.integrations.agents.conversation.differences import Shown, join_note
+from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notices import join_notices
 from amends.integrations.agents.ending import CallRecord
@@ -188,6 +189,15 @@ class Run:
             is_whole: That branch is known to go to the end of the previous task.
         """
         self._reports.shown = Shown(None if shown is None else frozenset(shown), is_whole)
+
+    def save_bookmark(self, bookmark: str) -> None:
+        """Before the end, record a short text about how a conversation ends that has no place for a task's id."""
+        self._context.names.save(Note(bookmark=bookmark))
+
+    def find_bookmark(self) -> str:
+        """Return, after the start, what the thread's last successful task has saved in any process, or ""."""
+        earlier = self._context.earlier
+        return "" if earlier is None else earlier.find_bookmark()
 
     def add_standing_note(self, shown: Iterable[str]) -> str:
         """Like `note_conversation`, after the start, for a branch that may end anywhere. Blocks.
