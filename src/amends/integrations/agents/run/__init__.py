@@ -24,8 +24,8 @@ from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
 from amends.integrations.agents.conversation.differences import Shown, join_note
-from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
+from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import join_notices
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import REPEATED_ID, RepeatedWorkflowId
