@@ -8,11 +8,12 @@ import pytest
 
 pytest.importorskip("agents")
 
-from agents import RunConfig, Runner, SessionSettings
+from agents import RunConfig, Runner, SessionSettings, SQLiteSession
 from tests.frameworks.drivers.openai_agents import DRIVER, Session, session
-from tests.frameworks.trips import ModelDown, Trip, flight, hotel
+from tests.frameworks.trips import ModelDown, Team, Trip, begin_during_outage, flight, hotel
 
 from amends.integrations import answering
+from amends.integrations.agents import EarlierTaskOpen
 from amends.tools import Rejected
 
 NOTE = "[Note from amends, not from the user]"
@@ -58,7 +59,7 @@ def test_a_conversation_without_a_session_keeps_its_note(trip, backend, is_strea
 
 
 @pytest.mark.parametrize("limit", [None, 2])
-def test_a_whole_session_gets_no_note_and_is_not_read_again(trip, monkeypatch, limit):
+def test_an_unedited_session_gets_no_note_and_is_not_read_whole(trip, monkeypatch, limit):
     reads, read = [], Session.get_items
     monkeypatch.setattr(Session, "get_items", lambda self, limit=None: reads.append(limit) or read(self, limit))
     stored = session(trip.agent, trip.thread)
@@ -67,7 +68,7 @@ def test_a_whole_session_gets_no_note_and_is_not_read_again(trip, monkeypatch, l
     for _ in range(3):
         reads.clear()
         send(trip, "Thanks.", "Welcome.", session=stored)
-    assert (reads, NOTE in str(trip.script.requests)) == ([limit], False)
+    assert (reads, NOTE in str(trip.script.requests)) == ([100, limit], False)
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
@@ -119,8 +120,8 @@ def test_another_worker_notices_an_edit(trip, world, monkeypatch, is_streamed):
         monkeypatch.setattr("amends.integrations._tasks._last", {})
         trip.rebuild()
         send(trip, text, "There is none.", session=stored, is_streamed=is_streamed)
-        assert trip.script.requests[-1].count('- book_flight {"city": "Rome"}') == 1
-    assert world.booked() == ["flight Rome"]
+        assert '- book_flight {"city": "Rome"}' in trip.script.requests[-1]
+    assert (world.booked(), str(stored.items).count(NOTE)) == (["flight Rome"], 1)
 
 
 def test_an_edit_of_a_turn_that_waits_for_the_user_is_noticed(backend, world):
@@ -130,6 +131,80 @@ def test_an_edit_of_a_turn_that_waits_for_the_user_is_noticed(backend, world):
     stored.items.clear()
     send(trip, "A train.", "There is none.", session=stored)
     assert (world.booked(), "still in effect: book_flight." in trip.runs[-1].notice) == (["flight Rome"], True)
+
+
+@pytest.fixture(params=[None, 4], ids=["whole", "limited"])
+def sqlite(request, trip):
+    stored = SQLiteSession(trip.thread, session_settings=SessionSettings(limit=request.param))
+    yield stored
+    stored.close()
+
+
+def keep_first(stored, count):
+    """Remove the newest items, as an Edit does, and return the texts of the user's messages that were there."""
+    items = asyncio.run(stored.get_items(1000))
+    for _ in items[count:]:
+        asyncio.run(stored.pop_item())
+    return [item["content"] for item in items if item.get("role") == "user"]
+
+
+def test_an_edit_is_noticed_after_turns_that_only_talk_and_that_recur(trip, sqlite):
+    for text in ("Hello.", "Thanks.", "Book.", "Thanks."):
+        send(trip, text, *([flight()] if text == "Book." else []), "Fine.", session=sqlite)
+    keep_first(sqlite, 4)
+    send(trip, "A train.", "There is none.", session=sqlite)
+    assert trip.runs[-1].notice.endswith("still in effect: book_flight.")
+
+
+def test_neither_a_failed_turn_nor_an_edit_of_later_talk_disowns_a_booking(trip, sqlite):
+    send(trip, "Book.", flight(), "Booked.", session=sqlite)
+    with pytest.raises(ModelDown):
+        send(trip, "A hotel.", hotel(), ModelDown(), session=sqlite)
+    for text in ("One.", "Two.", "Three."):
+        send(trip, text, "Fine.", session=sqlite)
+    asyncio.run(sqlite.pop_item())
+    send(trip, "Four.", "Fine.", session=sqlite)
+    assert "still in effect" not in str(trip.script.requests)
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_an_edits_note_is_stored_once_and_before_the_message(trip, sqlite, is_streamed):
+    send(trip, "Book.", flight(), "Booked.", session=sqlite)
+    keep_first(sqlite, 0)
+    with pytest.raises(ModelDown):
+        send(trip, "A train.", ModelDown(), session=sqlite, is_streamed=is_streamed)
+    send(trip, "A train.", "There is none.", session=sqlite, is_streamed=is_streamed)
+    assert [index for index, text in enumerate(keep_first(sqlite, 0)) if "book_flight" in text] == [0]
+
+
+def test_a_rollback_is_told_again_if_an_edit_removes_its_note(trip, backend, sqlite):
+    send(trip, "Book.", flight(), "Booked.", session=sqlite)
+    booking = trip.workflow_id
+    send(trip, "Thanks.", "Welcome.", session=sqlite)
+    backend.roll_back(booking)
+    send(trip, "When?", "It was cancelled.", session=sqlite)
+    keep_first(sqlite, 4)
+    send(trip, "Which seat?", "None.", session=sqlite)
+    assert "- book_flight: undone" in trip.script.requests[-1]
+
+
+def test_an_edit_during_an_outage_does_not_book_twice(trip, backend, world, sqlite):
+    send(trip, "Book.", flight(), "Booked.", session=sqlite)
+    keep_first(sqlite, 0)
+    begin_during_outage(backend, trip.script)
+    with pytest.raises(EarlierTaskOpen):
+        send(trip, "Paris.", flight("Paris"), "Booked.", session=sqlite)
+    send(trip, "Paris.", "You still have Rome.", session=sqlite)
+    assert (world.booked(), "still in effect" in trip.script.requests[-1]) == (["flight Rome"], True)
+
+
+def test_an_edit_does_not_disown_the_sub_agent_of_an_earlier_turn(backend, sqlite):
+    team = Team(DRIVER, [], hotels=[hotel(), "Booked."], options={"chat": True})
+    send(team, "A hotel.", DRIVER.delegate("hotels", "Book."), "Done.", session=sqlite)
+    send(team, "A flight.", flight(), "Booked.", session=sqlite)
+    keep_first(sqlite, 4)
+    send(team, "A train.", "There is none.", session=sqlite)
+    assert team.runs[-1].notice.endswith("still in effect: book_flight.")
 
 
 def test_a_session_that_hangs_does_not_hold_a_duplicate(trip, monkeypatch):

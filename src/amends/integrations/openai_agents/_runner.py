@@ -22,14 +22,15 @@ from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
 from amends.integrations.openai_agents._finish_reasons import watch_models
 from amends.integrations.openai_agents._session import (
+    ITEMS_MAX,
     build_bookmark,
     build_item,
     find_open_task,
-    is_edited,
-    list_evidence,
+    has_bookmark,
+    list_results,
     mark_open_task,
+    read_notes,
     read_text,
-    shows_latest,
 )
 from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, ToolExecution
 
@@ -37,6 +38,7 @@ from amends.integrations.openai_agents._tools import EXECUTION, SCOPE, Scope, To
 _STATE_KEY = "amends:workflow"
 _TASK_KEY = "amends:task"
 _READ_SECONDS_MAX = 10
+_ALL_ITEMS = 100_000  # Without a limit, a session applies that of its settings.
 _UNKNOWN_TOOL = re.compile(r"Tool '(.+)' not found\.")  # with `tool_not_found_behavior="return_error_to_model"`
 
 
@@ -102,7 +104,6 @@ class _Execution:
         self._is_new_message = not outer and not isinstance(input, RunState)
         self._notes: list[Any] = []
         self._is_stored = self._session is not None and not outer
-        self._bookmark = ""
         self.outlives_reader = protection.is_chat and self._is_stored
         if isinstance(input, RunState):
             snapshot = input.get_tool_use_tracker_snapshot()
@@ -137,7 +138,7 @@ class _Execution:
 
     def _lacks_message(self, input: Any, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether the session lacks an earlier copy of the message, which a duplicate would find. Blocks."""
-        reading = asyncio.run_coroutine_threadsafe(self._session.get_items(), loop)
+        reading = asyncio.run_coroutine_threadsafe(self._session.get_items(_ALL_ITEMS), loop)
         try:
             stored = reading.result(_READ_SECONDS_MAX)
         except TimeoutError:
@@ -162,13 +163,9 @@ class _Execution:
                     self.scope.run.note_invalid(unknown[1])
             await hooks.on_llm_start(context, agent, system_prompt, input_items)
 
-        async def on_agent_start(context: Any, agent: Any) -> None:
-            await self._check_branch(context.turn_input)
-            await hooks.on_agent_start(context, agent)
-
         witness: RunHooks[Any] = RunHooks()
         callbacks = {name: getattr(hooks, name) for name in dir(witness) if name.startswith("on_")}
-        callbacks.update(on_tool_end=on_tool_end, on_llm_start=on_llm_start, on_agent_start=on_agent_start)
+        callbacks.update(on_tool_end=on_tool_end, on_llm_start=on_llm_start)
         for name, callback in callbacks.items():
             setattr(witness, name, partial(self.scope.call_back, callback))
         return witness
@@ -210,9 +207,9 @@ class _Execution:
             run.forbid_keeping("the run has no session, so no message could continue it")
         if self._is_new_message and run.task:  # `answering` and `keep_open` choose another task id.
             swap_last(_thread(self.options), run.task)
-        if self._is_new_message and self._is_stored:
-            self._bookmark = run.find_bookmark()
         await self._store_note(run.note)
+        if self._is_new_message and self._is_stored and run.may_have_bookmark:
+            await self._check_for_edit()
         self.scope.started.set()
 
     async def _store_note(self, note: str) -> None:
@@ -221,18 +218,12 @@ class _Execution:
             if self._session is not None:
                 await self._session.add_items([build_item(note)])
 
-    async def _check_branch(self, items: list[Any]) -> None:
-        """Tell the model of calls that are still in effect, if the session has lost what the last task saw.
-
-        A session names no task, and reading the ledger for every turn would be slow.
-        """
-        bookmark = self._bookmark
-        self._bookmark = ""  # A handoff starts another agent.
-        if not bookmark or shows_latest(items, bookmark):
-            return
-        stored = await self._session.get_items()  # The model may be given only a part of it.
-        if is_edited(stored, bookmark):
-            await self._store_note(await asyncio.to_thread(self.scope.run.add_standing_note, list_evidence(stored)))
+    async def _check_for_edit(self) -> None:
+        """If the session has lost its newest items, tell the model where it now differs from the outside world."""
+        run = self.scope.run
+        if run.compare_bookmark(partial(has_bookmark, await self._session.get_items(ITEMS_MAX))):
+            stored = await self._session.get_items(_ALL_ITEMS)
+            await self._store_note(await asyncio.to_thread(run.add_edit_note, list_results(stored), read_notes(stored)))
 
     async def write_session(self) -> None:
         if self.scope.run.kept_open and self.scope.run.task:
@@ -242,8 +233,9 @@ class _Execution:
         run = self.scope.run
         if self._notes:  # `to_input_list()` is the conversation of an application without a session.
             result.input = [*ItemHelpers.input_to_new_input_list(result.input), *self._notes]
-        if self._is_stored and (bookmark := build_bookmark(result.to_input_list())):
-            run.save_bookmark(bookmark)
+        items = result.to_input_list() if self._is_stored else []
+        if items and (run.may_have_bookmark or list_results(items)):  # An edit of mere talk changes nothing.
+            run.save_bookmark(build_bookmark(items))
         await run.decline_async(*run.find_left_out([each.call_id for each in result.interruptions]))
         is_stopped = isinstance(result, RunResultStreaming) and result._cancel_mode == "after_turn"
         stopped_early = is_stopped and result.final_output is None

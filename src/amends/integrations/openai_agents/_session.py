@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from itertools import pairwise
 from typing import Any
 from zlib import crc32
 
@@ -12,7 +11,9 @@ from amends.integrations.agents.conversation.differences import NOTE_MARK
 
 # Users' sessions store this text, so do not reword it.
 _MARKER = re.compile(r"\[amends task (\w+): bookkeeping, not a message from the user\]")
-_ITEMS_MAX = 100
+_BOOKMARK_ITEMS = 6
+ITEMS_MAX = 100
+"""How many of a session's last items are searched."""
 
 
 def build_item(text: str) -> dict[str, str]:
@@ -27,7 +28,7 @@ async def mark_open_task(session: Any, task: str) -> None:
 
 async def find_open_task(session: Any) -> str | None:
     """Return the task that was kept open after the model's last answer. A stream may have saved its input since."""
-    for item in reversed(await session.get_items(_ITEMS_MAX)):
+    for item in reversed(await session.get_items(ITEMS_MAX)):
         if item.get("role") == "assistant":
             break
         if found := _MARKER.fullmatch(read_text(item)):
@@ -47,35 +48,36 @@ def _read_content(item: Any) -> str:
     return str(content)
 
 
-def list_evidence(items: Iterable[Any]) -> list[str]:
-    """Return what tells a model of effects, oldest first: the ids of the calls that have a result, and the notes."""
-    telling = (item for item in items if "output" in item or read_text(item).startswith(NOTE_MARK))
-    return [item.get("call_id") or read_text(item) for item in telling]
+def list_results(items: Iterable[Any]) -> list[str]:
+    """Return the ids of the calls that have a result."""
+    return [item.get("call_id", "") for item in items if "output" in item]
 
 
-def build_bookmark(items: list[Any]) -> str:
-    """Return the fingerprints of a conversation's latest evidence and of its ending, or "" if it has no evidence."""
-    evidence = list_evidence(items)
-    return " ".join([_fingerprint(evidence[-1]), *_list_endings(items)[-1:]]) if evidence else ""
+def read_notes(items: Iterable[Any]) -> str:
+    """Return the text of all notes."""
+    return "\n".join(text for text in map(read_text, items) if text.startswith(NOTE_MARK))
 
 
-def shows_latest(items: Iterable[Any], bookmark: str) -> bool:
-    """Return whether the items have the evidence that a bookmark names."""
-    return bookmark.partition(" ")[0] in map(_fingerprint, reversed(list_evidence(items)))
+def build_bookmark(items: Iterable[Any]) -> str:
+    """Return the fingerprints of a conversation's last items. One or two would not do, because they may recur."""
+    return " ".join(_list_fingerprints(items)[-_BOOKMARK_ITEMS:])
 
 
-def is_edited(stored: list[Any], bookmark: str) -> bool:
-    """Return whether a session has lost its newest items. Trimming and compaction remove the oldest."""
-    is_compacted = any(item.get("type") == "compaction" for item in stored)
-    return not (is_compacted or shows_latest(stored, bookmark) or bookmark.partition(" ")[2] in _list_endings(stored))
+def has_bookmark(items: list[Any], bookmark: str) -> bool:
+    """Return whether a session still has a bookmark's items, or has been compacted.
+
+    An edit removes the newest items, whereas trimming removes the oldest. The session may therefore begin with only
+    the last of those items, and a failed task may have added others.
+    """
+    wanted = bookmark.split()
+    found = _list_fingerprints(items)
+    begins_within = any(found[:count] == wanted[-count:] for count in range(2, len(wanted)))
+    is_compacted = any(item.get("type") == "compaction" for item in items)
+    return is_compacted or begins_within or bookmark in " ".join(found)
 
 
-def _list_endings(items: Iterable[Any]) -> list[str]:
-    """Return a fingerprint of each item together with the one before it, because an answer alone may recur."""
-    texts = (item.get("call_id") or _read_content(item) for item in items)
-    without_notes = (text for text in texts if not text.startswith(NOTE_MARK))  # A result has them in another place.
-    return [_fingerprint(first + second) for first, second in pairwise(without_notes)]
-
-
-def _fingerprint(text: str) -> str:
-    return format(crc32(text.encode(errors="backslashreplace")), "x")
+def _list_fingerprints(items: Iterable[Any]) -> list[str]:
+    """Leave out what a session and a run's result have in different places, or may drop: notes and reasoning."""
+    texts = (item.get("call_id") or _read_content(item) for item in items if item.get("type") != "reasoning")
+    kept = (text for text in texts if not text.startswith(NOTE_MARK))
+    return [format(crc32(text.encode(errors="backslashreplace")), "08x") for text in kept]

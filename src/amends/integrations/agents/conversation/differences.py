@@ -51,6 +51,12 @@ class Shown:
         """Return whether a branch shows the tool call that has made a step."""
         return recorded_id.partition("#")[0] in (self.call_ids or ())
 
+    def has_step(self, step: StepEvent, task_id: str) -> bool:
+        """Like `has_call`, also for a step of a sub-agent. Its workflow is named after the call that has run it."""
+        if step.workflow_id == task_id:
+            return self.has_call(step.call_id)
+        return self.has_call(step.workflow_id.removeprefix(f"{task_id}/").partition("/")[0])
+
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
     """Return whether a task was rolled back too late for the note that `last_told` got.

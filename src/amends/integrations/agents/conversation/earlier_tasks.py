@@ -301,8 +301,17 @@ class EarlierTasks:
             if task.phase in _ANSWERED and (is_later or is_cut) and self._is_of_conversation(task):
                 may_be_shown = is_cut or last is None
                 made = read_calls(self._ledger, task)
-                calls += [call for call in made if not (may_be_shown and shown.has_call(call.call_id))]
+                calls += [call for call in made if not (may_be_shown and shown.has_step(call, task.workflow_id))]
         return calls
+
+    def describe_shown_rollbacks(self, shown: Shown, told: str, list_parameters: ListParameters) -> list[str]:
+        """Describe the undone tasks whose calls a conversation shows, unless its notes, `told`, name those calls."""
+        parts = []
+        for task in filter(None, self._statuses.values()):
+            ids = [step.call_id for step in task.steps if shown.has_call(step.call_id)]
+            if task.phase in TURNED_PHASES and any(f"(call {id})" not in told for id in ids):
+                parts.append(describe_rollback(task, self._read_starts(task), list_parameters, is_previous=False))
+        return parts
 
     def describe(self, previous_id: str | None, list_parameters: ListParameters) -> list[str]:
         """Return what the model must know about the tasks that were undone or are paused."""

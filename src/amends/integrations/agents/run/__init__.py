@@ -194,18 +194,29 @@ class Run:
         """Before the end, record a short text about how a conversation ends that has no place for a task's id."""
         self._context.names.save(Note(bookmark=bookmark))
 
-    def find_bookmark(self) -> str:
-        """Return, after the start, what the thread's last successful task has saved in any process, or ""."""
-        earlier = self._context.earlier
-        return "" if earlier is None else earlier.find_bookmark()
+    @property
+    def may_have_bookmark(self) -> bool:
+        """After the start, whether the thread's last successful task has saved one, or amends cannot be asked yet."""
+        return bool(self._context.bookmark) or self._context.is_ahead
 
-    def add_standing_note(self, shown: Iterable[str]) -> str:
+    def compare_bookmark(self, is_present: Callable[[str], bool]) -> bool:
+        """Return, after the start, whether the conversation has been edited, so that it lacks that bookmark's place.
+
+        A run that has begun without amends finds that out before its first side effect, and stops.
+        """
+        self._reports.has_bookmark = is_present
+        return self._context.is_edited
+
+    def add_edit_note(self, shown: Iterable[str], told: str) -> str:
         """Like `note_conversation`, after the start, for a branch that may end anywhere. Blocks.
 
-        Returns what this has added to `note`, as a note of its own, or "".
+        Returns what this has added to `note`, as a note of its own, or "". It omits what the notes in `told` say.
         """
         run = self._context
-        note = join_note([run.find_standing(Shown(frozenset(shown)), None)])
+        assert run.earlier is not None
+        branch = Shown(frozenset(shown))
+        undone = run.earlier.describe_shown_rollbacks(branch, told, run.toolbox.list_parameters)
+        note = join_note(part for part in (*undone, run.find_standing(branch, None)) if part not in told)
         run.note = f"{run.note}\n{note}".strip()
         return note
 

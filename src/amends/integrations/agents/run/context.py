@@ -246,6 +246,16 @@ class RunContext:
         return self.calls is not None and self.calls.handle is not None and self.calls.handle.is_unstarted
 
     @property
+    def bookmark(self) -> str:
+        return "" if self.earlier is None else self.earlier.find_bookmark()
+
+    @property
+    def is_edited(self) -> bool:
+        """Whether the stored conversation is known to lack the end of the thread's last successful task."""
+        has_bookmark = self.reports.has_bookmark
+        return has_bookmark is not None and bool(self.bookmark) and not has_bookmark(self.bookmark)
+
+    @property
     def previous_id(self) -> str | None:
         return None if self.previous is None else self.name_task(self.previous)
 

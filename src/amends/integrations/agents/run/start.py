@@ -245,7 +245,8 @@ def _catching_up(run: RunContext, runtime: Runtime, began_ms: int) -> Iterator[N
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run, [])
-        if run.earlier.has_undone_work or run.earlier.has_paused or run.notice.standing or run.notice.refused_later:
+        has_news = run.notice.standing or run.notice.refused_later or run.is_edited
+        if run.earlier.has_undone_work or run.earlier.has_paused or has_news:
             raise outdated
         run.note = ""
     except AmendsError as error:
