@@ -30,8 +30,16 @@ def running_provider(**roles):
         yield SimpleNamespace(url=f"http://localhost:{server.server_port}", server=server)
 
 
+def name_issuer(patch, issuer):
+    """Make the provider put this issuer in its ID tokens."""
+    original = OpenIDCode.get_jwt_config
+    patch.setattr(OpenIDCode, "get_jwt_config", lambda *arguments: original(*arguments) | {"iss": issuer})
+
+
 def _adapt_to_authlib(patch):
     """Connect oidc-provider-mock 0.3.4 to the server-side names of Authlib 1.10. The console uses none of them."""
+    if not hasattr(OpenIDCode, "get_client_claims"):  # the oldest supported Authlib
+        return
     for name in ("redirect_uri", "data"):
         patch.setattr(FlaskOAuth2Request, name, property(attrgetter(f"payload.{name}")), raising=False)
     patch.setattr(OpenIDCode, "get_client_claims", lambda self, _: {"iss": self.get_jwt_config(None)["iss"]})

@@ -79,15 +79,21 @@ class OidcLogin:
         token = await self._client.fetch_access_token(
             self._redirect_uri, code=code, code_verifier=pending["code_verifier"]
         )
-        audience: dict[str, Any] = {"aud": {"essential": True, "value": self._settings.oidc_client_id}}
-        claims = await self._client.parse_id_token(token, nonce=pending["nonce"], claims_options=audience)
-        if claims is None:
+        if "id_token" not in token:
             raise AuthlibBaseError("missing_id_token")
+        # Older releases of Authlib would check neither the issuer here nor the subject below.
+        expected: dict[str, Any] = {
+            "aud": {"essential": True, "value": self._settings.oidc_client_id},
+            "iss": {"value": self._client.server_metadata.get("issuer")},
+        }
+        claims = await self._client.parse_id_token(token, nonce=pending["nonce"], claims_options=expected)
         wanted = (self._settings.oidc_name_claim, self._settings.oidc_roles_claim)
         is_incomplete = any(find_claim(claims, name) is None for name in wanted)
         if is_incomplete and "userinfo_endpoint" in self._client.server_metadata:
-            # Authlib checks that the response is about the same subject as the ID token.
-            return {**await self._client.userinfo(token={**token, "userinfo": claims}), **claims}
+            user = await self._client.userinfo(token={**token, "userinfo": claims})
+            if user.get("sub") != claims["sub"]:
+                raise AuthlibBaseError("invalid_userinfo")
+            return {**user, **claims}
         return dict(claims)
 
     def _provider_failed(self, error: Exception) -> AccessDenied:

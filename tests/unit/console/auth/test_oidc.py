@@ -3,12 +3,14 @@
 import base64
 import hashlib
 import io
+import json
 from urllib.parse import parse_qsl
 
 import httpx
 import pytest
 from tests.support.guarded_app import guarded
-from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provider
+from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, name_issuer, running_provider
+from werkzeug import Response
 
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.identity import map_roles
@@ -23,9 +25,9 @@ def provider():
         yield running
 
 
-def browser_for(issuer, database=None):
+def browser_for(issuer, database=None, **more):
     settings = {"oidc_client_id": "amends", "oidc_client_secret": "hush-hush", "public_url": "http://127.0.0.1"}
-    return guarded(oidc_issuer=issuer, database=database, **settings).client()
+    return guarded(oidc_issuer=issuer, database=database, **settings, **more).client()
 
 
 def authorize(client, user="ann", wanted="/page?a=b", **changed):
@@ -76,6 +78,27 @@ def test_a_wrong_state_or_nonce_no_role_or_a_denial_opens_no_session(provider, h
     client = browser_for(provider.url)
     assert client.get(authorize(client, **how)).status_code == status
     assert client.get("/api/me").status_code == 401
+
+
+def test_an_id_token_of_another_issuer_opens_no_session(provider, monkeypatch):
+    name_issuer(monkeypatch, "http://other.test")
+    client = browser_for(provider.url)
+    assert client.get(authorize(client)).status_code == 502
+    assert client.get("/api/me").status_code == 401
+
+
+@pytest.mark.parametrize(("subject", "status"), [("eve", 200), ("ann", 401)])
+def test_groups_from_userinfo_count_only_if_it_describes_the_same_user(provider, monkeypatch, subject, status):
+    inner = provider.server.app
+    userinfo = Response(json.dumps({"sub": subject, "groups": ["operator"]}), mimetype="application/json")
+
+    def answering(environ, start_response):
+        return (userinfo if environ["PATH_INFO"] == "/userinfo" else inner)(environ, start_response)
+
+    monkeypatch.setattr(provider.server, "app", answering)
+    client = browser_for(provider.url, oidc_roles_claim="groups")
+    client.get(authorize(client, "eve"))
+    assert client.get("/api/me").status_code == status
 
 
 def test_a_callback_works_only_once_and_only_in_its_own_browser(provider, caplog):
