@@ -128,7 +128,14 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) -> _ProtectedAgent[_Deps, _Output]:
+class _TypedAgent(Agent[_Deps, _Output]):
+    """What a type checker sees of a protected agent, so that it can replace an `Agent`. It is really a wrapper."""
+
+    protection: Protection
+    last_run: Run | None
+
+
+def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) -> _TypedAgent[_Deps, _Output]:
     """Return an agent with the same methods as `agent`, whose runs are workflows.
 
     Its `last_run` holds the workflow id, the outcome and the rollback report of its latest run.
@@ -150,7 +157,7 @@ def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) ->
         sub_agents=sub_agents,
     )
     _watch_inner_agents()
-    return _ProtectedAgent(agent, protection)
+    return cast("_TypedAgent[_Deps, _Output]", _ProtectedAgent(agent, protection))
 
 
 def _describe(agent: AbstractAgent[Any, Any]) -> AgentTools:

@@ -10,7 +10,9 @@ from typing import Any, ClassVar, Unpack, cast
 from langchain_core.runnables import RunnableConfig
 from langgraph._internal._config import merge_configs
 from langgraph.errors import ParentCommand
+from langgraph.graph.state import CompiledStateGraph
 from langgraph.pregel import Pregel
+from langgraph.typing import ContextT, InputT, OutputT, StateT
 
 from amends.integrations._extras import require_names
 from amends.integrations._modes import ASYNC, SYNC, complete
@@ -36,8 +38,6 @@ FRAGILE_NAMES = (
     "langgraph._internal._scratchpad:PregelScratchpad.get_null_resume",
     "langgraph.callbacks:GraphCallbackHandler.on_interrupt",
     "langgraph.callbacks:GraphCallbackHandler.on_resume",
-    "langgraph.errors:UnknownInterruptError",
-    "langgraph.errors:is_invalid_resume",
     "langgraph.prebuilt:ToolNode._func",
     "langgraph.prebuilt:ToolNode._afunc",
     "langgraph.prebuilt:ToolNode._parse_input",
@@ -45,12 +45,20 @@ FRAGILE_NAMES = (
     "langgraph.prebuilt:ToolNode._arun_one",
     "langgraph.prebuilt:ToolNode._execute_tool_sync",
     "langgraph.prebuilt:ToolNode._execute_tool_async",
-    "langgraph.pregel:Pregel._own_checkpoint_config",
-    "langgraph.pregel:Pregel._resolve_checkpointer",
+    "langgraph.pregel:Pregel._apply_checkpointer_allowlist",
 )
 
 
-def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> ProtectedGraph:
+class _TypedGraph(CompiledStateGraph[StateT, ContextT, InputT, OutputT]):
+    """What a type checker sees of a protected graph, whose real class `_finish_copy` makes."""
+
+    protection: Protection
+    last_run: Run | None
+
+
+def protect(
+    agent: Pregel[StateT, ContextT, InputT, OutputT], **options: Unpack[Options]
+) -> _TypedGraph[StateT, ContextT, InputT, OutputT]:
     """Return a copy of a compiled graph that runs each task as a workflow and records its tool calls.
 
     An unprotected graph that one of its tools or nodes calls, such as a deepagents sub-agent, runs as a child workflow.
@@ -89,7 +97,7 @@ def protect(agent: Pregel[Any, Any, Any, Any], **options: Unpack[Options]) -> Pr
     )
     watch_inner_graphs(_as_child)
     bases = (ProtectedGraph,) if type(agent) is Pregel else (ProtectedGraph, type(agent))
-    return _finish_copy(graph, copier, protection, bases)
+    return cast("_TypedGraph[StateT, ContextT, InputT, OutputT]", _finish_copy(graph, copier, protection, bases))
 
 
 def _as_child(inner: AnyGraph, parent: Protection) -> ProtectedGraph | None:

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from langchain_core.messages import AIMessage, ToolMessage
-from langgraph import errors
+from langgraph.errors import GraphBubbleUp
 from langgraph.types import Command
 
 from amends.integrations.agents import Adapter, Verdict
 from amends.integrations.agents.adapter import format_output
 from amends.integrations.langchain.progress import find_messages
+from amends.integrations.langchain.releases import is_rejected_resume
 from amends.schemas.contract import Contract
 from amends.tools.arguments.error_results import reported_error
 from amends.tools.arguments.expressions import paths_read
@@ -49,8 +50,7 @@ class LangChainAdapter(Adapter):
 
     def judge_error(self, error: BaseException) -> Verdict:
         # After a resume value that LangGraph rejects, the graph is still waiting at its interrupt.
-        waits = isinstance(error, errors.UnknownInterruptError) or errors.is_invalid_resume(error)
-        return Verdict.CONTROL if waits or isinstance(error, errors.GraphBubbleUp) else Verdict.ERROR
+        return Verdict.CONTROL if is_rejected_resume(error) or isinstance(error, GraphBubbleUp) else Verdict.ERROR
 
     def final_text(self, result: Any) -> str:
         last = find_messages(result)[-1:]

@@ -35,6 +35,7 @@ from amends.integrations.langchain.history import (
     task_of,
 )
 from amends.integrations.langchain.progress import find_messages
+from amends.integrations.langchain.releases import find_saver, own_checkpoint_config
 from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
 from amends.schemas.commands import Phase
 from amends.tools.errors import Rejected
@@ -64,10 +65,10 @@ class GraphInvocation:
         self._input = input
         self._replayed: StateSnapshot | None = None  # where a new task without input begins
         self._must_copy = False
-        merged = graph._own_checkpoint_config(ensure_config(graph.config, config))
+        merged = own_checkpoint_config(graph, ensure_config(graph.config, config))
         settings = merged["configurable"]
         self._thread = None if settings.get("thread_id") is None else str(settings["thread_id"])
-        self._saver = graph._resolve_checkpointer(merged) if self._thread is not None else None
+        self._saver = find_saver(graph, settings) if self._thread is not None else None
         self._continues = bool(settings.get(CONFIG_KEY_RESUMING, input is None or isinstance(input, Command)))
         answered = [_answered_call(message) for message in _list_messages(input)]
         self.declined = answered if all(answered) else []

@@ -42,7 +42,7 @@ amends cannot see the following:
 
 from __future__ import annotations
 
-from typing import TypeVar, Unpack, cast
+from typing import Any, TypeVar, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options
@@ -55,7 +55,7 @@ with needs_extra("openai-agents"):
 
 __all__ = ["protect"]
 
-_Context = TypeVar("_Context")
+_AgentT = TypeVar("_AgentT", bound=Agent[Any])
 
 FRAGILE_NAMES = (
     "agents:Agent.get_all_tools",
@@ -88,7 +88,7 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(agent: Agent[_Context], **options: Unpack[Options]) -> Agent[_Context]:
+def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     """Return a copy of `agent` whose runs are workflows. Run it with `Runner`, like any agent.
 
     The agents that it hands off to share its workflow, and those that it calls as tools run as child workflows.
@@ -101,4 +101,4 @@ def protect(agent: Agent[_Context], **options: Unpack[Options]) -> Agent[_Contex
     require_names("openai-agents", *FRAGILE_NAMES)
     protected = Guard(agent, options).root
     install_runner()
-    return cast("Agent[_Context]", protected)
+    return cast("_AgentT", protected)
