@@ -89,7 +89,7 @@ def _source(tool: FoundTool, undo: FoundTool, name: str, wanted: Schema, *, may_
         paths += ids if len(ids) == 1 else []
         outputs[("output",)] = tool.output
         paths += [("output",)] if tool.output.is_scalar else []
-        paths += [("output", "result")] if list(tool.output.properties or ()) == ["result"] else []
+        paths += [("output", "result")] if list(tool.output.fields) == ["result"] else []
     for path in (*paths, *same_input):
         schema = {**inputs, **outputs}[path]
         if schema.fits(wanted) and (schema.properties is None or wanted.properties is not None):
@@ -103,10 +103,10 @@ def _is_own_id(name_words: list[str], nouns: frozenset[str]) -> bool:
 
 def _output_fields(output: Schema, nouns: frozenset[str]) -> dict[tuple[str, ...], Schema]:
     """Return the result's fields, and those of an envelope such as `data` around it."""
-    fields: dict[tuple[str, ...], Schema] = {("output", name): each for name, each in (output.properties or {}).items()}
+    fields: dict[tuple[str, ...], Schema] = {("output", name): each for name, each in output.fields.items()}
     for path, schema in list(fields.items()):
         if path[-1] in _ENVELOPES or set(words(path[-1])) <= nouns:
-            fields |= {(*path, name): each for name, each in (schema.properties or {}).items()}
+            fields |= {(*path, name): each for name, each in schema.fields.items()}
     return fields
 
 
@@ -158,7 +158,7 @@ def _schema_at(tool: FoundTool, text: str, schema: Schema, fields: list[str]) ->
     for field in fields:
         if schema.may_have_any_field and schema is not tool.input:
             return None
-        known = schema.properties or {}
+        known = schema.fields
         if field not in known:
             raise InvalidSuggestion(f"{tool.name} has no {text}; the fields there are: {', '.join(known) or 'none'}")
         schema = known[field]

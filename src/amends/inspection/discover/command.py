@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import json
 import os
 import sys
@@ -20,10 +21,12 @@ from amends.console.cli.options import AsJson
 from amends.inspection.discover import files, llm
 from amends.inspection.discover.batches import build_batches
 from amends.inspection.discover.model import DiscoveryError, Findings, FoundTool, Suggestion
-from amends.inspection.discover.openapi import read_openapi_tools
+from amends.inspection.discover.openapi import find_server, list_operations, read_document, split_server
 from amends.inspection.discover.proposals import propose
 from amends.inspection.discover.python_tools import read_python_tools
+from amends.inspection.discover.resources import propose_resources
 from amends.schemas.text import escape_line
+from amends.tools.contracts.url_patterns import parse_url_pattern
 from amends.tools.errors import ContractError
 from amends.tools.overrides.request_spec import CONNECTION_NAME
 
@@ -106,18 +109,36 @@ def from_mcp(
 
 @app.command("openapi")
 def from_openapi(
-    document: Annotated[Path, typer.Argument(help="An OpenAPI 3 file, in JSON or YAML.")],
+    document: Annotated[Path, typer.Argument(help="An OpenAPI 3 or Swagger 2 file, in JSON or YAML.")],
     connection: ConnectionName,
+    url: Annotated[
+        str | None, typer.Option("--url", help="The service's URL, as your agent calls it. Default: the document's.")
+    ] = None,
     output: Output = None,
     as_json: AsJson = False,
     llm_url: LlmUrl = None,
     llm_model: LlmModel = None,
     llm_key_env: LlmKeyEnv = None,
 ) -> None:
-    """Propose contracts for the operations of an OpenAPI document. The service is not contacted."""
+    """Propose REST resources and contracts from an OpenAPI document. The service is not contacted."""
     with _reporting_errors():
         endpoint = _endpoint(llm_url, llm_model, llm_key_env)
-        _discover(lambda: read_openapi_tools(document, _checked(connection)), endpoint, output, as_json)
+        _checked(connection)
+        api = read_document(document)
+        with_resources = functools.partial(propose_resources, server=_choose_server(find_server(api), url, connection))
+        _discover(lambda: list_operations(api, connection), endpoint, output, as_json, with_resources)
+
+
+def _choose_server(documented: str, given: str | None, connection: str) -> str:
+    """Return the URL that the paths are below. One that is given without a path keeps the document's."""
+    origin, path = split_server(documented)
+    if given is not None:
+        origin, own_path = split_server(parse_url_pattern("--url", given).text)
+        path = own_path or path
+    if not origin:
+        origin = f"https://{connection}.example"
+        _say(f"The document names no host, so no request matches the resources at {origin}. Pass --url.")
+    return origin + path
 
 
 @app.command()
@@ -137,7 +158,11 @@ def accept(
 
 
 def _discover(
-    read: Callable[[], list[FoundTool]], endpoint: Endpoint | None, output: Path | None, as_json: bool
+    read: Callable[[], list[FoundTool]],
+    endpoint: Endpoint | None,
+    output: Path | None,
+    as_json: bool,
+    propose: Callable[[list[FoundTool], list[Suggestion]], Findings] = propose,
 ) -> None:
     if output is not None and output.exists():  # it may be a contract file, or hold corrections
         raise DiscoveryError(f"{output} exists; remove it, or choose another file")
@@ -176,8 +201,9 @@ def _ask_llm(endpoint: Endpoint, tools: list[FoundTool]) -> tuple[list[Suggestio
 
 
 def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
+    proposed = findings.resources + findings.proposals
     if output is not None:
-        contracts = {files.PROPOSALS: {each.name: each.contract for each in findings.proposals}}
+        contracts = {files.PROPOSALS: {each.name: each.contract for each in proposed}}
         text = json.dumps(contracts, indent=2) + "\n" if output.suffix.lower() == ".json" else files.render(findings)
         try:
             output.write_text(text, encoding="utf-8")
@@ -188,11 +214,15 @@ def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
     elif output is None:
         typer.echo(files.render(findings), nl=False)
     if output is not None and output.suffix.lower() == ".json" and not as_json:  # JSON has no comments
-        for proposal in findings.proposals:
+        for proposal in proposed:
             for note in proposal.to_check:
                 _say(f"Check {proposal.name}: {note}")
+        for why in findings.uncovered.values():
+            _say(f"{files.UNCOVERED} {why}")
     for why in findings.dropped:
         _say(f"Dropped from the LLM's answer: {why}")
+    if findings.resources or findings.uncovered:
+        _say(f"Resources: {len(findings.resources)}. Writing operations that none undoes: {len(findings.uncovered)}.")
     total = len(findings.proposals) + len(findings.without_proposal)
     _say(f"Proposals for {len(findings.proposals)} of {total} tools. None has any effect until you accept it.")
 

@@ -1,7 +1,7 @@
 """Write a file of proposals, and copy accepted ones into a contract file.
 
 Proposals stand under the key `proposals`. Everything that loads contracts rejects that key, so they cannot take effect
-by mistake.
+by mistake. A proposal with a `collection` is a REST resource, and any other is the contract of a tool.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from amends.tools.overrides.contract_file import read_contract_file
 from amends.tools.overrides.file_limits import FILE_BYTES_MAX
 
 PROPOSALS = "proposals"
+UNCOVERED = "No resource undoes"
 
 _HEADER = """\
 # These are guesses, and have no effect. Check each one against the service, correct it here, and then run:
@@ -38,8 +38,10 @@ _PLAIN = re.compile(r"(?!(?i:yes|no|on|off|true|false|null)$)[A-Za-z_][A-Za-z0-9
 
 def render(findings: Findings) -> str:
     """Return the YAML text of the proposals, with their reasons as comments."""
-    lines = [f"{PROPOSALS}:" if findings.proposals else f"{PROPOSALS}: {{}}"]
-    for proposal in findings.proposals:
+    proposed = findings.resources + findings.proposals
+    lines = [_comment(f"{UNCOVERED} {why}") for why in findings.uncovered.values()]
+    lines.append(f"{PROPOSALS}:" if proposed else f"{PROPOSALS}: {{}}")
+    for proposal in proposed:
         lines.append(f"  {_comment(f'By {proposal.by}: {proposal.reason}')}")
         lines += [f"  {_comment(f'Check: {note}')}" for note in proposal.to_check]
         lines += _yaml({proposal.name: proposal.contract}, "  ")
@@ -85,34 +87,42 @@ def accept(source: Path, names: Sequence[str] | None, target: Path) -> list[str]
     if unknown := [name for name in names or () if name not in proposals]:
         raise DiscoveryError(f"{source} has no proposal {unknown[0]!r}; it has: {', '.join(proposals) or 'none'}")
     chosen = {name: proposals[name] for name in (proposals if names is None else names)}
-    try:
-        Catalog({"tools": chosen})  # a person may have edited them
-    except ContractError as error:
-        raise DiscoveryError(error.message.replace("contracts[0]", str(source))) from None
     existing = read_contract_file(target).value if target.exists() else {}
     if not isinstance(existing, Mapping) or existing.keys() - {"tools", "resources"}:
         raise DiscoveryError(
             f"{target} is not a contract file, which has only `tools` and `resources` at the top level"
         )
-    before = mapping(existing.get("tools"))
-    if taken := [name for name in chosen if name in before and before[name] != chosen[name]]:
-        raise DiscoveryError(f"{target} already has another contract for {taken[0]}; remove it there, or leave it out")
-    if added := {name: contract for name, contract in chosen.items() if name not in before}:
+    added: dict[str, dict[str, Any]] = {}
+    for name, contract in chosen.items():
+        section = "resources" if "collection" in mapping(contract) else "tools"
+        before = mapping(existing.get(section))
+        if name not in before:
+            added.setdefault(section, {})[name] = contract
+        elif before[name] != contract:
+            raise DiscoveryError(f"{target} already has another contract for {name}; remove it there, or leave it out")
+    try:  # a person may have edited the proposals, or have accepted one of the resources under another name
+        Catalog([added, {"resources": mapping(existing.get("resources"))}])
+    except ContractError as error:
+        message = error.message.replace("contracts[0]", str(source))
+        raise DiscoveryError(message.replace("contracts[1]", str(target))) from None
+    if added:
         _add(target.resolve(), existing, added)
     return list(chosen)
 
 
 def _add(target: Path, existing: Mapping[str, Any], added: Mapping[str, Any]) -> None:
-    wanted = {**existing, "tools": {**mapping(existing.get("tools")), **added}}
+    wanted = {**existing, **{section: {**mapping(existing.get(section)), **new} for section, new in added.items()}}
     draft = target.with_name(f".draft-{target.name}")
     try:
         if target.suffix.lower() == ".json":
             text = json.dumps(wanted, indent=2) + "\n"
         else:
-            text = _appended(read_text(target, FILE_BYTES_MAX) if target.exists() else "", added)
+            text = read_text(target, FILE_BYTES_MAX) if target.exists() else ""
+            for section, new in added.items():
+                text = _appended(text, section, new)
         draft.write_text(text, encoding="utf-8")
         if not _holds(draft, wanted):
-            raise DiscoveryError(f"cannot append to the layout of {target}; copy the proposals under `tools` by hand")
+            raise DiscoveryError(f"cannot append to the layout of {target}; copy the proposals into it by hand")
         if target.exists():
             shutil.copymode(target, draft)
         draft.replace(target)
@@ -122,12 +132,16 @@ def _add(target: Path, existing: Mapping[str, Any], added: Mapping[str, Any]) ->
         draft.unlink(missing_ok=True)
 
 
-def _appended(text: str, added: Mapping[str, Any]) -> str:
-    text = re.sub(r"(?m)^tools: *\{\}", "tools:", text)
+def _appended(text: str, section: str, added: Mapping[str, Any]) -> str:
+    """Return a YAML text with more entries at the end of a top-level section."""
+    text = re.sub(rf"(?m)^{section}: *\{{\}}", f"{section}:", text)
     text += "\n" if text and not text.endswith("\n") else ""
-    text += "" if re.search(r"(?m)^tools:", text) else "tools:\n"
-    first_entry = re.search(r"(?m)^( +)[^\s#]", text)
-    return text + textwrap.indent("\n".join(_yaml(added, "")), first_entry[1] if first_entry else "  ") + "\n"
+    found = re.search(rf"(?m)^{section}:.*\n((#.*\n|\n)* .*\n)*", text)
+    if found is None:
+        return _appended(f"{text}{section}:", section, added)
+    first_entry = re.search(r"(?m)^( +)[^\s#]", found[0])
+    lines = _yaml(added, first_entry[1] if first_entry else "  ")
+    return text[: found.end()] + "\n".join(lines) + "\n" + text[found.end() :]
 
 
 def _holds(path: Path, wanted: object) -> bool:

@@ -10,7 +10,7 @@ A clear sign rejects the suggestion, because a file of proposals may be accepted
 | The undo removes an object that may have existed before | `upsert_contact` | No proposal |
 | The same, but the result says whether it existed | A flag `created` | An undo with `existed_when` |
 | The undo may delete the last copy of some data | `delete_file` | An undo with `deletes_data` |
-| The undo removes more than the call added | `delete_bucket` | A note that suggests `in_use_when` |
+| The undo removes more than the call added | `remove_labels` without the labels | A note |
 | A weaker sign | A create that notifies people, or answers both 200 and 201 | A note |
 
 The rules match English words in names, paths and descriptions. They miss what a document does not say, and sometimes
@@ -21,12 +21,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from itertools import pairwise
 
 from amends.inspection.discover import names
 from amends.inspection.discover.arguments import InvalidSuggestion
 from amends.inspection.discover.model import FoundTool, HttpOperation
 from amends.inspection.discover.names import head_nouns, word_set, words
+from amends.inspection.discover.schemas import Schema
 
 SENDS = "send a message or place a call"
 PAYS = "move money"
@@ -43,10 +45,6 @@ _UNSENT = word_set("draft template scheduled")
 _NOTICED = word_set("invitation invite invoice alert campaign verification announcement tweet participant reminder")
 _RUNNING = word_set("job run execution deployment build workflow task order shipment subscription")
 _ACCOUNTS = word_set("user account member membership contact subscriber")
-_CONTAINERS = word_set(
-    "bucket folder directory project namespace repo repository database table queue channel workspace organization "
-    "org team group cluster"
-)
 _STORED = word_set("file object blob attachment document backup snapshot asset upload copy image recording archive")
 
 _READING = names.READING | word_set("retrieve return check download watch")
@@ -177,12 +175,19 @@ def check_undo(tool: FoundTool, undo: FoundTool, arguments: Mapping[str, str]) -
         left_out = [name for name in undo.parameters if name in tool.parameters and name not in arguments]
         if left_out := [name for name in left_out if not names.is_plumbing(name)]:
             notes.append(f"{undo.name} is not given {', '.join(left_out)}, so it may remove more than the call added.")
-    if names.removes(undo) and (held := head_nouns(tool) & _CONTAINERS):
-        notes.append(
-            f"Deleting the {min(held)} may delete what others have put in it. "
-            "A `verify` with `in_use_when` prevents that."
-        )
     return notes
+
+
+def check_create(tool: FoundTool, id_field: str) -> tuple[dict[str, object], list[str]]:
+    """Return a resource's `create` options, and notes on deleting what `tool` creates. Raises InvalidSuggestion."""
+    undo = FoundTool("a DELETE", replace(tool.http, method="DELETE"), Schema())
+    notes = list(_check_outside_effect(tool, undo))
+    # Some generators list both statuses for every POST, so the description must confirm it.
+    if {"200", "201"} <= tool.http.statuses and _why_it_finds_existing(tool):
+        return {"existed_when": 200}, [*notes, "No undo follows a POST that answers 200. A new object must get 201."]
+    notes += _check_existing(tool, undo, {id_field: f"output.{id_field}"})
+    condition = find_existed_when(tool).replace("output.", "body.")
+    return {"existed_when": condition} if condition else {}, notes
 
 
 def _check_outside_effect(tool: FoundTool, undo: FoundTool) -> Iterator[str]:
@@ -255,7 +260,7 @@ def _why_it_may_find_existing(tool: FoundTool, arguments: Mapping[str, str]) -> 
 
 def find_existed_when(tool: FoundTool) -> str:
     """Return a condition for `existed_when` if the result has a flag that says whether the object is new, or ""."""
-    for name, schema in (tool.output.properties or {}).items():
+    for name, schema in tool.output.fields.items():
         normalized = "_".join(words(name))
         if schema.types == {"boolean"} and name.isidentifier() and normalized in (*_NEW_FLAGS, *_EXISTING_FLAGS):
             return f"output.{name} == `{'false' if normalized in _NEW_FLAGS else 'true'}`"

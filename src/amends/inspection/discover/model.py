@@ -49,6 +49,7 @@ class HttpOperation:
     path: str
     locations: Mapping[str, str]
     statuses: frozenset[str] = frozenset()
+    has_body: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +66,13 @@ class FoundTool:
 
     @property
     def parameters(self) -> Mapping[str, Schema]:
-        return self.input.properties or {}
+        return self.input.fields
+
+    @property
+    def http(self) -> HttpOperation:
+        """The target of a tool that is known to come from an OpenAPI document."""
+        assert isinstance(self.target, HttpOperation)
+        return self.target
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,3 +105,5 @@ class Findings:
     without_proposal: dict[str, str] = field(default_factory=dict)
     dropped: list[str] = field(default_factory=list)  # the LLM's invalid output
     outlines: dict[str, Mapping[str, Any]] = field(default_factory=dict)  # contracts whose handlers are yet to write
+    resources: list[Proposal] = field(default_factory=list)  # each `contract` has the options of a REST resource
+    uncovered: dict[str, str] = field(default_factory=dict)  # why no resource undoes a writing operation

@@ -6,7 +6,7 @@
 
 An OpenAPI operation is named by its `operationId`, and its arguments are its parameters and its body's fields. `GET` is
 read-only. `POST /pets` is undone by `DELETE /pets/{id}` or `POST /pets/{id}/cancel`. `PUT`, `PATCH` and `POST
-/pets/{id}` change an existing object and get no proposal.
+/pets/{id}` change an existing object and get no proposal. These rules apply to the operations that `resources` leaves.
 """
 
 from __future__ import annotations

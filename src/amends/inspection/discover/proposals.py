@@ -156,6 +156,10 @@ def _validated(suggestion: Suggestion, known: Mapping[str, FoundTool], by: str) 
         if hazards.deletes_data(tool, undo):
             contract["undo"]["deletes_data"] = True
         notes += _add_http_refusal(contract["undo"], undo)
+        notes.append(
+            f"This undo compares nothing, so {undo.name} can destroy what a colleague has changed or added since. "
+            "To check first, return `InUse` from a Python undo, or add a `verify` with `in_use_when`."
+        )
     if suggestion.effect != READ_ONLY:
         notes += _add_http_refusal(contract, tool)
     try:

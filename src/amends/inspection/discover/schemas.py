@@ -22,6 +22,10 @@ class Schema:
     required: frozenset[str] = frozenset()
 
     @property
+    def fields(self) -> Mapping[str, Schema]:
+        return self.properties or {}
+
+    @property
     def is_scalar(self) -> bool:
         return bool(self.types) and self.types <= SCALARS
 
@@ -36,7 +40,7 @@ class Schema:
 
     def as_json(self, depth: int = DEPTH_MAX, fields_max: int | None = None) -> dict[str, Any]:
         """Return this as a JSON schema. If fields are left out, ids and required fields are the last to go."""
-        fields = self.properties or {}
+        fields = self.fields
         kept = list(fields) if depth else []
         if fields_max is not None and len(kept) > fields_max:
             kept = sorted(kept, key=lambda name: (not _ID_LIKE.search(name), name not in self.required))[:fields_max]
@@ -70,10 +74,16 @@ def dereference(value: object, root: object) -> Mapping[str, Any]:
     return {}
 
 
-def read_schema(given: object, root: object = None, depth: int = DEPTH_MAX, hops: int = _INDIRECTIONS_MAX) -> Schema:
-    """Read a schema, whose references point into `root` or else into itself. What is malformed counts as unknown."""
+def read_schema(given: object, root: object = None, depth: int = DEPTH_MAX, within: tuple[int, ...] = ()) -> Schema:
+    """Read a schema, whose references point into `root` or else into itself. What is malformed counts as unknown.
+
+    `within` identifies the schemas that this one is a part or an option of, so that a cycle ends where it closes.
+    """
     root = given if root is None else root
-    spec = dereference(given, root) if hops else {}
+    spec = dereference(given, root)
+    if id(spec) in within or len(within) == _INDIRECTIONS_MAX:
+        return Schema()
+    within += (id(spec),)
     named = spec.get("type")
     types = frozenset(each for each in (sequence(named) or [named]) if isinstance(each, str))
     schema = Schema(types, None, frozenset(each for each in sequence(spec.get("required")) if isinstance(each, str)))
@@ -81,8 +91,8 @@ def read_schema(given: object, root: object = None, depth: int = DEPTH_MAX, hops
         properties = {str(name): read_schema(each, root, depth - 1) for name, each in fields.items()}
         schema = replace(schema, types=types or frozenset({"object"}), properties=properties)
     for part in sequence(spec.get("allOf")):
-        schema = _merged(schema, read_schema(part, root, depth, hops - 1))
-    options = [read_schema(each, root, depth, hops - 1) for each in sequence(spec.get("anyOf") or spec.get("oneOf"))]
+        schema = _merged(schema, read_schema(part, root, depth, within))
+    options = [read_schema(each, root, depth, within) for each in sequence(spec.get("anyOf") or spec.get("oneOf"))]
     if options and all(each.types for each in options):
         values = [each for each in options if each.types != {"null"}]
         for option in values:
@@ -91,5 +101,5 @@ def read_schema(given: object, root: object = None, depth: int = DEPTH_MAX, hops
 
 
 def _merged(one: Schema, other: Schema) -> Schema:
-    properties = {**(one.properties or {}), **(other.properties or {})}
+    properties = {**one.fields, **other.fields}
     return Schema(one.types | other.types, properties or None, one.required | other.required)

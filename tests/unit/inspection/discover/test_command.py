@@ -171,7 +171,7 @@ def test_bad_input(tmp_path, proposals, contracts):
         (("python", f"{TRAVEL}:nothing"), "no attribute"),
         (("python", TRAVEL, "--llm-model", "m"), "--llm-url"),
         (("python", TRAVEL, "--llm-model", "m", "--llm-url", "http://127.0.0.1", "--llm-key-env", KEY), "name of"),
-        (("openapi", swagger, "--connection", "shop"), "Swagger 2"),
+        (("openapi", swagger, "--connection", "shop"), "found no tool"),
         (("openapi", tmp_path / "missing.json", "--connection", "shop"), "cannot read"),
         (("openapi", swagger, "--connection", "My Shop"), "connection name"),
         (("mcp", "--connection", "shop", "--", tmp_path / "no-such-program"), "cannot list"),
@@ -182,7 +182,7 @@ def test_bad_input(tmp_path, proposals, contracts):
         assert message in run(*words, code=2).stderr
 
 
-def test_an_openapi_proposal_sends_the_delete(tmp_path, proposals, contracts, remote):
+def test_a_create_without_a_read_is_proposed_as_a_tool_that_sends_the_delete(tmp_path, proposals, contracts, remote):
     pet = {"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Pet"}}}}
     document = {
         "openapi": "3.1.0",
@@ -193,7 +193,7 @@ def test_an_openapi_proposal_sends_the_delete(tmp_path, proposals, contracts, re
         },
         "paths": {
             "/shops/{id}/pets": {"post": {"operationId": "adopt", "requestBody": pet, "responses": {"201": pet}}},
-            "/shops/{shop-id}/pets/{petId}": {"get": {}, "delete": {}, "put": {}},
+            "/shops/{shop-id}/pets/{petId}": {"delete": {}, "put": {}},
         },
     }
     (path := tmp_path / "api.json").write_text(json.dumps(document))

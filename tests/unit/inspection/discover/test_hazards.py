@@ -1,11 +1,9 @@
 """Proposals that would do harm are withheld or flagged, whether names or an LLM suggest them."""
 
-import json
-
 import pytest
 
 from amends.inspection.discover.model import FoundTool, McpTool, Proposal, Suggestion
-from amends.inspection.discover.openapi import read_openapi_tools
+from amends.inspection.discover.openapi import list_operations
 from amends.inspection.discover.proposals import propose
 from amends.inspection.discover.schemas import read_schema
 
@@ -41,12 +39,8 @@ def result(tools, *from_llm):
 
 
 @pytest.fixture
-def api(tmp_path):
-    def read(paths):
-        (file := tmp_path / "api.json").write_text(json.dumps({"openapi": "3.0.0", "paths": paths}))
-        return read_openapi_tools(file, "shop")
-
-    return read
+def api():
+    return lambda paths: list_operations({"paths": paths}, "shop")
 
 
 @pytest.fixture
@@ -101,7 +95,7 @@ def test_a_payment_is_refunded_and_not_deleted(api):
         "/payments/{id}/refund": {"post": {}},
     }
     found = result(api(paths))
-    assert (found.contract["undo"]["http"]["url"], found.to_check) == ("{base}/payments/{output.id}/refund", ())
+    assert (found.contract["undo"]["http"]["url"], len(found.to_check)) == ("{base}/payments/{output.id}/refund", 1)
 
 
 @pytest.mark.parametrize(
@@ -171,9 +165,16 @@ def test_a_weaker_sign_is_a_note_that_the_llm_cannot_remove(pair, path, post, no
         ("/messages/{message}/labels", operation("addLabelToMessage")),
     ],
 )
-def test_a_plain_create_keeps_its_undo_without_a_note(pair, path, post):
+def test_a_plain_create_keeps_its_undo_with_only_the_note_that_it_compares_nothing(pair, path, post):
     found = result(pair(path, post))
-    assert (found.contract["undo"]["http"]["method"], found.to_check) == ("DELETE", ())
+    [note] = found.to_check
+    assert found.contract["undo"]["http"]["method"] == "DELETE"
+    assert "compares nothing" in note
+
+
+def test_an_undo_on_an_mcp_server_says_that_it_compares_nothing():
+    [note] = result([tool("create_page"), tool("delete_page", "id")]).to_check
+    assert "compares nothing, so delete_page can destroy what a colleague has changed" in note
 
 
 def test_cancelling_a_payout_is_flagged():
