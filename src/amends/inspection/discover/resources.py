@@ -105,11 +105,9 @@ class _Candidate:
     def choose_name(self, taken: Collection[str]) -> str:
         """Return a name such as `shop.pet`, with as many of the path's earlier words as it needs to be free."""
         path = words(self._shape)
-        for count in range(len(self._noun), len(path) + 1):
-            name = f"{self._read.http.connection}.{'_'.join(path[-count:])}"
-            if name not in taken:
-                return name
-        return f"{name}_{len(taken)}"
+        counts = range(len(self._noun), len(path) + 1)
+        names = [f"{self._read.http.connection}.{'_'.join(path[-count:])}" for count in counts]
+        return next((name for name in names if name not in taken), f"{names[-1]}_{len(taken)}")
 
     def declare(self, server: str) -> tuple[dict[str, Any], list[str]]:
         """Return the resource's options, and what a person must check. Raises InvalidSuggestion."""

@@ -6,11 +6,10 @@ import json
 import sys
 
 import pytest
+from tests.support.discover import KEY, run
 from tests.support.remote_services import TOKEN, dead_remote, http_remote, mcp_remote, reply
 from tests.unit.inspection.discover import travel_tools
-from typer.testing import CliRunner
 
-from amends.inspection.discover.command import app
 from amends.integrations.tool_loop import protect
 from amends.producers.execution.overlay_file import read_overlay
 from amends.testing import Sandbox
@@ -23,7 +22,6 @@ from amends.tools.runner import active_runner
 pytestmark = pytest.mark.usefixtures("no_public_certificates")
 
 TRAVEL = travel_tools.__name__
-KEY = "sk-not-a-real-key-123"
 HIRE = {"tool": "hire_car", "effect": "compensable", "undo": "give_back", "arguments": {"car": "output.id"}}
 
 
@@ -55,13 +53,6 @@ def _remote():
 def remote(_remote):
     _remote.seen.clear()
     return _remote
-
-
-def run(*words, code=0):
-    result = CliRunner().invoke(app, [str(word) for word in words], catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    assert KEY not in result.output
-    return result
 
 
 def found(*words, code=0):

@@ -4,7 +4,7 @@ import json
 
 import pytest
 import yaml
-from tests.unit.inspection.discover.test_command import run
+from tests.support.discover import run
 
 from amends.integrations import intercept
 from amends.producers.execution.overlay_file import read_overlay
