@@ -94,6 +94,24 @@ def test_a_second_retry_can_pause_in_its_first_node(backend, world):
     assert world.booked() == ["flight Rome"]
 
 
+def test_a_retry_can_pause_where_an_earlier_retry_began_and_got_further(backend, world):
+    def check(state):
+        if state["messages"][-1].text == "Too early.":
+            raise ModelDown
+
+    script = Script(hotel(), ModelDown())
+    inner = graph_of(script, checkpointer=None, middleware=[HumanInTheLoopMiddleware({"book_flight": True})])
+    builder = StateGraph(MessagesState).add_sequence([("inner", inner), check]).add_edge(START, "inner")
+    agent = protected(builder.compile(checkpointer=InMemorySaver()))
+    fail(agent)
+    script.turns[:] = [hotel(), "Too early."]
+    fail(agent, None)
+    script.turns[:] = [hotel(), flight(), "Booked."]
+    agent.invoke(None, THREAD)
+    agent.invoke(APPROVE, THREAD)
+    assert world.booked() == ["flight Rome", "hotel Rome"]
+
+
 def test_a_retry_asks_for_an_approval_again(backend, world):
     script = Script(flight(), ModelDown())
     agent = protected(graph_of(script, middleware=[HumanInTheLoopMiddleware({"book_flight": True})]))

@@ -55,10 +55,17 @@ class History:
                 nodes.append(channel.rpartition(":")[2])
         return nodes
 
-    async def copy(self, id: str) -> None:
-        """Store a copy of a checkpoint as the head."""
+    async def copy(self, id: str | None, metadata: dict[str, Any]) -> str | None:
+        """Store a copy of a checkpoint as the head, with a run's metadata, and return its id."""
         graph = self._graph
-        await self._mode.either(graph.update_state, graph.aupdate_state, self._address(id), None, "__copy__")
+        saver = self._saver
+        head = await self._mode.either(graph.update_state, graph.aupdate_state, self._address(id), None, "__copy__")
+        copy = await self.load(id_of(head))
+        assert saver is not None
+        assert copy is not None
+        parent: RunnableConfig = {**self._address(id_of(copy.parent_config)), "metadata": metadata}
+        await self._mode.either(saver.put, saver.aput, parent, copy.checkpoint, copy.metadata, {})
+        return id_of(head)
 
     async def find_original(self, id: str | None, *, skips_input: bool = False) -> CheckpointTuple | None:
         """Return a checkpoint, or its nearest ancestor if `update_state` wrote it, which names no task.

@@ -172,8 +172,8 @@ class GraphInvocation:
         run.retry(str(id_of(head.config)), [each.tool_call_id for each in list_results(start)])
         self._input = None
         self._replayed = start
-        # LangGraph would not fork such a head, so no checkpoint would name the new task during its first node.
-        self._must_copy = is_head and start is state and source_of(start) in ("update", "fork")
+        # LangGraph may not fork such a checkpoint, and then none would name the new task during its first node.
+        self._must_copy = source_of(start) in ("update", "fork")
         self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": id_of(start.config)}})
 
     async def _is_superseded(self) -> bool:
@@ -212,7 +212,8 @@ class GraphInvocation:
         input = self._input
         state = self._replayed
         if state is not None and self._must_copy:
-            await self.history.copy(str(id_of(state.config)))
+            copy = await self.history.copy(id_of(state.config), {**self.config["metadata"], TASK_KEY: run.task})
+            self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": copy}})
         # Without a reducer, the note would replace the conversation. Providers reject it between a call and its result.
         has_reducer = type(self._graph.channels.get("messages")).__name__ in _APPENDING_CHANNELS
         if state is not None and not (has_reducer and (last_speaker(state) != "ai" or state.next == (START,))):
