@@ -27,7 +27,8 @@ class Step:
         output_known: Distinguishes a call that returned None from one whose result is unknown.
         captured: The before-image.
         written: The after-image: the captured value as it was after the call, or as `writes` predicted it.
-        written_known: Whether an after-image was recorded. Of one over 256 KiB, only a digest is.
+        written_known: Whether an after-image was recorded. Only its digest is if it exceeds 256 KiB, or if the call has
+            a secret argument.
     """
 
     workflow_id: str

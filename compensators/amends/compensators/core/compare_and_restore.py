@@ -48,6 +48,7 @@ from amends.schemas.payload.codec import canonical, contains_not_kept, decoded_f
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.answers import REVERTED
 from amends.tools.arguments.expressions import MISSING, Missing, written_by_call
+from amends.tools.arguments.secrets import has_secret
 from amends.tools.step import Step
 
 SHOWN_BYTES_MAX = 64 * 1024
@@ -80,7 +81,7 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
     def describe(message: str) -> MatchesNeitherImage:
         return MatchesNeitherImage(
             Failure(CHANGED_SINCE, message),
-            current=encode_bounded(seen, SHOWN_BYTES_MAX).data,
+            current=None if has_secret(step.input) else encode_bounded(seen, SHOWN_BYTES_MAX).data,
             expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_whole else None,
             current_digest=digest(current),
         )

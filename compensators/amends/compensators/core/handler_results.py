@@ -236,11 +236,12 @@ def check_capture_result(value: object) -> Inconclusive | None:
     return None if odd is None else Inconclusive(odd)
 
 
-def probe_answer(value: object, key: str = "") -> ProbeAnswer:
+def probe_answer(value: object, key: str = "", *, is_secret: bool = False) -> ProbeAnswer:
     """Classify a probe's return value. The caller, which has the contract, resolves the undo's arguments.
 
     Args:
         key: The idempotency key of the call.
+        is_secret: The call has a secret argument, so its after-image is recorded as a digest.
     """
     odd = find_invalid_result(value)
     if odd is not None:
@@ -249,7 +250,7 @@ def probe_answer(value: object, key: str = "") -> ProbeAnswer:
         case Present():
             ids = whole_ids(value.external_resource_ids, MESSAGE_CHARACTERS_MAX, to_bounded_text)
             output = value.recorded_output(ids)
-            room_bytes = RESULT_BYTES_MAX - len(output or b"")
+            room_bytes = 0 if is_secret else RESULT_BYTES_MAX - len(output or b"")
             written = None if value.written is MISSING else encode_after_image(value.written, room_bytes)
             has_key = key != "" and key in repr((output, ids, _evidence(value.evidence)))
             return ProbeAnswer(

@@ -45,6 +45,7 @@ from amends.tools.arguments.call_conditions import find_origin, find_probed_orig
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.refusals import REFUSAL, is_refused
+from amends.tools.arguments.secrets import has_secret
 from amends.tools.definition.handlers import Role
 from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.errors import NoHandler
@@ -144,7 +145,8 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
         case Role.VERIFY:
             return verify_answer(value)
         case Role.PROBE:
-            answer = probe_answer(value, asked.key if asked.step is None else asked.step.key)
+            is_secret = asked.step is not None and has_secret(asked.step.input)
+            answer = probe_answer(value, asked.key if asked.step is None else asked.step.key, is_secret=is_secret)
             return _with_arguments(asked, answer, value.output) if isinstance(value, Present) else answer
         case Role.CAPTURE:
             assert asked.step is not None, "a capture needs its step for the comparison"

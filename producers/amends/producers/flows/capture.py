@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import logging
 from collections.abc import Generator
 from typing import Any
@@ -21,13 +22,15 @@ from amends.producers.model.outcome import Call, Limits, failure
 from amends.schemas._record import replace
 from amends.schemas.contract import COMPARE
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_after_image, encode_payload
+from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.conversion import is_vague
 from amends.tools.arguments.live_objects import id_class_in, searchable
 
 log = logging.getLogger(__name__)
 
 Image = Generator[Effect, Any, bytes]
+
+_DISTINCT_CHARACTERS_MIN = 8  # a shorter secret would often match by chance
 
 
 def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -> Image:
@@ -50,7 +53,26 @@ def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -
     if why:
         yield Withdraw(admitted)
         raise error_messages.capture_not_recordable(subject, why)
+    if call.secrets:
+        warn_of_secret(call, "before-image", image)
     return image
+
+
+def warn_of_secret(call: Call, what: str, payload: bytes) -> None:
+    """Warn if a payload that an undo or a repeated call needs whole holds one of the workflow's secrets."""
+    text = payload.decode()
+    if any(len(each) >= _DISTINCT_CHARACTERS_MIN and each in text for each in tuple(call.secrets)):
+        _warn_once(what, call.contract.tool_name)
+
+
+@functools.lru_cache(maxsize=256)
+def _warn_once(what: str, tool_name: str) -> None:
+    log.warning(
+        "the %s of %s holds a secret argument, and is recorded in the ledger as plain text. Leave the secret out of "
+        "it, or return a version id or an encrypted value instead.",
+        what,
+        tool_name,
+    )
 
 
 def predicted_image(
@@ -97,7 +119,7 @@ def with_after_image(outcome: StepEvent, call: Call, limits: Limits) -> Generato
         why_unread = failure(read.error, call.secrets)
         return _unread(outcome, f"{why_unread.type}: {why_unread.message}")
     _, why = _recordable(read.value, None)
-    written = None if why else encode_after_image(read.value, limits.captured_bytes_max)
+    written = None if why else call.encode_image(read.value, limits)
     return _unread(outcome, why) if written is None else replace(outcome, written=written)
 
 

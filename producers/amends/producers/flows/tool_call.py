@@ -31,7 +31,7 @@ from typing import Any
 
 from amends.producers.flows.approval import await_approval, check_accepted, is_taken
 from amends.producers.flows.call_identity import identify_call
-from amends.producers.flows.capture import before_image, predicted_image, with_after_image
+from amends.producers.flows.capture import before_image, predicted_image, warn_of_secret, with_after_image
 from amends.producers.flows.fencing import await_processor, check_other_writers, fenced, may_collide
 from amends.producers.flows.intent import (
     ScopeConfig,
@@ -315,6 +315,8 @@ def _write_outcome(
             # The task is being cancelled or the process is exiting. Any further wait could be interrupted again.
             yield QueueEvent(outcome)
             return
+        if call.secrets and outcome.output_payload:
+            warn_of_secret(call, "result", outcome.output_payload)
         if call.capture is not None and started.written is None:
             outcome = yield from with_after_image(outcome, call, config.limits)
         write: Write = yield WriteEvent(outcome)

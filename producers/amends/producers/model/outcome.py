@@ -36,7 +36,7 @@ from amends.tools.arguments.expressions import (
 )
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.refusals import REFUSAL, is_refused
-from amends.tools.arguments.secrets import redact_secrets
+from amends.tools.arguments.secrets import has_secret, redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
@@ -154,6 +154,10 @@ class Call(SelectiveRecord):
         if self.rebuilder is not None:
             return self.rebuilder(payload)
         return MISSING if payload is None else decode_payload(payload)
+
+    def encode_image(self, value: object, limits: Limits) -> bytes | None:
+        """Encode a value that the capture has read after the call, as a digest if it may hold a secret argument."""
+        return encode_after_image(value, 0 if has_secret(self.arguments) else limits.captured_bytes_max)
 
     def amount(self, output: object | Missing = MISSING) -> dict[str, str]:
         """Return the attributes that record the call's amount, if the contract declares one and it is known."""

@@ -177,6 +177,12 @@ def encode_after_image(value: object, limit_bytes: int) -> bytes | None:
     return encode_payload(Cut(len(whole), sha256(canonical(recorded, exact_text=True)).hexdigest()))
 
 
+def digest_image(payload: bytes) -> str:
+    """Return the digest by which two images are compared, whether each was recorded whole or as a `Cut`."""
+    image = decode_payload(payload)
+    return image.digest if isinstance(image, Cut) else sha256(canonical(image, exact_text=True)).hexdigest()
+
+
 def encode_result(value: object, external_resource_ids: Mapping[str, str]) -> bytes:
     """Encode a result that was learned after the call, truncating it so that it fits the limit with its ids."""
     beside = sum(len(name.encode()) + len(text.encode()) for name, text in external_resource_ids.items())

@@ -23,7 +23,7 @@ from amends.producers.extension.model import TURNED_PHASES, Call, qualified_name
 from amends.schemas._record import replace
 from amends.schemas.contract import COMPARE, Effect
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.payload.codec import canonical, decode_payload, encode_after_image
+from amends.schemas.payload.codec import digest_image
 from amends.schemas.rules.data_flow import VALUE
 from amends.schemas.rules.late_requests import FINAL, LANDS_WITHIN_MS, PROMPT_MS, PROVISIONAL, UNCHANGED
 
@@ -123,7 +123,7 @@ class ReturnedErrors:
                 image = await mode.result(image)
         except Exception:  # the outcome stays unknown, which is reported
             return None
-        return encode_after_image(image, self._handle.config.limits.captured_bytes_max)
+        return call.encode_image(image, self._handle.config.limits)
 
     def _record_refusal(self, found: _Unsettled) -> None:
         status = self._handle.status
@@ -161,4 +161,4 @@ def _explains_change(write: StepEvent, refused: StepEvent, expected: bytes | Non
 def _is_same_image(one: bytes | None, other: bytes | None) -> bool:
     if one is None or other is None:
         return False
-    return canonical(decode_payload(one), exact_text=True) == canonical(decode_payload(other), exact_text=True)
+    return digest_image(one) == digest_image(other)

@@ -12,6 +12,9 @@ A `Secret` field makes its whole model or dataclass secret, whereas a `SecretStr
 an opaque object is never recorded, but its digest is fast to compute, so it does not protect a guessable password.
 Other results are recorded as they are, so do not return secrets. That includes every field of an ORM row or API object
 that is a dict, a dataclass or a pydantic model.
+
+A call with a secret may store it in any form, so its after-image is recorded as a digest, and an incident omits the
+current value. Its before-image is recorded as it is, because the undo writes it back.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
+from amends.schemas.payload.codec import SecretDigest, opaque_in
 from amends.schemas.payload.values import DEPTH_MAX, fields_of
 from amends.tools.arguments.pydantic_types import is_model, is_model_class, is_root_model, secret_classes
 from amends.tools.arguments.type_hints import evaluated
@@ -79,6 +83,12 @@ def revealed(value: object) -> object:
     """Return the value inside a pydantic secret, or any other value unchanged."""
     reveal = getattr(value, "get_secret_value", None)
     return reveal() if callable(reveal) else value
+
+
+def has_secret(recorded: Mapping[str, Any]) -> bool:
+    """Return whether a call's recorded arguments leave out a secret."""
+    has_masked_field = any(each.type.startswith("pydantic.types.Secret") for each in opaque_in(recorded))
+    return has_masked_field or any(isinstance(value, SecretDigest) for value in recorded.values())
 
 
 def redact_secrets(secrets: Iterable[str], message: str) -> str:

@@ -21,7 +21,7 @@ from amends.integrations.agents.conversation.notes import Note
 from amends.producers.extension.model import Call, Effect, Raised, ReadImage
 from amends.schemas import contract as terms
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.payload.codec import canonical_digest, decode_payload, encode_after_image
+from amends.schemas.payload.codec import canonical_digest, decode_payload, encode_after_image, is_cut
 from amends.schemas.payload.placeholders import UnreadablePayload
 from amends.schemas.rules.data_flow import deciding, newly_made, target_of, values_in
 from amends.tools.arguments.expressions import paths_read
@@ -194,7 +194,7 @@ def _check_value(call: Call, last: Attempt, bytes_max: int) -> Generator[Effect,
             raise read.error
         return None
     try:
-        current = encode_after_image(read.value, bytes_max)
+        current = encode_after_image(read.value, 0 if is_cut(written) else bytes_max)
         if current is None:
             return None
         now = decode_payload(current)
