@@ -44,7 +44,7 @@ from amends.integrations.propagation.request_ids import RequestIds, digest_parts
 from amends.integrations.propagation.sending import Caller, Issued
 from amends.integrations.propagation.task_ids import build_successor_ticket, find_chord
 from amends.integrations.propagation.tickets import HEADER, InvalidTicketError, Ticket, write_ticket
-from amends.integrations.propagation.trace_context import TraceContext, trace_headers
+from amends.integrations.propagation.trace_context import TRACE_HEADERS, TraceContext, trace_headers
 from amends.producers.extension import clock
 from amends.producers.extension.model import ParentReference
 from amends.tools.errors import AmendsError, NotConfirmed, Rejected, WorkflowTurned
@@ -86,7 +86,11 @@ def propagate(app: Celery, *, secrets: str | Sequence[str] | None = None, root: 
     if app in _propagations:
         raise RuntimeError(f"propagate() was already called for {app!r}")
     _propagations[app] = _Propagation(Service(secrets, is_root=False, options=options), root)
-    app.send_task = functools.partial(_send, _propagations[app].service, app.send_task)
+
+    def send_task(*args: Any, **options: Any) -> Any:
+        return type(app).send_task(app, *args, **options)  # a tracer that starts later patches the class
+
+    app.send_task = functools.partial(_send, _propagations[app].service, vars(app).get("send_task", send_task))
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +113,10 @@ class _Received:
 
     @property
     def headers(self) -> dict[str, Any]:
-        return self.request.headers or {}
+        """The message's headers. If a tracer has nested some under "headers", `request.headers` has only those."""
+        fields = vars(self.request)
+        own = {key: fields[key] for key in (HEADER, _POSTPONED, *TRACE_HEADERS) if key in fields}
+        return {**(self.request.headers or {}), **own}
 
 
 _propagations: weakref.WeakKeyDictionary[Celery, _Propagation] = weakref.WeakKeyDictionary()
@@ -143,7 +150,7 @@ def _send(
         issued = None if ticket is None else (ticket, None)
     else:
         issued = _issue(caller, name, [args, kwargs], options)
-    headers = {key: value for key, value in (options.get("headers") or {}).items() if key not in (HEADER, _POSTPONED)}
+    headers = _omit_own(options.get("headers") or {})
     with contextlib.nullcontext() if received is None else TraceContext.read(received.headers).continued():
         headers.update(trace_headers(headers, caller.traceparent))
     if issued is not None and service.settings.secrets:
@@ -156,6 +163,14 @@ def _send(
         if issued is not None and issued[1] is not None:
             issued[1].may_be_retried = True  # the broker may have received it
         raise
+
+
+def _omit_own(headers: dict[str, Any]) -> dict[str, Any]:
+    """Return headers without those of an earlier delivery, which Sentry also copies into a nested entry."""
+    others = {key: value for key, value in headers.items() if key not in (HEADER, _POSTPONED)}
+    if isinstance(nested := others.get("headers"), dict):
+        others["headers"] = _omit_own(nested)
+    return others
 
 
 def _is_retry(received: _Received, name: str, options: dict[str, Any]) -> bool:
