@@ -195,6 +195,63 @@ async def test_a_call_that_the_server_answers_early_cannot_write_afterwards(clie
         late.execute(held[0]["params"]["arguments"]["sql"])
 
 
+def run_one_by_one(client, database):
+    """Answer tagged calls as DBHub does: it splits a text, and limits each statement that begins with SELECT."""
+
+    def answer(line):
+        if is_tagged := b"/* amends:" in line:
+            call = json.loads(line)
+            with psycopg.connect(database.server.url("mcp", ROLE)) as connection:
+                for each in filter(None, map(str.strip, call["params"]["arguments"]["sql"].split(";"))):
+                    cursor = connection.execute(f"{each} limit 1" if each.startswith("select") else each)
+                text = str(cursor.fetchall() if cursor.description else "done")
+            client.relay.from_server(encode(id=call["id"], result={"content": [{"type": "text", "text": text}]}))
+        return is_tagged
+
+    client.intercept = answer
+
+
+async def test_a_server_that_splits_the_text_keeps_its_row_limit_and_has_each_write_undone(client, sandbox, database):
+    before = database.contents()
+    run_one_by_one(client, database)
+    assert await client.call(sql="select id from orders order by id;") == "[(1,)]"
+    await client.call(sql="select 1; update orders set total = 0 -- all\n; delete from orders where id = 1")
+    assert database.run("select id, total from orders") == [(2, 0)]
+    assert (await end(client, sandbox, "failed"), database.contents()) == ((Phase.COMPENSATED, []), before)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "'a;b'",
+        "$x$a;b$x$",
+        "'a' /* ; */ || ';b'",
+        r"replace(e'a\';b', chr(39), '')",
+        "/* /* */ it's */ 'a;b'",
+        "left('a;b /* amends:00000000-0000-0000-0000-000000000000 */', 3)",
+    ],
+)
+async def test_the_comment_changes_no_value(client, sandbox, database, name):
+    before = database.contents()
+    await client.call(sql=f"update customers set name = {name} where id = 1; -- done")
+    assert database.run("select name from customers where id = 1") == [("a;b",)]
+    assert (await end(client, sandbox, "failed"), database.contents()) == ((Phase.COMPENSATED, []), before)
+
+
+async def test_an_installation_that_reads_only_a_leading_comment_gets_one(client, sandbox, database):
+    before = database.contents()
+    as_released = {"describe_session": ("'reads_last_comment', true,", ""), "enter_writer": ("'^.*/", "'^/")}
+    current = {name: database.run(f"select pg_get_functiondef('amends.{name}'::regproc)")[0][0] for name in as_released}
+    try:
+        for name, change in as_released.items():
+            database.run(current[name].replace(*change))
+        await client.call(sql="delete from orders")
+    finally:
+        database.run(";".join(current.values()))
+    assert database.contents()["orders"] == []
+    assert (await end(client, sandbox, "failed"), database.contents()) == ((Phase.COMPENSATED, []), before)
+
+
 async def test_a_lost_log_is_an_incident(client, sandbox, database):
     await client.call(sql="delete from orders")
     database.run("delete from amends.changes")

@@ -105,6 +105,7 @@ class Gateway:
         # Between a capture and its call, no other call may write. Tools do not say which resources they share.
         # SQL calls also take turns, so that they commit in the order of their steps.
         self._capturing = asyncio.Lock()
+        self._sql_features: dict[str, bool] = {}
 
     def notice(self, message: Message) -> None:
         """Take note of a client's message that is not a call."""
@@ -256,7 +257,7 @@ class Gateway:
             upstream.rewrite(messages.for_server(changed, messages.encode_message(changed) + b"\n"))
             return await upstream.forward()
 
-        return SqlCall(_arguments_of(call), self._contracts.sql_arguments[tool], ask, forward)
+        return SqlCall(_arguments_of(call), self._contracts.sql_arguments[tool], ask, forward, self._sql_features)
 
     async def _capture(self, contract: Contract, call: Message, upstream: Upstream) -> tuple[Contract, Any]:
         """Return the contract for the target as it is now, and the before-image. Raises Rejected."""

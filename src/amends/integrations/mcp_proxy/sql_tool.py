@@ -1,7 +1,8 @@
 """Records each call of a PostgreSQL server's SQL tool as a `postgres.transaction`.
 
-The server connects as a guarded role, whose triggers take the tag from a comment in front of the SQL. The proxy has no
-connection of its own, so it sends two queries through the same tool:
+The server connects as a guarded role, whose triggers take the tag from a comment. The comment follows each statement,
+because a server may run them one by one, and may limit or refuse each by its first word. The proxy has no connection of
+its own, so it sends two queries through the same tool:
 
 1. Before each call, it checks that every write would be logged. A migration can change that at any time.
 2. After the call, it closes the tag and counts the logged rows. That count alone decides the step's outcome, because a
@@ -25,6 +26,7 @@ from amends.compensators.declarative.responses import Exchange, NotSent
 from amends.integrations.agents.mcp_calls.handshake import Plan, Report, Status
 from amends.integrations.mcp_proxy.messages import Message
 from amends.integrations.postgres.fitting import count_leases, fit_contract
+from amends.integrations.postgres.statements import append_comment
 from amends.integrations.postgres.transactions import TRANSACTION, new_tag
 from amends.schemas.contract import Contract
 from amends.tools.contracts.catalog import Catalog
@@ -33,6 +35,7 @@ from amends.tools.errors import Rejected
 
 _TAG = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _TOKEN = re.compile(r"amends_((?:[0-9a-f]{2})+)_end")  # see amends.to_token
+_LAST_COMMENT = "reads_last_comment"  # an installation of release 0.6.0 or older reads only a leading one
 
 
 @cache
@@ -50,12 +53,14 @@ class SqlCall:
         sql_argument: The name of the one that holds the SQL.
         ask: Calls the same tool for the proxy, and returns the response.
         forward: Sends the client's call with other arguments.
+        features: What the database's installation was last seen to support. All of a server's calls share it.
     """
 
     arguments: Mapping[str, Any]
     sql_argument: str
     ask: Callable[[Mapping[str, Any]], Awaitable[Message]]
     forward: Callable[[Mapping[str, Any]], Awaitable[Exchange]]
+    features: dict[str, bool]
 
     async def plan(self, contract: Contract) -> Plan:
         """Return the step to record. Raises Rejected if a write could go unlogged."""
@@ -80,6 +85,7 @@ class SqlCall:
                 f"A write to {', '.join(session['uncovered'])} could not be undone, because the trigger is missing. "
                 "Run `amends postgres install` again, or exclude the table."
             )
+        self.features[_LAST_COMMENT] = _LAST_COMMENT in session
         fitted = fit_contract(contract, count_leases(session["rows_max"]), session["keep_ms"])
         return Plan(fitted, step_input={"database": session["database"], "tag": new_tag()})
 
@@ -89,7 +95,9 @@ class SqlCall:
             raise Rejected("The agent did not record it with a tag. Give the agent the same release as the proxy.")
         arguments = dict(self.arguments)
         if isinstance(sql := arguments.get(self.sql_argument), str):  # otherwise the guard refuses any write
-            arguments[self.sql_argument] = f"/* amends:{tag} */ {sql}"
+            comment = f"/* amends:{tag} */"
+            may_append = self.features.get(_LAST_COMMENT, True)
+            arguments[self.sql_argument] = append_comment(sql, comment) if may_append else f"{comment} {sql}"
         exchange = await self.forward(arguments)
         closed = await self._select(f"amends.close_tag('{tag}')")
         if closed is None and isinstance(exchange, NotSent):

@@ -299,7 +299,7 @@ declare
     is_commented boolean := setting = 'required';
 begin
     if is_commented then -- a proxy has recorded the step already, and names it in a comment
-        setting := substring(current_query() from '^/\* amends:([0-9a-f-]{36}) \*/');
+        setting := substring(current_query() from '^.*/\* amends:([0-9a-f-]{36}) \*/'); -- the last, as data may quote one
         if setting is null then
             raise 'amends: this role may write only inside a workflow, where the write can be undone. '
                 'Nothing was changed.' using errcode = 'AM001';
@@ -579,7 +579,7 @@ create or replace function amends.describe_session() returns text language sql s
 set search_path = pg_catalog, pg_temp as $$
     select amends.to_token(json_build_object(
         'database', amends.database(), 'keep_ms', (extract(epoch from keep) * 1000)::bigint,
-        'role', quote_ident(session_user), 'rows_max', rows_max,
+        'role', quote_ident(session_user), 'rows_max', rows_max, 'reads_last_comment', true,
         'is_guarded', current_setting('amends.tag', true) = 'required' and rows_max is not null
             and exists (select from pg_event_trigger where evtname = 'amends_guard' and evtenabled in ('A', 'O')),
         'older_sessions', array(select pid from amends.unguarded_sessions() where role = session_user limit 5),

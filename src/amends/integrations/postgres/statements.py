@@ -1,4 +1,4 @@
-"""Recognises the statements that control a transaction, and those that probably only read. No I/O.
+"""Recognises the statements of a text, those that control a transaction, and those that probably only read. No I/O.
 
 The database refuses a COMMIT that follows a write in the same text, and so would bypass the ledger. Any other text that
 has a COMMIT or ROLLBACK among its statements runs, and a rollback of the workflow leaves it to an operator. Two-phase
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from enum import Enum, auto
+from itertools import pairwise
 
 _COMMENT = r"/\*.*?\*/|--[^\n]*"
 _GAP = rf"(?:\s|{_COMMENT})*+"
@@ -20,7 +21,10 @@ _CONTROL = re.compile(
     rf"|(?P<ROLLBACK_TO>rollback\b[^;]*+))(?:{_GAP};)*{_GAP}",
     _FLAGS,
 )
+_NOTHING = re.compile(_GAP, _FLAGS)
 _QUOTED = re.compile(rf"""\be'(?:\\.|''|[^'\\])*+'|'[^']*+'|"[^"]*+"|(?<!\w)(\$\w*\$).*?\1|{_COMMENT}""", _FLAGS)
+_MAY_MISLEAD = re.compile(r"\\'|/\*(?:(?!\*/).)*?/\*", _FLAGS)  # an escaped quote, or a nested comment
+_STATEMENT = re.compile(r"[^;\s](?:[^;]*[^;\s])?")
 _MAINTENANCE = re.compile(rf"{_GAP}(?:vacuum|discard|reindex|cluster)\b", _FLAGS)
 _QUERY = re.compile(rf"{_GAP}[(\s]*(?:select|with|table|values|show)\b[^;]*+[;\s]*", _FLAGS)
 _SIGN_OF_WRITE = re.compile(r"\b(?:insert|update|delete|into|share|nextval)\b", _FLAGS)
@@ -45,6 +49,16 @@ def find_control(text: str) -> Control | None:
 def find_controls(text: str) -> set[Control]:
     """Return the kinds of such statements in a text that has several statements."""
     return set(filter(None, map(find_control, _QUOTED.sub(" ", text).split(";")))) if ";" in text else set()
+
+
+def append_comment(text: str, comment: str) -> str:
+    """Return a text with `comment` after each statement, or only after the last if splitting it is unsafe."""
+    masked = _QUOTED.sub(lambda found: "_" * len(found[0]), text)
+    ends = [found.end() for found in _STATEMENT.finditer(masked) if not _NOTHING.fullmatch(text, *found.span())]
+    if _MAY_MISLEAD.search(text):
+        ends = [len(text.rstrip("; \t\r\n"))]
+    parts = (text[start:end] for start, end in pairwise([0, *ends, len(text)]))
+    return f"\n{comment}".join(parts)  # a statement may end in a line comment
 
 
 def is_maintenance(text: str) -> bool:
