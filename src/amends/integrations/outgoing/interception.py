@@ -37,7 +37,8 @@ _DRIVERS = {  # patched only for the contracts "postgres"
     "psycopg2": ("..postgres.drivers.psycopg_2",),
     "asyncpg": ("..postgres.drivers.async_pg",),
 }
-_OFTEN_UNUSED = ("urllib3", "aiohttp", "aiobotocore")
+_STORES = {"langgraph": ("..postgres.drivers.langgraph_store",)}  # patched with the drivers
+_OFTEN_UNUSED = ("urllib3", "aiohttp", "aiobotocore", "langgraph")
 """Other packages bring these along, so a release that cannot be patched must not stop the program."""
 
 _lock = threading.RLock()
@@ -126,7 +127,7 @@ def intercept(
     with _lock:
         found = next((each for each in _interceptions if each._arguments == arguments), None)
         if found is None:
-            _install(_INSTALLERS | _DRIVERS if has_postgres else _INSTALLERS)
+            _install(_INSTALLERS | _DRIVERS | _STORES if has_postgres else _INSTALLERS)
             found = Interception(rules, arguments)
             _interceptions.append(found)
             _apply()

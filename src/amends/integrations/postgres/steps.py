@@ -49,6 +49,10 @@ UNPROTECTED = "postgres.unprotected"
 LEDGER_WITHIN_S = 2
 """How long a transaction keeps its row locks while the ledger has not acknowledged its step."""
 
+_TICKS = 20
+"""That time is counted in ticks. A blocked event loop or a stalled process then uses up only one of them, because the
+ledger's answer may have been waiting for it all along."""
+
 _OUTSIDE_WORKFLOW = "AM001"
 _MAY_HAVE_COMMITTED = ("08", "40003", "57", "58", "XX")  # the beginnings of SQLSTATEs
 
@@ -178,17 +182,20 @@ class _Deadline:
     def __init__(self, link: Link) -> None:
         self._link = link
         self._has_passed = False
-        self._timer = threading.Timer(LEDGER_WITHIN_S, contextvars.copy_context().run, [self._expire])
-        self._timer.daemon = True
+        self._cancelled = threading.Event()
+        self._timer = threading.Thread(target=contextvars.copy_context().run, args=[self._count_down], daemon=True)
         self._timer.start()
 
-    def _expire(self) -> None:
+    def _count_down(self) -> None:
+        for _ in range(_TICKS):
+            if self._cancelled.wait(LEDGER_WITHIN_S / _TICKS):
+                return
         self._has_passed = True
         with suppress(Exception):
             self._link.roll_back()
 
     def cancel(self) -> None:
-        self._timer.cancel()
+        self._cancelled.set()
         self._timer.join()
 
     finish = cancel
@@ -206,10 +213,13 @@ class _AsyncDeadline:
     def __init__(self, link: Link) -> None:
         self._link = link
         self._rollback: asyncio.Task[None] | None = None
-        self._timer = asyncio.get_running_loop().call_later(LEDGER_WITHIN_S, self._expire)
+        self._count_down(_TICKS)
 
-    def _expire(self) -> None:
-        self._rollback = asyncio.create_task(self._roll_back())
+    def _count_down(self, ticks: int) -> None:
+        if ticks:
+            self._timer = asyncio.get_running_loop().call_later(LEDGER_WITHIN_S / _TICKS, self._count_down, ticks - 1)
+        else:
+            self._rollback = asyncio.create_task(self._roll_back())
 
     async def _roll_back(self) -> None:
         with suppress(Exception):
