@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import nullcontext, suppress
+from contextvars import copy_context
 from typing import Any
 
 import pytest
@@ -117,6 +118,31 @@ def test_a_task_that_outlives_its_scope_starts_no_child_under_another_parent(
     asyncio.run(agent())
     pipeline.work(200)
     assert (pipeline.end(), shipped) == (["COMPENSATED"], [4])
+
+
+@pytest.mark.parametrize("is_under_failing_parent", [False, True])
+def test_a_workflow_in_the_leftover_context_of_a_successful_root_is_a_root(
+    pipeline: MemoryPipeline, is_under_failing_parent: bool
+) -> None:
+    shipped: list[int] = []
+    ship = shipping(pipeline, shipped)
+
+    async def job() -> None:
+        with suppress(AmendsError):
+            async with workflow("job"):
+                await ship(1)
+
+    async def agent() -> None:
+        with suppress(KeyError):
+            async with workflow("top") if is_under_failing_parent else nullcontext():
+                async with workflow("w"):
+                    inherited = copy_context()
+                await asyncio.create_task(job(), context=inherited)
+                raise KeyError
+
+    asyncio.run(agent())
+    pipeline.work(200)
+    assert shipped == ([] if is_under_failing_parent else [1])
 
 
 def test_an_agent_that_drops_a_generator_with_an_open_scope_continues_in_its_own_workflow(

@@ -63,8 +63,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     which frees the id for reuse. It replays the workflow from the ledger if a later event refers to it.
 
     A task that outlives its `with` block, as the siblings in a failed `asyncio.gather` do, can neither call tools nor
-    start a child; give it a workflow with `detached=True`. A forked process cannot call tools in the workflow that it
-    inherited. A workflow that it starts is independent unless you pass `parent=`.
+    start a child; give it a workflow with `detached=True`. Once the block and all those around it have succeeded, that
+    is the default. A forked process cannot call tools in the workflow that it inherited. A workflow that it starts is
+    independent unless you pass `parent=`.
 
     A child inherits `tenant` and `release`, also through `reference()`, but a `detached` workflow does not. A resumed
     workflow keeps its first tenant. It is found under every release that started or resumed it, and lists show one of

@@ -181,7 +181,8 @@ class Session:
     def enclosing_scope(self) -> Scope | None:
         """Return the enclosing scope if this workflow is to be its child, or else None.
 
-        Observe mode undoes nothing, so it links no workflows. A scope inherited through a fork is not a parent either.
+        Observe mode undoes nothing, so it links no workflows. A scope inherited through a fork is not a parent either,
+        and nor is a finished one, which a scheduler or a worker that it has started keeps in its context.
         """
         if self._begun or self._options.detached or self._options.parent is not None:
             return None
@@ -192,6 +193,9 @@ class Session:
         if not isinstance(runner, ScopeRunner) or runner.scope.terms.workflow_id == self.id:
             return None
         if runner.scope.inherited():
+            return None
+        if runner.scope.is_finished():
+            self._options = replace(self._options, detached=True)
             return None
         if not runner.scope.is_of(runtime):
             raise error_messages.other_ledger(self.id, runner.scope.terms.workflow_id)
@@ -668,6 +672,7 @@ class Session:
             if (status := self.live.scope.status.latest) is None:
                 self._withdraw_start()
             self.live.runtime.left(self.scope)
+        self.live.scope.has_succeeded = error is None and type(self.outcome) in (Succeeded, Unconfirmed)
         if self.pause_reason is not None and status is not None and OUTLASTED in status.attributes:
             logger.warning(
                 "workflow %r: its pause outlasts the undo window of %s. A rollback after that window needs an "

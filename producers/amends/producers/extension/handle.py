@@ -86,6 +86,11 @@ class WorkflowHandle:
         """Whether the workflow's start was put off, and has not succeeded since."""
         return self._scope.late_start is not None
 
+    @property
+    def is_finished(self) -> bool:
+        """Whether this block and all those around it have succeeded."""
+        return self._scope.is_finished()
+
     def start_flow(self) -> Flow[None]:
         """Return the flow that starts such a workflow now. It raises an `AmendsError` if that is refused."""
         yield AwaitStatus(is_required=True)

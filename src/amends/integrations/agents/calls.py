@@ -263,6 +263,7 @@ class Calls:
         finally:
             active_runner.reset(tokens[0])
             position.reset(tokens[1])
+            passing.note_end()
             if self.is_enforced:
                 client_hook.tool_ended(passing)
                 self.index.note_attempts(tool, passing.records)

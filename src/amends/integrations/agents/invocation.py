@@ -7,9 +7,12 @@ lies.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -143,6 +146,7 @@ class ToolInvocation(CallInterceptor):
         self._holds: list[Held] = []  # appending is thread-safe
         self._reworded: dict[str, CallRecord] = {}  # by a call's digest, the unanswered call that it may retry
         self._steps: list[StepObserver] = []
+        self._tasks_at_end: set[object] | None = None
 
     # --- the framework's side ---------------------------------------------------------------------------------------
 
@@ -202,6 +206,20 @@ class ToolInvocation(CallInterceptor):
             self.result = Answer(self._recorded)
             self.error = None
             self.verdict = Verdict.OK
+
+    def note_end(self) -> None:
+        """Note which asyncio tasks exist when the pass ends. They include all that the tool has left running."""
+        self._tasks_at_end = set()
+        with suppress(RuntimeError):  # no event loop is running
+            self._tasks_at_end.update(map(weakref.ref, asyncio.all_tasks()))
+
+    def has_ended_before_task(self) -> bool:
+        """Return whether the caller's asyncio task was created after the pass had ended, as by a scheduler's timer."""
+        with suppress(RuntimeError):
+            task = asyncio.current_task()
+            if task is not None and self._tasks_at_end is not None:
+                return weakref.ref(task) not in self._tasks_at_end
+        return False
 
     def answer_from_record(self, value: Any) -> None:
         """Give the model a recorded value, whatever the framework makes of the call."""

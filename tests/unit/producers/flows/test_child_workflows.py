@@ -375,11 +375,16 @@ def test_a_child_says_where_it_was_announced() -> None:
     assert fact.attributes["child_started_offset"] == "9"
 
 
-def test_a_workflow_that_has_succeeded_begins_no_child(processed: ProcessedRuntime) -> None:
-    with workflow("order") as parent:
-        begin = parent.bind(lambda: workflow("shipping").__enter__())
-    with pytest.raises(Rejected, match="accepts no new calls"):
-        begin()
+def test_a_workflow_that_begins_after_the_success_of_its_context_has_no_parent(processed: ProcessedRuntime) -> None:
+    def ship() -> None:
+        with workflow("shipping"):
+            charge("cus_1", 2)
+
+    with workflow("order") as earlier:
+        begin = earlier.bind(ship)
+    begin()
+    roll_back(processed, "order")
+    assert (len(WORLD), undone(processed)) == (1, [])
 
 
 @pytest.mark.parametrize(("detached", "words"), [(True, "has no parent"), (False, "is a child of 'first'")])

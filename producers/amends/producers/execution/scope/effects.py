@@ -88,6 +88,7 @@ class Scope:
     """The state of one `with workflow(...)` block. Any number of threads and tasks may use it concurrently."""
 
     is_closed = False  # the block has ended, or could not be entered
+    has_succeeded = False  # the block has ended with a report of success, and no rollback was known then
     has_referred = False  # a child may have started
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
@@ -310,6 +311,10 @@ class Scope:
             self.events.adopt(child.events)
             self.status.adopt(child.status)
             self.heartbeats.adopt(child.heartbeats)
+
+    def is_finished(self) -> bool:
+        """Return whether this block and all those around it have succeeded, so that none awaits any further work."""
+        return self.has_succeeded and (self._parent is None or self._parent.is_finished())
 
     def may_need_undo(self) -> bool:
         """Return whether a rollback may have anything to undo, in this workflow or in its children."""

@@ -90,10 +90,14 @@ def answering(message_id: object) -> Iterator[Turn]:
         )
 
 
-def join_turn(notice: Notice) -> str:
-    """Add a run's notice to the turn that the code is in. Return the digest of that turn's message, or ""."""
+def join_turn(notice: Notice, unrelated: Notice | None = None) -> str:
+    """Add a run's notice to the turn that the code is in. Return the digest of that turn's message, or "".
+
+    Args:
+        unrelated: The notice of a run whose context the code has merely inherited. That run's turn is not joined.
+    """
     turn = _current.get()
-    if turn is None:
+    if turn is None or any(each is unrelated for each in turn._notices):
         return ""
     turn._notices.append(notice)
     return turn._message

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
 from uuid import uuid4
 
 from amends.integrations._modes import Mode
@@ -25,7 +26,7 @@ from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Kind, Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, current_run_id, look_up, workflow
-from amends.producers.extension import Exclusive, configure, pause_for_message, recording_runtime
+from amends.producers.extension import Exclusive, configure, find_handle, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.rules.threads import name_thread
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
@@ -77,15 +78,42 @@ class RunContext:
         self.previous = request.previous
         self.note = ""
         outer, call = find_position()
+        unrelated = None
+        if outer is not None and self._is_unrelated(outer, call):
+            unrelated = list_enclosing()[-1].notice
+            self._detach_from(outer)
+            outer = call = None
         self.outer_call: ToolInvocation | None = call
         self.outer: RunContext | None = outer
-        self.options = dict(settings.of_workflow)
+        self.options = dict(self.settings.of_workflow)
         self.is_sub_agent = settings.outermost is not None
         self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
-        self.notice = Notice(thread=request.thread)
-        self.turn_message = join_turn(self.notice) if outer is None else ""
+        self.notice: Notice = Notice(thread=request.thread)
+        self.turn_message = join_turn(self.notice, unrelated) if outer is None else ""
         self.message = "" if request.resuming else self.turn_message
         self.workflow = self.build_workflow(self._choose_id())
+
+    def _is_unrelated(self, outer: RunContext, call: ToolInvocation | None) -> bool:
+        """Return whether this run has merely inherited the context of `outer`.
+
+        Suppose that a tool adds a reminder to a scheduler. The scheduler sets its timer again, so every later job has
+        that tool's context, also those of other users.
+        """
+        handle = outer.open_calls().handle
+        if handle is not None and handle.is_finished:
+            return True
+        if self.settings.outermost is not None or "parent" in self.settings.of_workflow:
+            return False
+        if self.request.thread in (None, *(each.request.thread for each in list_enclosing())):
+            return False
+        return outer.has_ended if call is None else call.has_ended_before_task()
+
+    def _detach_from(self, outer: RunContext) -> None:
+        """Make the workflow a root, unless the caller has opened a workflow of its own around this run."""
+        around = find_handle(find_owner(of_workflow=True))
+        is_inherited = around is not None and around.config.workflow_id == outer.workflow.id
+        if is_inherited and "parent" not in self.settings.of_workflow:
+            self.settings = replace(self.settings, of_workflow={**self.settings.of_workflow, "detached": True})
 
     def _choose_id(self) -> str:
         """Return the workflow's id, decide what happens if it is in use, and tell the outer run of it."""
