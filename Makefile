@@ -39,8 +39,8 @@ test-slow: $(STAMP)
 
 # Runs the suite of `protect` for each agent framework in its own environment, and the durable engines' tests on their
 # real servers, all at pinned versions. A skipped test is a failure. ARGS="crewai temporal" selects some, and
-# ARGS=--newest uses the frameworks' newest releases.
-NAMED_FRAMEWORKS := $(filter $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
+# ARGS=--newest uses the frameworks' newest releases. The suite `oldest` tests the dependencies' lower bounds.
+NAMED_FRAMEWORKS := $(filter oldest $(basename $(notdir $(wildcard tests/frameworks/drivers/*.py))),$(ARGS))
 ENGINES := temporal restate dbos
 NAMED_ENGINES := $(filter $(ENGINES),$(ARGS))
 # The engines' tests mostly wait for leases and timers, so all three run at once, each with its own servers.
@@ -58,7 +58,7 @@ ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
 endif
 
-# Locks the frameworks' environments again, for the releases in constraints.txt.
+# Locks the frameworks' environments again, for the releases in constraints.txt and the bounds in pyproject.toml.
 lock-frameworks: $(STAMP)
 	$(BIN)/python -m tests.frameworks.environments --lock $(ARGS)
 

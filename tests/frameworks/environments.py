@@ -5,6 +5,7 @@
 
 An environment has exactly the packages in `locks/NAME.txt`. `--lock` writes that file again, for the framework's
 release in constraints.txt. `--newest` uses a second environment with the newest releases that install together.
+The name `oldest` stands for the suite of `oldest.py`, which tests the lower bounds of amends' dependencies.
 """
 
 import argparse
@@ -18,8 +19,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from xml.etree import ElementTree
 
+from tests.frameworks import oldest
 from tests.frameworks.driver import CORE_DRIVERS, GATEWAY
-from tests.support.environments import CHECKOUT, Environment, UnlockedError, read_pins
+from tests.frameworks.oldest import OLDEST
+from tests.support.environments import CHECKOUT, OLDEST_PYTHON, Environment, UnlockedError, read_pins
 from tests.support.seeds import TEST_SEED
 from tests.support.shared_broker import NEVER_RESTARTED
 
@@ -55,6 +58,7 @@ CHECKPOINTERS = {"langchain": ["langgraph-checkpoint-sqlite"]}
 LANGGRAPH_SERVER = "LANGGRAPH_SERVER_PYTHON"
 PLAIN_LOOP = "tool_loop"
 SUITES = [*FRAMEWORKS, PLAIN_LOOP, GATEWAY]  # the last two need no environment of their own
+NAMES = [*SUITES, OLDEST]
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
 # A file named `test_NAME*.py` runs only in that suite, and so do these. Every other file runs in all suites.
@@ -80,6 +84,8 @@ TELEMETRY_OFF = {
 
 
 def environment_for(name):
+    if name == OLDEST:
+        return oldest.ENVIRONMENT
     return Environment(
         name,
         [
@@ -116,7 +122,7 @@ def release(name, python):
 def missing_cases(name, report):
     """Says why a JUnit report does not show that the framework's cases ran, or returns None if it does.
 
-    A test may be skipped only if the driver declares that it lacks the feature.
+    A test may be skipped only if the driver declares that it lacks the feature. Without a framework, none may be.
     """
     shared, skipped = 0, []
     for case in ElementTree.fromstring(report).iter("testcase"):
@@ -127,7 +133,7 @@ def missing_cases(name, report):
             skipped.append(title)
     if skipped:
         return f"skipped: {', '.join(skipped)}"
-    return None if shared else "no case of the shared suite ran"
+    return None if shared or name is None else "no case of the shared suite ran"
 
 
 @contextmanager
@@ -146,16 +152,32 @@ def run_suite(name, python, servers, pytest_arguments, *, is_alone):
 
     Unless the suite runs alone, its output is printed in one piece when it ends.
     """
-    started = time.monotonic()
+
+    def run(framework, *arguments):
+        return run_pytest(name, framework, [python, "-m", "pytest", *arguments, *pytest_arguments], servers, is_alone)
+
+    if name == OLDEST:
+        of_langchain = run("langchain", *SUITE, *oldest.LANGCHAIN_TESTS)
+        of_others = run(None, "-q", "-pno:cacheprovider", *oldest.OTHER_TESTS)
+        return of_langchain or of_others
     strict = ["-W", "error"] if name in CORE_DRIVERS else []  # the other frameworks warn of their own code
     order = [] if name in FRAMEWORKS else [f"--randomly-seed={TEST_SEED}"]  # only the development environment shuffles
-    options = [*SUITE, *strict, *order]
+    return run(name, *SUITE, *strict, *order, *files_of(name))
+
+
+def run_pytest(name, framework, command, servers, is_alone):
+    started = time.monotonic()
+    variables = {**TELEMETRY_OFF, **servers}
+    if framework is None:
+        del variables["OTEL_SDK_DISABLED"]  # the tests of spans export them to memory
+    else:
+        variables["FRAMEWORKS"] = framework
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory) / "report.xml"
         finished = subprocess.run(
-            [python, "-m", "pytest", *options, f"--junitxml={report}", *files_of(name), *pytest_arguments],
+            [*command, f"--junitxml={report}"],
             cwd=CHECKOUT,
-            env={**os.environ, **TELEMETRY_OFF, **servers, "FRAMEWORKS": name},
+            env={**os.environ, **variables},
             stdout=None if is_alone else subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -164,33 +186,39 @@ def run_suite(name, python, servers, pytest_arguments, *, is_alone):
         print(f"{finished.stdout or ''}{name} took {time.monotonic() - started:.0f} s\n", flush=True)
         if finished.returncode:
             return f"pytest exited with {finished.returncode}"
-        return missing_cases(name, report.read_text())
+        return missing_cases(framework, report.read_text())
 
 
 def parse_options(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.frameworks.environments", description=__doc__.split("\n")[0])
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(SUITES)} (default: all)")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(NAMES)} (default: all)")
     versions = parser.add_mutually_exclusive_group()
     versions.add_argument("--newest", action="store_true", help="use the newest releases instead of the locked ones")
     versions.add_argument("--lock", action="store_true", help="only write the lock files again")
     parser.add_argument("--install-only", action="store_true", help="do not run the suite")
     parser.add_argument("--at-once", type=int, default=2, metavar="N", help="how many suites run at once (default: 2)")
     options = parser.parse_args(arguments)
-    if unknown := [name for name in options.names if name not in SUITES]:
-        parser.error(f"unknown framework {', '.join(unknown)}: choose from {', '.join(SUITES)}")
+    if unknown := [name for name in options.names if name not in NAMES]:
+        parser.error(f"unknown framework {', '.join(unknown)}: choose from {', '.join(NAMES)}")
     return options
 
 
 def main(arguments):
     split = arguments.index("--") if "--" in arguments else len(arguments)
     options = parse_options(arguments[:split])
-    names = options.names or SUITES
+    names = options.names or NAMES
+    is_oldest_python = sys.version.startswith(f"{OLDEST_PYTHON}.")
+    if not (options.names or options.lock) and (options.newest or not is_oldest_python):
+        print(f"{OLDEST}: left out, because it needs Python {OLDEST_PYTHON} and its own lock")
+        names = SUITES
     if options.lock:
         pins = read_pins(CHECKOUT / "constraints.txt")
         for name in FRAMEWORKS.keys() & names:
             environment_for(name).write_lock([f"{each}=={pins[each]}" for each in FRAMEWORKS[name]])
         if "langchain" in names:
             server_environment().write_lock([f"{each}=={pins[each]}" for each in ("langchain", "langgraph")])
+        if OLDEST in names:
+            oldest.write_lock()
         return 0
 
     pythons, problems = {}, {}
@@ -198,7 +226,7 @@ def main(arguments):
         try:
             if name == "langchain":
                 os.environ[LANGGRAPH_SERVER] = str(server_environment().install(newest=options.newest))
-            is_own = name in FRAMEWORKS
+            is_own = name in (*FRAMEWORKS, OLDEST)
             pythons[name] = environment_for(name).install(newest=options.newest) if is_own else sys.executable
         except subprocess.CalledProcessError:
             problems[name] = "the environment could not be installed"

@@ -4,7 +4,8 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from tests.frameworks import driver
+from packaging.version import Version
+from tests.frameworks import driver, oldest
 from tests.frameworks.environments import (
     FRAMEWORKS,
     SUITES,
@@ -58,6 +59,14 @@ def test_each_lock_has_the_release_that_the_constraints_pin():
         assert [locked[each] for each in distributions] == [pinned[each] for each in distributions], name
     locked = read_pins(server_environment().lock)
     assert (locked["langchain"], locked["langgraph"]) == (pinned["langchain"], pinned["langgraph"])
+
+
+def test_the_oldest_environment_has_exactly_the_lower_bounds():
+    locked = read_pins(oldest.ENVIRONMENT.lock)
+    bounds = oldest.read_lower_bounds()
+    assert {"langgraph", "fastapi", "pydantic"} < bounds.keys()
+    differing = [name for name, bound in bounds.items() if Version(locked.get(name, "0")) != Version(bound)]
+    assert not differing, "run `make lock-frameworks ARGS=oldest`"
 
 
 def test_an_unknown_framework_is_refused(capsys):

@@ -27,7 +27,9 @@ from langchain_core.messages import AIMessage, AIMessageChunk, ToolMessage
 from langchain_core.outputs import ChatGenerationChunk
 from langchain_core.runnables import RunnableConfig, RunnableLambda
 from langchain_core.tools import BaseTool, StructuredTool, ToolException, tool
+from langgraph._internal import _serde
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import Command, RetryPolicy, interrupt
@@ -259,6 +261,36 @@ def test_a_resume_value_that_langgraph_rejects_leaves_the_run_paused(backend, ou
     graph.invoke(Command(resume={"count": 2}), THREAD)
     assert outcome() == (["flight Rome"], [])
     assert backend.phase(graph.last_run.workflow_id) == "SUCCEEDED"
+
+
+class Passenger(BaseModel):
+    name: str
+
+
+def test_with_strict_deserialization_the_types_of_the_state_are_still_read(outcome, monkeypatch, caplog):
+    """amends reads checkpoints with the allowlist that LangGraph derives from the state's schema."""
+
+    class State(MessagesState):
+        passenger: Passenger
+
+    monkeypatch.setattr(_serde, "STRICT_MSGPACK_ENABLED", True)
+    builder = StateGraph(State).add_sequence([("agent", agent_of(flight(), "Done.")), ask_user])
+    graph = protected(builder.add_edge(START, "agent").compile())
+    graph.checkpointer = InMemorySaver(serde=JsonPlusSerializer(allowed_msgpack_modules=None))  # as a server does
+    graph.invoke({**ASK, "passenger": Passenger(name="Ada")}, THREAD)
+    assert graph.invoke(Command(resume="yes"), THREAD)["passenger"] == Passenger(name="Ada")
+    assert "Passenger" not in caplog.text
+    assert outcome() == (["flight Rome"], [])
+
+
+def test_a_protected_subgraph_with_a_history_of_its_own_resumes_its_task(outcome):
+    review = HumanInTheLoopMiddleware({"book_hotel": True})
+    inner = protected(agent_of(flight(), hotel(), "Done.", middleware=[review], checkpointer=True))
+    graph = chain_of(inner, checkpointer=InMemorySaver())
+    graph.invoke(ASK, THREAD)
+    paused = inner.last_run.workflow_id
+    graph.invoke(Command(resume={"decisions": [{"type": "approve"}]}), THREAD)
+    assert (inner.last_run.workflow_id, outcome()) == (paused, (FLIGHT_AND_HOTEL, []))
 
 
 def test_an_alternative_that_needs_approval_is_not_called(outcome):

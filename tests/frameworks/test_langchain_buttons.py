@@ -99,7 +99,7 @@ def test_a_retry_can_pause_where_an_earlier_retry_began_and_got_further(backend,
         if state["messages"][-1].text == "Too early.":
             raise ModelDown
 
-    script = Script(hotel(), ModelDown())
+    script = Script(ModelDown())
     inner = graph_of(script, checkpointer=None, middleware=[HumanInTheLoopMiddleware({"book_flight": True})])
     builder = StateGraph(MessagesState).add_sequence([("inner", inner), check]).add_edge(START, "inner")
     agent = protected(builder.compile(checkpointer=InMemorySaver()))

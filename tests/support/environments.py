@@ -48,10 +48,15 @@ class Environment:
             self._check_locked(python)
         return python
 
-    def write_lock(self, pins=()):
-        """Locks the newest releases that install together with these pins, for every platform."""
+    def write_lock(self, pins=(), limits=()):
+        """Locks the newest releases that install together with these pins, for every platform.
+
+        Args:
+            limits: Further options of `uv pip compile`.
+        """
         wanted = "\n".join([*pins, *self.requirements, f"--editable .[{self.extras}]"])
         options = ["--universal", f"--python-version={OLDEST_PYTHON}", "--no-header", "--no-annotate", "--upgrade"]
+        options += limits
         self.lock.parent.mkdir(exist_ok=True)
         self._resolve("compile", "-", *options, "--no-emit-package=amends", f"--output-file={self.lock}", input=wanted)
 

@@ -57,8 +57,8 @@ class GraphApp(_App):
         from langchain_core.language_models import GenericFakeChatModel
         from langchain_core.messages import AIMessage
         from langchain_core.outputs import ChatGeneration, ChatResult
+        from langgraph import errors
         from langgraph.checkpoint.memory import InMemorySaver
-        from langgraph.errors import UnknownInterruptError
 
         from amends.integrations.langchain import protect
 
@@ -76,7 +76,7 @@ class GraphApp(_App):
                 return ChatResult(generations=[ChatGeneration(message=answer)])
 
         super().__init__(names_messages, options)
-        self.own_errors = (UnknownInterruptError,)
+        self.own_errors = (errors.UnknownInterruptError,) if hasattr(errors, "UnknownInterruptError") else ()
         consent = HumanInTheLoopMiddleware({"pay": True})
         graph = create_agent(Model(messages=iter(())), shop.tools, middleware=[consent], checkpointer=InMemorySaver())
         self._agent = protect(graph, contracts=shop.contracts, **options)

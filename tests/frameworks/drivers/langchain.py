@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from contextlib import aclosing
 from dataclasses import replace
+from importlib import metadata
 from typing import Any
 
 from langchain.agents import create_agent
@@ -245,7 +246,9 @@ class LangChainDriver(Driver):
 
     async def resume(self, agent, pause, thread, *, approve):
         answers = {id: {"decisions": [{"type": "approve" if approve else "reject"}] * n} for id, n in pause.items()}
-        answer = answers if len(answers) > 1 else answers.popitem()[1]
+        # LangGraph 1.2 still counts the interrupts of a step that have been answered.
+        needs_ids = len(answers) > 1 or metadata.version("langgraph").startswith("1.2.")
+        answer = answers if needs_ids else answers.popitem()[1]
         return reply(await agent.ainvoke(Command(resume=answer), in_thread(thread)))
 
     def bypass_hook(self, agent, monkeypatch):

@@ -79,14 +79,14 @@ class OidcLogin:
         token = await self._client.fetch_access_token(
             self._redirect_uri, code=code, code_verifier=pending["code_verifier"]
         )
-        if "id_token" not in token:
-            raise AuthlibBaseError("missing_id_token")
         # Older releases of Authlib would check neither the issuer here nor the subject below.
         expected: dict[str, Any] = {
             "aud": {"essential": True, "value": self._settings.oidc_client_id},
             "iss": {"value": self._client.server_metadata.get("issuer")},
         }
         claims = await self._client.parse_id_token(token, nonce=pending["nonce"], claims_options=expected)
+        if claims is None:
+            raise AuthlibBaseError("missing_id_token")
         wanted = (self._settings.oidc_name_claim, self._settings.oidc_roles_claim)
         is_incomplete = any(find_claim(claims, name) is None for name in wanted)
         if is_incomplete and "userinfo_endpoint" in self._client.server_metadata:
