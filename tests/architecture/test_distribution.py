@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tarfile
 import tomllib
 import venv
@@ -59,6 +61,16 @@ import sys
 from amends.console.cli.app import run
 for command in sys.argv[1:]:
     assert run([command, "--help"]) == 0, command
+"""
+
+MYPY_CONFIG = """
+[mypy]
+python_version = 3.11
+strict = True
+plugins = pydantic.mypy
+[mypy-guide.*]
+disallow_untyped_defs = False
+disallow_untyped_calls = False
 """
 
 
@@ -147,6 +159,27 @@ def test_the_wheel_holds_the_consoles_templates_assets_and_their_licences(wheel:
     files = [path for folder in ("templates", "static") for path in (web / folder).rglob("*") if path.is_file()]
     assert {".html", ".css", ".js", ".woff2", ".txt"} <= {path.suffix for path in files}
     assert {path.relative_to(ROOT / "src").as_posix() for path in files} <= set(zipfile.ZipFile(wheel).namelist())
+
+
+def test_protect_and_the_guides_programs_pass_type_checkers_with_the_installed_wheel(wheel, tmp_path):
+    """The environment borrows the frameworks from this one, but not its editable amends, which needs a `.pth` file."""
+    python = str(tmp_path / ".env" / "bin" / "python")
+    venv.create(tmp_path / ".env", with_pip=False)
+    run([sys.executable, "-m", "uv", "pip", "install", "--python", python, "--no-deps", str(wheel)], tmp_path)
+    (packages,) = tmp_path.glob(".env/lib/*/site-packages")
+    (packages / "frameworks.pth").write_text(sysconfig.get_path("purelib"))
+    shutil.copy(ROOT / "tests/typing/protected_agents.py", tmp_path)
+    (tmp_path / "guide").mkdir()
+    (tmp_path / "guide" / "__init__.py").touch()
+    for page in ("README", "docs/guide/langgraph", "docs/guide/openai-agents", "docs/guide/pydantic-ai"):
+        program = re.search(r"```python(?: run)?\n(.*?)```", (ROOT / f"{page}.md").read_text("utf-8"), re.DOTALL)[1]
+        (tmp_path / "guide" / f"{Path(page).name.replace('-', '_')}.py").write_text(program)
+    # With the options and the cache of `make check`, mypy need not analyse the frameworks again.
+    (tmp_path / "mypy.ini").write_text(MYPY_CONFIG)
+    if (ROOT / ".mypy_cache").is_dir():
+        shutil.copytree(ROOT / ".mypy_cache", tmp_path / ".mypy_cache")
+    run([sys.executable, "-m", "mypy", "--python-executable", python, "guide", "protected_agents.py"], tmp_path)
+    run([sys.executable, "-m", "pyright", "--pythonpath", python, "guide", "protected_agents.py"], tmp_path)
 
 
 def test_the_sdist_can_be_built_and_tested_by_others(dist: Path) -> None:

@@ -55,7 +55,7 @@ with needs_extra("crewai"):
 
 __all__ = ["protect"]
 
-_Target = TypeVar("_Target", Crew, Agent)
+_Target = TypeVar("_Target", bound=Crew | Agent)
 # CrewAI adds these tools when a task starts.
 _DELEGATION_TOOLS = ("delegate_work_to_coworker", "ask_question_to_coworker")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
