@@ -1,6 +1,7 @@
 """The answers with which amends' own undos report the warnings of `schemas.later_updates`. They are not public.
 
-The compensator adds `attributes` to the outcome's event. They refer to positions in `evidence`.
+The compensator adds `attributes` to the outcome's event. A warning refers to a position in `evidence`. A declared
+resource's undo reports its `RESIDUE` in the same way.
 """
 
 from __future__ import annotations

@@ -45,6 +45,7 @@ class Step:
     written_known: bool = False
     unset: str = field(default="", repr=False)  # The unset fields of pydantic arguments, for a re-send.
     written_digest: str = field(default="", repr=False)  # Of an after-image that was too large to record.
+    started_at_ms: int = field(default=0, repr=False, compare=False)  # By the agent's clock.
 
 
 handled_step: ContextVar[Step | None] = ContextVar("amends_handled_step", default=None)
@@ -87,4 +88,5 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
         written_known=written is not None,
         unset=started.attributes.get(UNSET, ""),
         written_digest=written_digest,
+        started_at_ms=started.timestamp_ms,
     )

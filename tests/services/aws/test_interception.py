@@ -257,13 +257,25 @@ def test_the_gate_lets_a_workflow_create_its_bucket_or_table(sandbox, connect, n
     assert steps(sandbox) == ["create_bucket SUCCEEDED", "create_table SUCCEEDED"]
 
 
-@pytest.mark.parametrize("is_denied", [False, True])
-def test_the_gate_checks_the_callers_credentials(sandbox, moto, connect, is_denied):
+@pytest.mark.parametrize(("code", "error"), [("ExpiredToken", ClientError), ("AccessDenied", Rejected)])
+def test_expired_credentials_in_a_capture_are_the_clients_error(sandbox, moto, connect, bucket, code, error):
+    s3 = connect("s3")
+    with sandbox.failing_workflow():
+        moto.faults.append(("versions", Response(f"<Error><Code>{code}</Code></Error>", 400)))
+        with pytest.raises(error, match=code):
+            s3.put_object(Bucket=bucket, Key="a", Body=b"a")
+        s3.put_object(Bucket=bucket, Key="a", Body=b"a")
+    assert (s3.list_objects_v2(Bucket=bucket)["KeyCount"], sandbox.incidents()) == (0, [])
+
+
+@pytest.mark.parametrize("code", ["", "UnauthorizedOperation", "AuthFailure"])
+def test_the_gate_checks_the_callers_credentials(sandbox, moto, connect, code):
+    is_denied = bool(code)
     ec2 = connect("ec2", region_name="ap-south-1")
     before = len(ec2.describe_volumes()["Volumes"])
-    denial = "<Response><Errors><Error><Code>UnauthorizedOperation</Code></Error></Errors></Response>"
+    denial = f"<Response><Errors><Error><Code>{code}</Code></Error></Errors></Response>"
     moto.faults += [("DryRun=true", Response(denial, 403))] * is_denied
-    outcome = pytest.raises(GateRejected, match="UnauthorizedOperation") if is_denied else nullcontext()
+    outcome = pytest.raises(GateRejected, match=code) if is_denied else nullcontext()
     with outcome, workflow("test", gate=Gate(["aws"], within="2m")):
         ec2.create_volume(AvailabilityZone="ap-south-1a", Size=1)
     assert len(ec2.describe_volumes()["Volumes"]) == before + (not is_denied)

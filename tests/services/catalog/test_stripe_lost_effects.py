@@ -145,3 +145,17 @@ def test_the_console_reports_a_field_that_is_set_back_after_the_retry_has_set_it
     assert customers.retrieve(customer).name == "Old"
     with read_into_console(sandbox) as store:
         assert lost(store, sandbox) == ([("retry", "first")] if "name" in wanted else [])
+
+
+def test_a_probe_reads_only_the_events_since_the_call(shop, sandbox):
+    double = shop.front.answer
+    now, double.clock = double.clock, lambda: now() - 20 * 86_400
+    customer = double.act("POST", "customers", name="Ada")["id"]
+    double.clock = now
+    shop.front.lose = "answer"
+    with sandbox.failing_workflow(), suppress(stripe.APIConnectionError):
+        shop.api.customers.update(customer, {"name": "Bea"})
+    sandbox.advance("10m")
+    starts = [int(each.fields["created[gte]"]) for each in shop.front.requests if each.path == "/v1/events"]
+    assert (double.get(customer)["name"], sandbox.incidents()) == ("Ada", [])
+    assert starts[0] > now() - 3600

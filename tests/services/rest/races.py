@@ -93,6 +93,8 @@ class Race:
         else:
             leaves = self.chance.sample(self.contacts.leaves, self.chance.randint(1, 3))
             self.call = Call(self._invent("agent", leaves), self.chance.choice(list(self.without)))
+            if required := self.shape.required:  # as it is now, unless the call changes it
+                self.call.sent.setdefault(required, self.contacts.read_all()[self.call.key][required])
             self.contacts.send_update(agent, self.call.key, self.call.sent).raise_for_status()
         self.call = None
 
@@ -135,6 +137,8 @@ class Race:
     def _is_beyond_limits(self, method, key, leaf):
         """Whether an edit just before a request falls under "Limits" in docs/guide/rest-services.md."""
         is_write = method != "GET"
+        if leaf == self.shape.masked:  # the mask may stay the same
+            return True
         if self.call is None:
             return is_write and not self.shape.has_etags
         if key != self.call.key:
@@ -145,7 +149,7 @@ class Race:
 
     def _find_problems(self):
         found = self.contacts.read_all()
-        if self.incidents and not self.edited and not any(map(self._has_unseen_clearing, self.without)):
+        if self.incidents and not self.edited and not any(map(self._needs_operator, self.without)):
             yield "an undisturbed story needs an operator"
         for key in found.keys() - self.without.keys():
             yield f"the rollback has created {key}"
@@ -159,12 +163,19 @@ class Race:
         expected = self.without[key]
         if key in self.created and not self.incidents:
             yield f"{key} remains without an incident"
-        is_with_operator = self.incidents and (key in self.edited or self._has_unseen_clearing(key))
+        is_with_operator = self.incidents and (key in self.edited or self._needs_operator(key))
         for leaf in sorted(found.keys() | expected.keys()):
             value = found.get(leaf)
             is_excused = is_with_operator and value in self.of_agent[key, leaf]
             if value != expected.get(leaf) and not is_excused:
                 yield f"{leaf} of {key} is {value} instead of {expected.get(leaf)}"
+
+    def _needs_operator(self, key):
+        return self._has_unseen_clearing(key) or self._has_written_beside_mask(key)
+
+    def _has_written_beside_mask(self, key):
+        """Whether a call has written the masked leaf, which its undo or a later one then cannot send."""
+        return bool(self.of_agent[key, self.shape.masked])
 
     def _has_unseen_clearing(self, key):
         """Whether a call has cleared a leaf by omission, and nothing showed that. An operator then decides."""

@@ -25,6 +25,8 @@ class Shape:
     Attributes:
         answer: "object", "receipt" (only the id) or "204" (with a receipt for a create).
         stale_reads: How many reads after a write still show the previous state.
+        masked: The leaf that responses show as a mask.
+        required: The leaf without which an update is refused.
     """
 
     method: str = "PATCH"
@@ -33,6 +35,8 @@ class Shape:
     stale_reads: int = 0
     tenants: tuple[str, ...] = ("main",)
     has_etags: bool = False
+    masked: str = ""
+    required: str = ""
 
     def list_cleared(self, sent):
         """Return the leaves that an update clears by leaving them out."""
@@ -124,10 +128,12 @@ class LocalContacts:
         if contact is None:
             return 404, {}
         if method == "GET":
-            return 200, contact
+            return 200, self._show(contact)
         if method == "DELETE":
             self._stale[key] = [self._contacts.pop(key)] * self.shape.stale_reads
             return 204, None
+        if self.shape.required and self.shape.required not in flatten(body):
+            return 422, {"detail": f"{self.shape.required} is required"}
         if headers["Content-Type"] == MERGE_PATCH:
             body = merge(contact, body)
         elif method == "PATCH":
@@ -139,7 +145,11 @@ class LocalContacts:
         receipt = {"id": key[1]}
         self._stale[key] = [self._contacts.get(key)] * self.shape.stale_reads
         self._contacts[key] = body | receipt
-        return self._contacts[key] if self.shape.answer == "object" else receipt
+        return self._show(self._contacts[key]) if self.shape.answer == "object" else receipt
+
+    def _show(self, contact):
+        value = flatten(contact).get(self.shape.masked)
+        return merge(contact, nest({self.shape.masked: f"****{value[-1]}"})) if value else contact
 
 
 class _Handler(BaseHTTPRequestHandler):

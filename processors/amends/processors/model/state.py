@@ -163,7 +163,7 @@ class Undo(Record, array_like=True, gc=False):
     forced: bool = False  # an operator wants it to run although others have changed or used its target
     current_digest: str = ""  # of the value that its last failed comparison read
     partial: str = ""  # the error of an attempt that restored a part and warned of later writes
-    residue: str = ""  # what the undos of a child workflow have left behind
+    residue: str = ""  # what it has reported as left behind, or the undos of a child workflow have
     recheck_at_ms: int = 0  # when to look for a request that has landed after it closed; 0: never (`undo_rechecks`)
     closed_by: ClosedBy | None = None  # what has last closed it in place of an attempt
     is_held_back: bool = False  # the processor opened its last `undo_failed` for its own reason, not after an attempt

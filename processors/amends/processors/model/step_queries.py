@@ -268,10 +268,12 @@ def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> Stor
 
 
 def find_residue(step: Step, contract: Contract | None) -> str:
-    """Return what a step's undo leaves behind, or "". For a child, that is known once it has answered."""
-    if step.child is not None:
-        return "" if step.undo is None else step.undo.residue
-    return "" if contract is None or contract.undo is None else contract.undo.residue
+    """Return what a step's undo leaves behind, or "". A child or an undo can report that when it closes."""
+    reported = "" if step.undo is None else step.undo.residue
+    if step.child is not None or contract is None or contract.undo is None:
+        return reported
+    declared = contract.undo.residue
+    return f"{declared}; {reported}" if declared and reported else declared or reported
 
 
 def has_undone_any(step: Step) -> bool:

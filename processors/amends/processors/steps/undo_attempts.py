@@ -82,6 +82,7 @@ from amends.schemas.facts import (
 from amends.schemas.later_updates import NO_WARNINGS, read_warnings
 from amends.schemas.rules.incident_decisions import UNDO_WITHHELD
 from amends.schemas.rules.late_requests import LANDS_WITHIN_MS, REPORTED_DONE, UNDO_MAY_LAND_LATE
+from amends.schemas.rules.parent_child import RESIDUE
 from amends.schemas.rules.retries import NO_EFFECT, doubled_ms, requested_delay_ms
 
 UNDO_FAILED = "undo_failed"
@@ -304,6 +305,7 @@ def _apply_closing_outcome(
         over_offset=offset,
         evidence=evidence,
         warnings=read_warnings(evidence, event.attributes) if evidence else NO_WARNINGS,
+        residue=truncate_text(event.attributes[RESIDUE]) if RESIDUE in event.attributes else undo.residue,
         closed_by=None,
         pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),

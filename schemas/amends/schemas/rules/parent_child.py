@@ -21,7 +21,7 @@ NEEDS_CHECK = "needs_check"
 RECOUNTED = "recounted"
 
 RESIDUE = "residue"
-"""On CHILD_CLOSED: what the undos of the child and its descendants have left behind."""
+"""On CHILD_CLOSED: what the undos of the child and its descendants have left behind. Also on an undo's outcome."""
 CHILD_OFFSET = "child_workflow_offset"
 """On the CHILD_CLOSED that a child's agent writes before it reports success: the offset of the child's STARTED."""
 UNDONE_BY_RELATIVE = "#undone-by-sub-agent"

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any
 
@@ -61,6 +61,7 @@ class Response:
         method: The method of the last request, which a redirect may have changed.
         path: The path of the last request.
         request_headers: Those of the last request, if the client adds credentials only while it sends.
+        error: For a read, the exception that the client has raised because of the status.
     """
 
     status: int
@@ -70,6 +71,7 @@ class Response:
     method: str = ""
     path: str = ""
     request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    error: Exception | None = field(default=None, repr=False)
 
     @property
     def is_page(self) -> bool:
@@ -165,6 +167,12 @@ def rebuild_response(output: Any) -> Response | None:
         content = json.dumps(body, default=_placeholder_text).encode()
     headers |= {"content-length": str(len(content)), REPLAYED_HEADER.lower(): "true"}
     return Response(about.get("status", 200), headers, content)
+
+
+def without_encoding(response: Response) -> Response:
+    """Return a response whose headers describe its body as it is now, after the client has decoded it."""
+    headers = {name: value for name, value in response.headers.items() if not name.endswith("-encoding")}
+    return replace(response, headers=headers | {"content-length": str(len(response.body or b""))})
 
 
 def _placeholder_text(value: object) -> str:

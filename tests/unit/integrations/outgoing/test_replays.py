@@ -3,6 +3,7 @@
 import contextlib
 import uuid
 
+import httpx
 import pytest
 import requests
 import stripe
@@ -243,6 +244,7 @@ def test_a_capture_waits_for_a_rate_limit_that_ends_soon(retry_after, is_sent, a
     with payment_rig({"capture": {"url": "{base}/v1/charges/ch_1001"}}) as rig, workflow("test"):
         rig.service.pay("another caller's key")
         rig.service.read_faults += [(429, {"Retry-After": retry_after}), (403, {"Retry-After": retry_after})]
-        with contextlib.nullcontext() if is_sent else pytest.raises(Rejected, match="429"):
+        refusal = pytest.raises((requests.HTTPError, httpx.HTTPStatusError), match="429")
+        with contextlib.nullcontext() if is_sent else refusal:
             rig.pay(asynchronous=asynchronous)
         assert rig.service.held == 1 + is_sent

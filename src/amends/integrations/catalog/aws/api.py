@@ -14,12 +14,14 @@ import contextlib
 import copy
 import functools
 import os
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from amends.integrations._extras import needs_extra
 from amends.integrations.outgoing.boto.locations import current_sender, find_account, find_endpoint
 from amends.integrations.outgoing.boto.outcomes import had_no_effect, read_error_code
+from amends.integrations.outgoing.steps import ReadRefused
 
 # boto3's DynamoDB resources convert between Python values and attribute values with these hooks.
 _RESOURCE_HOOKS = (
@@ -28,6 +30,10 @@ _RESOURCE_HOOKS = (
     ("after-call.dynamodb", "dynamodb-attr-value-output"),
 )
 _UNAVAILABLE = ("AccessDeniedException", "UnauthorizedOperation", "UnknownOperationException", "InvalidAction")
+_STALE_CREDENTIALS = re.compile(
+    r"ExpiredToken|RequestExpired|AuthFailure|UnrecognizedClient|Invalid(Token|ClientTokenId|AccessKeyId)"
+)
+"""The errors that the call would get too. `AccessDenied` is not one, because the call needs other permissions."""
 
 
 class RefusedError(Exception):
@@ -99,8 +105,11 @@ class Api:
             answer = getattr(error, "response", None)
             answer = answer if isinstance(answer, Mapping) else None
             operation = self._client.meta.method_to_api_mapping[method]
+            code = "" if answer is None else read_error_code(answer)
+            if _STALE_CREDENTIALS.match(code) and current_sender.get() is not None:
+                raise ReadRefused(error) from None
             if method.startswith("head_") or had_no_effect(operation, answer, error):  # a HEAD has no error code
-                raise RefusedError(str(error), "" if answer is None else read_error_code(answer)) from error
+                raise RefusedError(str(error), code) from error
             raise
 
 

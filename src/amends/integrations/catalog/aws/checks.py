@@ -14,6 +14,7 @@ from amends.compensators.checks.schedule import Outcome
 from amends.integrations.catalog.aws.api import Api, RefusedError, create_own_client
 from amends.integrations.outgoing.boto.locations import current_sender, find_account, find_endpoint
 from amends.integrations.outgoing.boto.outcomes import read_error_code
+from amends.integrations.outgoing.steps import ReadRefused
 from amends.schemas.payload.codec import contains_not_kept
 from amends.schemas.undo_checks import Status
 
@@ -44,6 +45,8 @@ def check_credentials(plan: Any) -> str | None:
         Api(service, arguments["aws"]).find(read, *_PASSING_CODES, **parameters)
     except RefusedError as error:
         return f"{read} failed with {error.code}" if error.code else str(error)
+    except ReadRefused as refused:
+        return f"{read} failed with {read_error_code(refused.answer.response)}"
     return None
 
 

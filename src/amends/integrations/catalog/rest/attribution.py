@@ -25,6 +25,7 @@ from amends.integrations.catalog.leaves import (
     value_at,
     with_leaves,
 )
+from amends.integrations.catalog.rest.masks import conceals, find_masks
 from amends.integrations.catalog.service import Json
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
 
@@ -37,6 +38,7 @@ class Evidence:
         answer: The part of the object that the response shows.
         read_back: The read after the call. A lost response, a failed read and a step of 0.5.0 leave none.
         may_replace: The call may have cleared the top-level fields that it left out.
+        is_action: `sent` has the fields that an action may change, and not those of the request's body.
     """
 
     before: Json
@@ -45,7 +47,8 @@ class Evidence:
     read_back: Json | None
     now: Json
     may_replace: bool
-    id_field: str
+    is_action: bool
+    id_path: Path
 
     @property
     def after(self) -> Json:
@@ -56,7 +59,7 @@ class Evidence:
     def survivors(self) -> list[Path]:
         """The leaves that still have a value although the call left them out."""
         omitted = (path for path in list_leaves(self.before) if not mentions(self.sent, path))
-        return [path for path in omitted if path != (self.id_field,) and not is_empty(value_at(self.after, path))]
+        return [path for path in omitted if path != self.id_path and not is_empty(value_at(self.after, path))]
 
 
 @dataclass
@@ -67,7 +70,7 @@ class Attribution:
         own: The call's own leaves, each with the values that it may have left.
         claimed: The own leaves whose change was reported, and not merely possible.
         unclear: Other leaves that changed around the call.
-        unreadable: Secrets, and sent leaves that no read shows.
+        unreadable: Secrets, masks, and sent leaves that no read shows.
         has_lagged: The read after the call showed nothing of it.
     """
 
@@ -98,7 +101,7 @@ def attribute(known: Evidence) -> Attribution:
         is_unrelated = values is None and path not in seen_at_once and not _may_be_side_effect(known, path)
         if is_unrelated:
             continue
-        if is_secret([value_at(before, path), values]):
+        if is_secret([value_at(before, path), values]) or _is_masked(known, path):
             found.unreadable.add(path)
         elif values is None:
             found.unclear.add(path)
@@ -142,7 +145,13 @@ def _find_own_values(known: Evidence, path: Path) -> list[Any] | None:
         return None
     if isinstance(given, Unstated):
         return [each for each in answered or read if given.explains(old, each)]
-    return [given, *answered, *(each for each in read if shows(each, given))]
+    # The read may also show a key that a colleague has just added, so it counts only in place of the response.
+    return [given, *(answered or (each for each in read if shows(each, given) or _is_tidied(each, given)))]
+
+
+def _is_tidied(found: Any, sent: Any) -> bool:
+    """Whether two values differ only in white space, which is the service's doing rather than a colleague's."""
+    return str(found).split() == str(sent).split()
 
 
 def _is_answered(known: Evidence, path: Path) -> bool:
@@ -178,6 +187,17 @@ def _may_be_side_effect(known: Evidence, path: Path) -> bool:
     return may_be_reset or _may_have_cleared(known, path)
 
 
+def _is_masked(known: Evidence, path: Path) -> bool:
+    """Whether a leaf's previous value may be a mask. One that the call itself has sent back is known to do no harm."""
+    old = value_at(known.before, path)
+    given = value_at(known.sent, path)
+    if find_masks(old) - find_masks(given):
+        return True
+    # Only the response rules out a lost request, and only a read rules out a response with the old object.
+    shown = [value_at(image, path) for image in (known.answer, known.after, known.now)]
+    return not is_empty(old) and all(conceals(each, given) for each in shown)
+
+
 def _is_unreadable(known: Evidence, path: Path) -> bool:
     """Whether the call sent a leaf whose previous value no read can show, such as a password."""
     given = value_at(known.sent, path)
@@ -186,5 +206,5 @@ def _is_unreadable(known: Evidence, path: Path) -> bool:
         return not any(mentions(image, path) for image in images)
     # A write-only field may read as empty, rather than missing.
     is_blank = all(is_empty(value_at(image, path)) for image in images)
-    is_write_only = is_blank and not isinstance(given, Unstated)
-    return is_secret(given) or is_write_only
+    is_write_only = is_blank and not (known.is_action and isinstance(given, Unstated))
+    return is_secret(given) or is_write_only or _is_masked(known, path)

@@ -7,9 +7,11 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from amends.integrations.catalog.rest.headers import describe_unknown, find_recorded, find_tenant_names, split_headers
+from amends.integrations.catalog.rest.masks import find_masks
 from amends.integrations.catalog.rest.resource import GONE, Resource
 from amends.integrations.catalog.service import Json, NeedsOperatorError, NoEffectError, UnclearError, encode_form
 from amends.integrations.outgoing.bodies import FORM
+from amends.integrations.outgoing.redaction import Redactor
 from amends.tools.http_errors import is_refusal
 from amends.tools.step import Step
 
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     from amends.compensators.declarative.responses import Reply
 
 _ANY_ETAG = "*"
+DEMANDS_ETAG = (HTTPStatus.PRECONDITION_FAILED, HTTPStatus.PRECONDITION_REQUIRED)
 _SUCCESSES = (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED, HTTPStatus.NO_CONTENT)
 
 
@@ -39,6 +42,7 @@ class ObjectClient:
         # The call's own ETag is out of date, so a write sends that of the latest read instead.
         self._was_conditional = self._headers.pop("if-match", _ANY_ETAG) != _ANY_ETAG
         self._etag = ""
+        self._sent_masks = find_masks(step.input.get("body"))
         unknown_query = of.list_unknown_query(step.input["query"])
         if names := find_tenant_names([*self.unknown_headers, *unknown_query]):
             raise NeedsOperatorError(describe_unknown(names))
@@ -72,11 +76,20 @@ class ObjectClient:
 
     def write(self, method: str, body: Any = None) -> Reply:
         """Write the object, unless the service can tell that it has changed since `read`. Raises UnclearError too."""
+        if find_masks(body) - self._sent_masks:
+            raise NeedsOperatorError("the undo was not sent, because it would write a masked value over the real one")
         headers = self._of.build_precondition(self._etag, is_demanded=self._was_conditional)
         data = None
         if body is not None:
             headers["content-type"], data = self._encode(body)
-        return self._send(method, self._of.locate(self._of.item, self._address), headers, data)
+        target = self._of.locate(self._of.item, self._address)
+        try:
+            return self._send(method, target, headers, data)
+        except NoEffectError as error:
+            demanded = headers | self._of.build_precondition(self._etag, is_demanded=True)
+            if error.status not in DEMANDS_ETAG or demanded == headers:
+                raise
+        return self._send(method, target, demanded, data)
 
     def _encode(self, body: Any) -> tuple[str, bytes]:
         # Services disagree on how a form spells null, an array or an object, so those go as JSON.
@@ -86,6 +99,14 @@ class ObjectClient:
         media_type = self.media_type if "json" in self.media_type else "application/json; charset=utf-8"
         return media_type, json.dumps(body).encode()
 
+    def _quote(self, body: Any) -> str:
+        """Return the service's reason for a refusal, without secrets."""
+        from amends.compensators.execution.request_handler import own_credentials  # agents import this module too
+
+        tokens = [each.rpartition(" ")[2] for each in own_credentials()]
+        reason = Redactor(self._of.redact, (), tokens).redact(body)
+        return f". The service said: {json.dumps(reason, default=lambda _: '(secret)'):.300}" if body else ""
+
     def _send(self, method: str, target: str, headers: dict[str, str], data: bytes | None) -> Reply:
         """Judge a response by its status, because many frameworks send their errors as HTML or text."""
         reply = self._of.service.exchange(method, target, self._headers | headers, data)
@@ -94,7 +115,7 @@ class ObjectClient:
         if status == HTTPStatus.PRECONDITION_FAILED:
             message += ". If the service's ETags never match, add If-Match to the resource's `ignore`"
         if is_refusal(status):
-            raise NoEffectError(message, status)
+            raise NoEffectError(message + self._quote(reply.body), status)
         if status not in _SUCCESSES:
             raise UnclearError(message, status)
         if reply.is_page:  # a proxy's login page can have status 200 too

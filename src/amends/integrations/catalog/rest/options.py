@@ -21,6 +21,7 @@ from amends.tools.overrides.request_spec import is_free_header, require_mapping
 
 _NAME = re.compile(r"[a-z][a-z0-9_]*(\.\w+)+", re.ASCII)
 _ORIGIN = re.compile(r"^\w+://[^/]*")
+_NESTED_ID = re.compile(r"\{(\w+\.)+(\w+)\}")
 _ACTION = re.compile(r"(?!(create|update|replace|delete)$)[A-Za-z][\w-]*(/[\w-]+)*", re.ASCII)
 _SECRET_HEADER = re.compile(r"auth|session|jwt|bearer|key$", re.IGNORECASE)
 
@@ -35,8 +36,8 @@ class ResourceOptions(TypedDict):
         referenced_by: The lists that must be empty before an object is deleted, or `[]` if nothing can refer to one.
             Each is a path, in which `{name}` is a parameter of `item` or a field of the object. `{url: ..., items:
             ...}` selects the list from the response with JMESPath. Only its first page is read.
-        item: The URL of one object, whose last parameter is named after the id's field. The default is the collection
-            with `/{id}`. Every read and undo sends its query, as in `?api-version=7`.
+        item: The URL of one object, whose last parameter is named after the id's field, as in `{metadata.name}`. The
+            default is the collection with `/{id}`. Every read and undo sends its query, as in `?api-version=7`.
         ignore: The fields that the service changes by itself, such as `updated_at` or `author.followers`. amends does
             not see anyone else's change to them. It also takes harmless headers, and query parameters as `?name`.
         envelope: The key under which responses hold the object, such as `data`. An undo wraps its request if the call
@@ -88,6 +89,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
 
     def path(option: str, url: object) -> str:
         found = url.removeprefix(origin) if isinstance(url, str) else ""
+        found = found.replace(nested[0], f"{{{nested[2]}}}") if nested else found
         # A path has only printable ASCII, and braces only around parameters. A leading `//` would name a host.
         is_valid = re.fullmatch(r"/(?!/)[!-~]*", found) and not re.search("[{}#]", PARAMETER.sub("", found))
         require(option, is_valid, f"must name a path at {origin}, with %20 for spaces and parameters such as {{id}}")
@@ -112,6 +114,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
     require("", _NAME.fullmatch(name), "must be named after its connection and its kind, such as crm.contact")
     for option in options:  # one at a time, so that the error has the option's own line
         refuse_unknown(at(option), {option: None}, ResourceOptions.__annotations__)
+    nested = _NESTED_ID.search(str(options.get("item")))
     listed = parse_url_pattern(at("collection"), options.get("collection"))
     origin = _ORIGIN.findall(listed.text)[0]
     default_item = listed.text.rstrip("/") + "/{id}"
@@ -122,6 +125,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
     require("item", is_plain, "can have only fixed values in its query, and no credential")
     names = parse_url_pattern(at("item"), origin + item).names
     require("item", names and names[-1] not in listed.names, "must end with a parameter of its own, named after the id")
+    require("item", not nested or nested[2] == names[-1], "can have a dot only in its last parameter")
     require(
         "referenced_by",
         isinstance(options.get("referenced_by"), list | tuple),
@@ -152,6 +156,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
         origin,
         path("collection", listed.text),
         item,
+        id_path=tuple(nested[0][1:-1].split(".")) if nested else (names[-1],),
         referenced_by=tuple(map(reference, options["referenced_by"])),
         ignore=texts("ignore"),
         as_sent={field: expression("as_sent", text) for field, text in as_sent.items()},

@@ -16,6 +16,7 @@ from amends.integrations.catalog.leaves import (
     list_differences,
     list_leaves,
     mentions,
+    shows,
     value_at,
     with_leaves,
 )
@@ -57,7 +58,7 @@ class RecordedUpdate:
         self._around_call = [self._old, *(of.flatten(body, self._beside) for body in (step.output, read_back))]
         answer = of.flatten(step.output, self._beside)
         # A response with neither the id nor a sent field, such as {"status": "ok"}, does not show the object.
-        answered = answer if answer.keys() & {of.id_field, *self._named} else {}
+        answered = answer if answer.keys() & {of.id_path[0], *self._named} else {}
         self.evidence = Evidence(
             before=self.view(step.captured),
             sent=without_fields(self._named, self._of.ignore),
@@ -65,7 +66,8 @@ class RecordedUpdate:
             read_back=None if read_back is None else self.view(read_back),
             now=self.view(present),
             may_replace=self._is_whole and not sets,
-            id_field=of.id_field,
+            is_action=self._is_action,
+            id_path=of.id_path,
         )
         self.leaves = attribute(self.evidence)
         # An undeclared query parameter may have had an effect that no read shows.
@@ -79,7 +81,7 @@ class RecordedUpdate:
         known = self.evidence
         signs = []
         for path in list_differences(known.before, known.now):
-            if not _is_identity(path):
+            if not is_identity(path):
                 continue
             if is_empty(value_at(known.before, path)) or is_empty(value_at(known.now, path)):
                 continue
@@ -93,6 +95,17 @@ class RecordedUpdate:
         """Return those of some leaves that do not have their previous values."""
         now = self.view(present)
         return [path for path in paths if not is_same(self.evidence.before, now, path)]
+
+    def list_ignored_writes(self, present: Json) -> list[Path]:
+        """Return the ignored leaves that still have a new value which the call sent."""
+        now = self._of.as_request(self._of.flatten(present, self._beside))
+        return [
+            path
+            for path in list_differences(self._old, now)
+            if mentions(self._named, path)
+            and not mentions(self.evidence.sent, path)
+            and shows(value_at(now, path), value_at(self._named, path))
+        ]
 
     def build_restore(self, paths: list[Path], present: Json, media_type: str, *, sends_nulls: bool = False) -> Any:
         """Return a body in the call's shape that gives some leaves their previous values.
@@ -118,12 +131,14 @@ class RecordedUpdate:
     def _find_leaves_to_keep(self, paths: list[Path], present: Json, current: Json, media_type: str) -> dict[Path, Any]:
         """Return the present values that a restore sends along, because the service might otherwise clear them.
 
-        It leaves out what the call left out without harm, since such a field may be read-only.
+        It repeats what the call sent unchanged, such as the object's key, which the service may require. It leaves out
+        what the call left out without harm, since such a field may be read-only.
         """
         known = self.evidence
         now = self.view(present)
         secrets = [path for path, value in list_leaves(self._of.hide_secrets(current)).items() if is_secret(value)]
-        blocks = {path[0] for path in paths}
+        repeated = (name for name, sent in self._named.items() if shows(self._old.get(name), sent))
+        blocks = {path[0] for path in paths} | {name for name in repeated if not is_secret(self._named[name])}
         # Another kind of request may not merge as the call did.
         is_like_call = "json" in media_type and not self._is_action and not self._of.send_whole
         kept = {}
@@ -140,9 +155,12 @@ class RecordedUpdate:
                 continue
             was_changed = _is_below(path, [*self.leaves.own, *self.leaves.unclear])
             has_survived = is_same(known.before, now, path) and not (was_changed or is_new)
+            # Only the response shows that. A value in the read after the call may be a colleague's.
             is_set_by_service = _is_below(path, self.leaves.unclear) and is_same(known.answer, now, path)
             is_safe_to_omit = is_like_call and (has_survived or is_set_by_service)
             if mentions(self._named, path) or not is_safe_to_omit:
+                if _is_below(path, self.leaves.unreadable):
+                    raise NeedsOperatorError(f"a restore would have to send {describe([path])}, which may be masked")
                 kept[path] = value
         return kept
 
@@ -178,7 +196,8 @@ def _read_request(of: Resource, step: Step, sets: Json, operations: list[Json]) 
     return body
 
 
-def _is_identity(path: Path) -> bool:
+def is_identity(path: Path) -> bool:
+    """Return whether a leaf is one that the service gives an object for life."""
     if path[:-1] not in _IDENTITY_PARENTS:
         return False
     name = re.sub("[-_]", "", path[-1].lower())

@@ -17,11 +17,13 @@ An object's state does not show who changed it, but each event names the idempot
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
+from amends.integrations.catalog.creations import CLOCK_ERROR_S
 from amends.integrations.catalog.service import Json, NoEffectError, UnclearError
 from amends.integrations.catalog.stripe.accounts import require_same_account
 from amends.integrations.catalog.stripe.api import (
@@ -129,8 +131,10 @@ class Change:
 def find_change(step: Step, found: Json, types: Sequence[str], is_result: Callable[[Json], bool]) -> Change:
     """Return who changed an object. `is_result` tells whether a copy of the object in an event has that change."""
     author = Author.UNCLEAR
+    started_at = min(step.started_at_ms // 1000, int(time.time()))  # a sandbox's clock may be far ahead
+    since = max(started_at - CLOCK_ERROR_S, 0)
     try:
-        for event in list_events(step, found, types):
+        for event in list_events(step, found, types, since):
             if key_of(event) == step.key:
                 return Change(Author.CALL, event["data"]["object"], step.key)
             if request_of(event) and is_result(event["data"]["object"]):

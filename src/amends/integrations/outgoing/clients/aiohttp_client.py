@@ -28,6 +28,7 @@ from amends.integrations.outgoing.planning import READS, plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call_async
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
+from amends.tools.overrides.request_spec import CALLER_REJECTED
 
 _NOT_FOR_CAPTURE = ("params", "data", "json", "headers", "compress", "chunked", "expect100", "upload_tracker")
 _CONTENT = "_amends_content"  # the attribute of a response that keeps its buffered body
@@ -118,7 +119,21 @@ class _Transfer:
         target = URL(url, encoded=True).with_user(self._url.user).with_password(self._url.password)
         async with self._session.request("GET", target, headers=headers, **options) as response:
             body = await response.read()
-        return Response(response.status, lowercase(response.headers), self._decoded(response, body))
+            error = await self._check_status(response) if response.status in CALLER_REJECTED else None
+        return Response(response.status, lowercase(response.headers), self._decoded(response, body), error=error)
+
+    async def _check_status(self, response: Any) -> Exception | None:
+        """Return what the caller's `raise_for_status` option raises for a response."""
+        check = self._options.get("raise_for_status")
+        check = self._session.raise_for_status if check is None else check
+        try:
+            if callable(check):
+                await cast("Any", check(response))
+            elif check:
+                response.raise_for_status()
+        except Exception as error:
+            return error
+        return None
 
     def describe(self, result: Any, trace: Trace) -> Response | None:
         response = result

@@ -9,6 +9,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -79,7 +80,9 @@ class _Transfer:
         try:
             return self.describe(await mode.result(self._client.send(request, **self._options)))
         except self._httpx.HTTPStatusError as error:  # from an event hook
-            return self.describe(error)
+            response = self.describe(error)
+            error.request = error.response.request = self._request  # which the caller may send again
+            return response and replace(response, error=error)
 
     def describe(self, result: Any, trace: Trace | None = None) -> Response | None:
         response = result.response if isinstance(result, self._httpx.HTTPStatusError) else result

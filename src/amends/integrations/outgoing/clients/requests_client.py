@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from dataclasses import replace
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 import requests
@@ -58,7 +59,9 @@ class _Transfer:
         try:
             return _describe(self._send(request, stream=False), is_read=True)
         except requests.HTTPError as error:  # from a hook
-            return _describe(error.response, is_read=False)
+            response = _describe(error.response, is_read=False)
+            error.request = cast("Any", error.response).request = self._request  # which the caller may send again
+            return replace(response, error=error)
 
     def describe(self, result: Any, trace: Trace) -> Response | None:
         if isinstance(result, Exception):

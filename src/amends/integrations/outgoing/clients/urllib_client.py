@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import io
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from http.client import HTTPResponse
 from http.client import responses as reasons
 from types import SimpleNamespace
@@ -18,7 +19,7 @@ from amends.integrations._patching import patch
 from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, decompress, is_worth_buffering
 from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.planning import plan_call
-from amends.integrations.outgoing.responses import Response
+from amends.integrations.outgoing.responses import Response, without_encoding
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
 from amends.tools.http_errors import is_unsent
@@ -72,7 +73,11 @@ class _Transfer:
             response = error
         with response:
             body = decompress(lowercase(response.headers), response.read(PARSED_BYTES_MAX + 1))
-            return Response(response.status, lowercase(response.headers), body)
+        read = Response(response.status, lowercase(response.headers), body)
+        if not isinstance(response, HTTPError):
+            return read
+        unread = self.rebuild(without_encoding(read))
+        return replace(read, error=HTTPError(self.url, unread.status, unread.reason, unread.headers, unread))
 
     def describe(self, result: Any, trace: Trace) -> Response | None:
         response = result.fp if isinstance(result, HTTPError) else result
