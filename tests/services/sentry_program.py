@@ -9,7 +9,7 @@ from celery import chain, signals
 from celery.app import trace
 from celery.contrib.testing.worker import start_worker
 from celery.worker.consumer import consumer
-from tests.services.test_celery import SENT, WAIT_S, keep_message, make_app, run, task
+from tests.services.celery_app import SENT, WAIT_S, keep_message, make_app, run, task
 from tests.support.service_world import TRACE, WORLD
 
 from amends.schemas.facts import StepEvent

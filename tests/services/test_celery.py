@@ -2,71 +2,18 @@
 
 import contextlib
 import logging
-import threading
-import uuid
 
 import pytest
-from celery import Celery, chain, chord, group, signals, states
+from celery import chain, chord, group, signals, states
 from celery.contrib.testing.worker import start_worker
-from tests.support.service_world import SECRET, TRACE, WORLD, charge, close_redis_connections
+from tests.services.celery_app import MAY_PAY, SENT, STARTED, WAIT_S, keep_message, make_app, run, task
+from tests.support.service_world import TRACE, WORLD, charge, close_redis_connections
 
-from amends.integrations.celery import propagate
 from amends.local.servers.readiness import wait_for
 from amends.producers import ProducerSettings, workflow
 from amends.testing import Sandbox
 from amends.tools import compensable
 from amends.tools.errors import Rejected, WorkflowTurned
-
-STARTED: list[str] = []
-SENT: list[tuple] = []
-MAY_PAY = threading.Event()
-WAIT_S = 60
-
-
-def make_app(redis_url, **options):
-    app = Celery(uuid.uuid4().hex, broker=redis_url, backend="cache+memory://", set_as_current=False)
-    app.conf.update(task_default_queue=app.main, worker_hijack_root_logger=False, task_acks_late=True)
-    propagate(app, secrets=SECRET, **options)
-
-    @app.task(name="pay", shared=False)
-    def pay(what):
-        STARTED.append(what)
-        return charge(what)
-
-    @app.task(name="flaky", bind=True, shared=False, autoretry_for=(ConnectionError,), default_retry_delay=0.01)
-    def flaky(self, what):
-        charge(what)
-        if self.request.retries == 0:
-            raise self.retry(countdown=0)
-        if self.request.retries == 1:
-            raise ConnectionError
-        return (self.request.headers or {}).get("traceparent")
-
-    @app.task(name="broken", shared=False)
-    def broken(what):
-        charge(what)
-        raise ValueError("broken")
-
-    @app.task(name="slow", shared=False)
-    def slow(what):
-        STARTED.append(what)
-        MAY_PAY.wait(WAIT_S)
-        return charge(what)
-
-    @app.task(name="join", shared=False)
-    def join(parts):
-        return charge("".join(parts))
-
-    @app.task(name="spawn", shared=False)
-    def spawn(what):
-        pay(what)
-        return pay.delay(what + "'").id
-
-    return app
-
-
-def keep_message(body, headers, **_):
-    SENT.append((body, dict(headers)))
 
 
 def keep_logging_as_it_is(**_):
@@ -91,10 +38,6 @@ def box():
         yield sandbox
 
 
-def run(signature):
-    return signature.delay().get(timeout=WAIT_S, interval=0.02, disable_sync_subtasks=False)
-
-
 def wait(app, task_id):
     """Return a task's result, bypassing the cache, because a task id can have a second result."""
 
@@ -105,10 +48,6 @@ def wait(app, task_id):
     if isinstance(result := read()["result"], Exception):
         raise result
     return result
-
-
-def task(app, name, *args):
-    return app.tasks[name].s(*args)
 
 
 def queue_without_worker(app, signature):
