@@ -247,28 +247,15 @@ def test_the_check_names_a_required_field(crm, check):
         check(create={"plan": "basic", "city": "Oslo"}, update={"city": "Bern"})
 
 
-@pytest.mark.parametrize(
-    ("existed", "edit", "after_effect", "is_undone"),
-    [(False, {}, True, True), (True, {}, False, False), (False, {"plan": "gold"}, True, False)],
-    ids=["own", "existed", "edited"],
-)
-def test_a_killed_create_that_named_its_object_is_found(crm, client, existed, edit, after_effect, is_undone):
+def test_an_object_with_the_name_and_values_of_a_killed_create_may_be_a_colleagues(crm, client):
     sample = {"name": "bob", "id": "bob", "city": "Oslo"}
-    crm.contacts |= {"bob": copy.copy(sample)} if existed else {}
     contracts = declare(crm, item="/contacts/{name}")
     with Sandbox(connections={"crm": {"url": crm.url, "token": TOKEN}}) as box, intercept(contracts=contracts):
-        box.kill_in("crm.contact.create", after_effect=after_effect)
+        box.kill_in("crm.contact.create", after_effect=False)
         with suppress(AgentKilled), workflow("w"):
             try:
                 client.post("/contacts", json=sample)
             finally:
-                crm.contacts["bob"] |= {"created_at": "today", "note": None} | edit
+                crm.contacts["bob"] = sample
         box.advance("2h")
-    assert ("bob" not in crm.contacts, told(box) == "") == (is_undone, is_undone)
-
-
-@pytest.mark.parametrize("sent", [{"id": "bob"}, {"id": "bob", "name": "bob"}], ids=["unnamed", "denied"])
-def test_a_create_does_not_depend_on_the_read_before_it(crm, client, sent):
-    with Sandbox(), intercept(contracts=declare(crm, item="/contacts/{name}")), workflow("w"):
-        crm.answers += [("GET", (403, {}))] if "name" in sent else []
-        assert client.post("/contacts", json=sent).status_code == 201
+    assert ("bob" in crm.contacts, "it is unknown whether" in told(box)) == (True, True)

@@ -81,7 +81,7 @@ class RecordedUpdate:
         known = self.evidence
         signs = []
         for path in list_differences(known.before, known.now):
-            if not is_identity(path):
+            if not _is_identity(path):
                 continue
             if is_empty(value_at(known.before, path)) or is_empty(value_at(known.now, path)):
                 continue
@@ -196,8 +196,7 @@ def _read_request(of: Resource, step: Step, sets: Json, operations: list[Json]) 
     return body
 
 
-def is_identity(path: Path) -> bool:
-    """Return whether a leaf is one that the service gives an object for life."""
+def _is_identity(path: Path) -> bool:
     if path[:-1] not in _IDENTITY_PARENTS:
         return False
     name = re.sub("[-_]", "", path[-1].lower())
