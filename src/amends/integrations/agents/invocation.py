@@ -146,7 +146,7 @@ class ToolInvocation(CallInterceptor):
         self._holds: list[Held] = []  # appending is thread-safe
         self._reworded: dict[str, CallRecord] = {}  # by a call's digest, the unanswered call that it may retry
         self._steps: list[StepObserver] = []
-        self._tasks_at_end: set[object] | None = None
+        self._tasks_at_end: list[object] | None = None  # rarely searched, and a set would be ten times as large
 
     # --- the framework's side ---------------------------------------------------------------------------------------
 
@@ -209,9 +209,9 @@ class ToolInvocation(CallInterceptor):
 
     def note_end(self) -> None:
         """Note which asyncio tasks exist when the pass ends. They include all that the tool has left running."""
-        self._tasks_at_end = set()
+        self._tasks_at_end = []
         with suppress(RuntimeError):  # no event loop is running
-            self._tasks_at_end.update(map(weakref.ref, asyncio.all_tasks()))
+            self._tasks_at_end = list(map(weakref.ref, asyncio.all_tasks()))
 
     def has_ended_before_task(self) -> bool:
         """Return whether the caller's asyncio task was created after the pass had ended, as by a scheduler's timer."""
