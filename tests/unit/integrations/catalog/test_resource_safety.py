@@ -82,6 +82,7 @@ def test_an_archived_object_keeps_its_masked_value(crm, client, archive):
 def test_masks_are_told_from_ordinary_texts():
     masks = ["***", "ab****cd", "•••• •••• 4242", "XXXX-3333", "sk-...abcd", "[REDACTED]", "$encrypted$"]
     texts = ["*/5 * * * *", "One\n***\nTwo", "a ***bold*** word", "hidden", "DEUTDEFFXXX", "Loading...", "1" * 99_999]
+    texts += ["***Important***", "***Note:*** call"]
     assert find_masks({"items": masks + texts}) == set(masks)
 
 
@@ -92,12 +93,18 @@ def test_masks_are_told_from_ordinary_texts():
         ("030 1234567", "+49301234567"),
         ("2027-01-01T00:30:00+02:00", "2026-12-31T22:30:00Z"),
         ("Some **long** words", "<p>Some long words</p>"),
-        ("Germany", "DE"),
+        ("United States", "US"),
+        ("in_progress", "In Arbeit"),
+        ("ada@example.org", "u123"),
         (["accounting", "marketing"], [{"name": "marketing"}, {"name": "accounting"}]),
     ],
 )
 def test_a_tidied_value_is_no_mask(sent, shown):
-    assert not conceals(shown, sent)
+    assert not conceals(shown, sent, "old")
+
+
+def test_a_value_that_stays_the_same_may_mask_mere_words():
+    assert conceals("set", "correct horse", "set")
 
 
 def test_line_breaks_that_the_service_has_tidied_are_restored(crm, client):
@@ -245,6 +252,31 @@ def test_the_check_names_a_required_field(crm, check):
     check(create={"plan": "basic", "city": "Oslo"}, update={"plan": "basic", "city": "Bern"})
     with pytest.raises(AssertionError, match="plan is required"):
         check(create={"plan": "basic", "city": "Oslo"}, update={"city": "Bern"})
+
+
+def test_the_check_names_the_field_that_reads_show_under_another_name(crm, check):
+    @habit(crm)
+    def rename(usual, method, target, body):
+        if method != "PATCH":
+            return usual()
+        return usual(body={"slots": body["slots"], "open_slots": body["slots"]}) if "pool" in body else (422, {}, {})
+
+    samples = {"create": {"name": "a", "slots": 1, "open_slots": 1}, "update": {"pool": "a", "slots": 2}}
+    with pytest.raises(AssertionError, match=r"written back: pool\. "):
+        check(**samples)
+    connection = {"url": crm.url, "token": TOKEN}
+    check_resource(declare(crm, as_sent={"pool": "name"}), "crm.contact", connection=connection, **samples)
+
+
+def test_a_service_may_forbid_the_read_of_an_object_that_the_undo_has_deleted(crm, client):
+    @habit(crm)
+    def forbid(usual, *_):
+        answer = usual()
+        return (403, {}, {}) if answer[0] == 404 else answer
+
+    with failing(crm) as box:
+        client.post("/contacts", json={"city": "Oslo"})
+    assert (crm.contacts, told(box)) == ({"ada": ADA}, "")
 
 
 def test_an_object_with_the_name_and_values_of_a_killed_create_may_be_a_colleagues(crm, client):

@@ -318,7 +318,7 @@ def test_the_check_does_not_advise_ignoring_what_the_update_has_changed(crm, che
         return usual(body={"owner": {"id": body["owner_id"]}} if "owner_id" in (body or {}) else {})
 
     samples = {"create": {"owner_id": 1}, "update": {"owner_id": 2}}
-    with pytest.raises(AssertionError, match=r"written back: owner\.id") as raised:
+    with pytest.raises(AssertionError, match=r"written back: owner_id") as raised:
         check({}, **samples)
     assert "ignore: [" not in str(raised.value)
     check({"as_sent": {"owner_id": "owner.id"}}, **samples)

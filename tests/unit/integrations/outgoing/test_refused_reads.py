@@ -103,12 +103,13 @@ def test_a_compressed_refusal_is_readable(front, box):
         assert client.patch(front.item, json={}).text == "expired"
 
 
-def test_a_failure_to_connect_is_the_clients_own_error(front, box):
+def test_a_failure_to_connect_is_the_clients_own_error(front, box, caplog):
     def fail(_):
         raise httpx.ConnectError("down")
 
     with workflow("w"), httpx.Client(transport=httpx.MockTransport(fail)) as client, pytest.raises(httpx.ConnectError):
         client.patch(front.item, json={})
+    assert "was not sent, because amends' read of the object failed with ConnectError" in caplog.text
 
 
 def test_a_status_that_concerns_only_the_read_is_not_passed_off_as_the_calls(front, box):

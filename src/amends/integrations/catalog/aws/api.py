@@ -107,7 +107,7 @@ class Api:
             operation = self._client.meta.method_to_api_mapping[method]
             code = "" if answer is None else read_error_code(answer)
             if _STALE_CREDENTIALS.match(code) and current_sender.get() is not None:
-                raise ReadRefused(error) from None
+                raise ReadRefused(code, error) from None
             if method.startswith("head_") or had_no_effect(operation, answer, error):  # a HEAD has no error code
                 raise RefusedError(str(error), code) from error
             raise

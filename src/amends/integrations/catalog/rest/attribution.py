@@ -195,7 +195,7 @@ def _is_masked(known: Evidence, path: Path) -> bool:
         return True
     # Only the response rules out a lost request, and only a read rules out a response with the old object.
     shown = [value_at(image, path) for image in (known.answer, known.after, known.now)]
-    return not is_empty(old) and all(conceals(each, given) for each in shown)
+    return not is_empty(old) and all(conceals(each, given, old) for each in shown)
 
 
 def _is_unreadable(known: Evidence, path: Path) -> bool:

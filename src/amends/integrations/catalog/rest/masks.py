@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 _MASK = re.compile(
+    r"(?!\*{3}[^\W\d][^*]*\*{3})"  # ***Markdown*** is no mask
     r"\S{0,40}[*•●]{3}[*•● -]{0,200}\S{0,40}"  # ****3333, fi********ue, **** **** 4242
     r"|x{4}[x -]{0,200}\w{0,4}|[\w-]{1,20}(\.{3}|…)\w{4}"  # xxxx-3333, sk-...abcd
     r"|[^\w\s]{1,3}(redacted|masked|hidden|filtered|encrypted)[^\w\s]{1,3}",
@@ -26,10 +27,16 @@ def find_masks(value: Any) -> set[str]:
     return set(filter(_MASK.fullmatch, _list_texts(value)))
 
 
-def conceals(shown: Any, sent: Any) -> bool:
-    """Return whether a value shows no recognisable part of one of the longer texts that were sent."""
+def conceals(shown: Any, sent: Any, old: Any) -> bool:
+    """Return whether a value shows no recognisable part of one of the longer texts that were sent.
+
+    If the value has changed, only a text with digits counts, as an account number or a key has. Mere words may have
+    been translated, or looked up as an alias.
+    """
     visible = _letters("".join(_list_texts(shown)))
     for text in _list_texts(sent):
+        if shown != old and not re.search(r"\d", text):
+            continue
         letters = _letters(text)
         starts = range(len(letters) - _RUN_LENGTH + 1)
         is_shown = any(letters[start : start + _RUN_LENGTH] in visible for start in starts)
