@@ -73,6 +73,8 @@ class Refused(Struct, frozen=True):
     check: str = ""  # see `InUse`
     attributes: Mapping[str, str] = field(default_factory=dict)  # an undo's warnings (`later_updates`)
     is_unavailable: bool = False
+    expected: bytes | None = None
+    current: bytes | None = None
 
 
 class Uncertain(Struct, frozen=True):

@@ -26,6 +26,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
+from amends.compensators.core.compare_and_restore import SHOWN_BYTES_MAX
 from amends.compensators.core.effects import (
     CallAnswer,
     Comparison,
@@ -200,7 +201,11 @@ def undo_error(handler: Handler, error: BaseException) -> CallAnswer:
         classes = tuple(kind for kind in handler.refused_for_good_by if kind not in (HttpRefusal, HTTP_REFUSAL))
         may_pass = find_http_status(error) in TRY_LATER or is_unsent(error)
         is_temporary = may_pass and not is_one_of(error, classes)
-        return Refused(exception_to_failure(error), retryable=is_temporary)
+        refused = Refused(exception_to_failure(error), retryable=is_temporary)
+        if images := getattr(error, "amends_images", None):
+            expected, current = (encode_bounded(each, SHOWN_BYTES_MAX).data for each in images)
+            return replace(refused, expected=expected, current=current)
+        return refused
     if is_one_of(error, handler.refused_by):
         return Refused(exception_to_failure(error), retryable=True)
     # Services such as Stripe save a 500 as the answer to the key.

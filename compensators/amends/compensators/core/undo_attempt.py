@@ -259,7 +259,7 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
                 cause=result,
                 warnings=result.attributes,
             )
-            return replace(failed, current_digest=result.check)
+            return replace(failed, current=result.current, expected=result.expected, current_digest=result.check)
         case NotDeployed():  # nothing ran; retry, because a deployment in progress may add the handler
             return member.event(UndoStatus.FAILED, error=result.error, retryable=True)
         case Uncertain():

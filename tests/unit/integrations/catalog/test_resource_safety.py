@@ -9,6 +9,7 @@ from tests.support.rest_service import TOKEN
 from tests.unit.integrations.catalog import declared_crm
 from tests.unit.integrations.catalog.declared_crm import ADA, declare, failing, habit, told
 
+from amends.console.views.changed_values import compare_values
 from amends.integrations import intercept
 from amends.integrations.catalog.rest.masks import conceals, find_masks
 from amends.producers import workflow
@@ -48,6 +49,7 @@ def test_a_mask_is_not_written_back(crm, client, mask, method, city):
         with box.failing_workflow():
             client.request(method, "/contacts/ada", json=ADA | {"city": "Paris", "bank": NEW})
         assert "bank" in told(box)
+        assert method == "PUT" or "does not show the old value" in told(box)
         box.decide(box.incidents()[0], "retry")
     assert crm.contacts["ada"] == ADA | {"city": city, "bank": NEW}
 
@@ -224,6 +226,22 @@ def test_an_incident_quotes_the_services_reason_without_secrets(crm, client):
     assert not any(secret in repr(box.events()) for secret in (TOKEN, "'1234'", '"1234"'))
 
 
+def test_a_conflict_shows_the_fields_values_without_secrets(crm, client):
+    crm.contacts["ada"] |= {"password": "first-secret", "note": f"made with {TOKEN}"}
+    with failing(crm) as box:
+        client.patch("/contacts/ada", json={"plan": "gold", "city": "Paris"})
+        crm.contacts["ada"] |= {"plan": "team", "password": "second-secret", "pin": "third-secret"}
+    old = next(each.captured for each in box.events() if getattr(each, "captured", None))
+    failed = next(each for each in box.events() if getattr(each, "current", None))
+    rows = {
+        each.path: (each.old, each.expected, each.current)
+        for each in compare_values(old, failed.expected, failed.current, 0).fields
+    }
+    assert rows.keys() == {"plan", "city", "pin"}
+    assert (rows["plan"], rows["city"]) == (('"basic"', '"gold"', '"team"'), ('"Rome"', '"Paris"', '"Paris"'))
+    assert not any(secret in repr(box.events()) for secret in (TOKEN, "-secret"))
+
+
 def demand_weak_etag(crm, status):
     @habit(crm)
     def demand(usual, method, *_):
@@ -242,7 +260,9 @@ def test_a_weak_etag_is_sent_if_the_service_demands_it(crm, check, status):
 
 def test_the_check_names_a_masked_field(crm, check):
     mask_with(crm, stars)
-    with pytest.raises(AssertionError, match="masked fields: bank") as raised:
+    with pytest.raises(
+        AssertionError, match=r"restore bank, because the service does not show the old value.*by hand"
+    ) as raised:
         check(create={"bank": OLD}, update={"bank": NEW})
     assert "as_sent" not in str(raised.value)
 
