@@ -1,5 +1,6 @@
 """Runs Celery tasks beside the real Sentry SDK, which patches the whole process. Arguments: the order, Redis, a DSN."""
 
+import json
 import sys
 from contextlib import suppress
 from contextvars import Context
@@ -16,11 +17,19 @@ from amends.schemas.facts import StepEvent
 from amends.testing import Sandbox
 
 order, redis_url, dsn = sys.argv[1:]
+reports = []
+
+
+def keep_report(event, _):
+    reports.append(json.dumps(event))
+    return event
+
+
 if order == "before":
-    sentry_sdk.init(dsn=dsn)
+    sentry_sdk.init(dsn=dsn, before_send=keep_report)
 app = make_app(redis_url)
 if order == "after":
-    sentry_sdk.init(dsn=dsn)
+    sentry_sdk.init(dsn=dsn, before_send=keep_report)
 consumer.build_tracer = trace.build_tracer  # the test worker has imported it before Sentry wrapped it
 signals.before_task_publish.connect(keep_message)
 
@@ -50,4 +59,7 @@ with Sandbox() as box, start_worker(app, perform_ping_check=False, shutdown_time
     assert not box.incidents()
     assert {each.traceparent[:35] for each in box.events() if isinstance(each, StepEvent)} == {TRACE[:35]}
 assert all("sentry-trace" in headers for _, headers in SENT), "a message lacks Sentry's own trace"
+assert any("amends-workflow" in report for report in reports), "no report has the task's variables"
+signatures = [headers["amends-workflow"].partition(".")[2] for _, headers in SENT if "amends-workflow" in headers]
+assert not any(each in report for each in signatures for report in reports), "a report has a signed reference"
 sentry_sdk.flush(WAIT_S)

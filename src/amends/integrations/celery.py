@@ -99,6 +99,23 @@ class _Propagation:
     root: bool
 
 
+class _Concealed(str):
+    """A signed reference that error reporters do not show, because they `repr` a frame's variables."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "(secret)"
+
+
+def _conceal(fields: dict[str, Any]) -> None:
+    for key, value in fields.items():
+        if key == HEADER and isinstance(value, str):
+            fields[key] = _Concealed(value)
+        elif isinstance(value, dict) and key != "kwargs":
+            _conceal(value)
+
+
 @dataclass(slots=True)
 class _Received:
     """The task that a worker is processing, from before its body until its callbacks have been sent."""
@@ -157,6 +174,7 @@ def _send(
         due_at_ms = clock.wall_ms() + _delay_ms(options.get("countdown") or options.get("eta"))
         expires_at_ms = due_at_ms + service.settings.task_ttl_ms
         headers[HEADER] = write_ticket(issued[0], service.settings.secrets[0], f"task {task_id}", expires_at_ms)
+        _conceal(headers)
     try:
         return send(name, args, kwargs, **{**options, "headers": headers})
     except BaseException:
@@ -325,6 +343,7 @@ def _before_task(task: Any, **_: Any) -> None:
     if task.request.is_eager or task.app not in _propagations:
         return
     _received.set(_Received(task, task.request))
+    _conceal(vars(task.request))
     if not hasattr(task.run, "_amends_wrapped"):
         logger.error("task %s was registered after its worker started, so it runs outside any workflow", task.name)
 
