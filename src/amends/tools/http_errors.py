@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import functools
 import logging
+import os
 import re
 import traceback
 from collections.abc import Iterator
@@ -89,6 +90,12 @@ def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
             if has_no_route or any(map(_NO_ANSWER.search, _class_names(cause))):
                 return True
     return False
+
+
+def name_error(error: Exception) -> str:
+    """Return an exception's class and system error, but not its message, which may quote a secret."""
+    codes = [each.errno for each in _unwrap(error) if isinstance(each, ConnectionError) and each.errno]
+    return ": ".join([type(error).__name__, *map(os.strerror, codes[:1])])
 
 
 def _class_names(error: object) -> list[str]:

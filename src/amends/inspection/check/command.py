@@ -16,6 +16,7 @@ from amends.console.cli.output import show_json, show_table
 from amends.inspection.check.lanes import LaneReport, report_on_lanes
 from amends.inspection.check.protected_agents import CheckedAgent, inspect_agents
 from amends.inspection.check.report import (
+    INTERCEPTED,
     Stopped,
     ToolReport,
     report_on_agent,
@@ -197,6 +198,8 @@ def _tested(row: ToolReport) -> str:
 def _cells(row: ToolReport) -> tuple[str, ...]:
     if row.effect == Effect.NONE:
         return row.name, "read-only", "-", "-", "-", "-", "no"
+    if row.effect == INTERCEPTED:
+        return row.name, row.effect, "-", "-", "-", "-", "-"
     handlers = ("yes" if has else "no" for has in (row.undo, row.probe, row.verify))
     operator = "on rollback" if not row.undo else "in some cases" if row.needs_operator else "no"
     return row.name, row.effect, *handlers, row.lane or "-", operator

@@ -11,6 +11,7 @@ from amends.inspection.check.protected_agents import (
     inspect_protection,
     is_own_tool,
 )
+from amends.integrations import _interception
 from amends.integrations.agents import Protection
 from amends.integrations.agents.toolbox import Route
 from amends.schemas.contract import COMPARE, Effect
@@ -19,6 +20,8 @@ from amends.tools.contracts.patterns import is_pattern
 from amends.tools.contracts.ready_made import ready_made_among
 from amends.tools.definition.tool import Tool
 from amends.tools.lanes import find_needed_lane
+
+INTERCEPTED = "intercepted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,12 @@ def report_on_agent(agent: CheckedAgent, seen: set[Protection]) -> Iterator[Tool
                 "changes nothing, declare it read_only"
             )
             yield ToolReport(tool.name, Effect.UNCLASSIFIED.value, needs_operator=(why,))
+        elif (
+            is_own_tool(known) and not known.entry.has_contract and known.route in (Route.UNRECORDED, Route.DELEGATING)
+        ):
+            why = f"{tool.name} has no contract: only what `intercept` or a declared tool records is undone"
+            effect = INTERCEPTED if _interception.is_on else Effect.UNCLASSIFIED.value
+            yield ToolReport(tool.name, effect, needs_operator=(why,))
         elif is_own_tool(known):
             yield _row(known.entry)
     for name in agent.list_refused_callers():

@@ -20,6 +20,7 @@ is followed up after the reply.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -179,5 +180,7 @@ def why_failed(ending: Ending, rule: Callable[[Ending], bool] | None, *, is_chat
 
 def in_brackets(error: str) -> str:
     """Return an error message in a form that fits inside a sentence."""
-    text = " ".join(error.split()).rstrip(".")[:200]
+    text = " ".join(error.split()).rstrip(".")
+    if len(text) > 200:
+        text = re.sub(r"\w{0,30}$", "…", text[:200], count=1)
     return f" ({text})" if text else ""

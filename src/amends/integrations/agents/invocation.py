@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from amends.integrations._interception import ReadRefused
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
@@ -413,7 +414,9 @@ class ToolInvocation(CallInterceptor):
             self.stop(error)
             return
         is_rejected_by_operator = isinstance(error, NotApproved) and error.rejected
-        if isinstance(error, Rejected | AlreadyRunning | OutcomeUnknown) or is_rejected_by_operator:
+        if error is not None and isinstance(error.__cause__, ReadRefused):
+            error = Rejected(str(error.__cause__))  # no refusal, because the tool gets its client's own answer
+        elif isinstance(error, Rejected | AlreadyRunning | OutcomeUnknown) or is_rejected_by_operator:
             self.refusal = error
         elif isinstance(error, NotApproved):
             step = _find_waiting_step(handle, error)

@@ -21,6 +21,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
+from amends.integrations import _interception
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.declarations import declared_effect
@@ -48,7 +49,7 @@ _PROXY_HINT = " A tool behind `amends mcp-proxy` needs neither, because it gets 
 _CONSEQUENCES = {
     "record": "Their calls are recorded, but a rollback leaves them to an operator",
     "block": "Their calls are blocked",
-    "allow": "Their calls are neither recorded nor undone",
+    "allow": "Their calls are neither recorded nor undone, except for what `intercept` records",
 }
 
 
@@ -250,14 +251,15 @@ class Toolbox:
         delegating = (Route.DELEGATING, Route.WRAPPING)
         names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
         names = [name for name in dict.fromkeys(names) if name not in self._unblocked]
-        if names:
+        is_allowed = self._settings.unclassified is Unclassified.ALLOW
+        if names and not (is_allowed and _interception.is_on):
             may_be_proxied = "mcp" in sys.modules and self._settings.unclassified is Unclassified.RECORD
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(
                 "these tools have no contract: %s. %s. Declare them with a decorator or in `contracts=`.%s",
                 ", ".join(names),
                 _CONSEQUENCES[self._settings.unclassified],
-                (_REQUESTS_HINT if has_requests else "") + (_PROXY_HINT if may_be_proxied else ""),
+                (_REQUESTS_HINT if has_requests and not is_allowed else "") + (_PROXY_HINT if may_be_proxied else ""),
             )
 
     # --- the end-of-run rule, by the names in the ledger ------------------------------------------------------------

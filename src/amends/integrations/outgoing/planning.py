@@ -2,7 +2,7 @@
 
 - A request to a host that no contract names passes.
 - A request that matches a contract is a step, unless the contract is `read_only`.
-- Any other GET, HEAD or OPTIONS passes, and any other write follows the `unclassified` option.
+- Any other GET, HEAD, OPTIONS or login passes, and any other write follows the `unclassified` option.
 - A request passes as part of the enclosing step inside a recorded tool, a recorder step, a check or a handler, and from
   a hook or authentication flow of a recorded request.
 
@@ -37,7 +37,7 @@ from amends.schemas.contract import Effect
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.calling.blocks import find_owner
 from amends.tools.definition.tool import Tool
-from amends.tools.errors import Rejected
+from amends.tools.errors import OutsideWorkflow, Rejected
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ _WARNED_MAX = 100
 _warned: set[str] = set()
 
 
-def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall | None:
+def plan_call(transfer: Transfer, *, asynchronous: bool = False, is_login: bool = False) -> OutgoingCall | None:
     """Return the call that records a request or sets its key, or None if the request passes as it is.
 
     Raises:
@@ -98,7 +98,9 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         exchange = Exchange(transfer, target, None, key_header, Redactor(names, (), credentials))
         tool = _unclassified_tool(policy, method, target, has_key=bool(exchange.own_key))
         given = {"method": method, "path": list(target.path), "query": target.query, "body": body}
-        return None if tool is None else exchange.call(tool, given, asynchronous)
+        if tool is None:
+            return None
+        return replace(exchange.call(tool, given, asynchronous), advice=_advise(method, target))
 
     if route is not None:
         earlier = _find_earlier_call(plan_unclassified) if route.request.observe else None
@@ -115,7 +117,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall
         exchange = Exchange(transfer, target, route, request.key_header, redactor)
         call = exchange.call(route.tool, build_input(route, target, headers, body), asynchronous)
         return call if is_recorded else replace(call, own_key=key)
-    if method in READS or find_propagator(transfer.url) is not None:
+    is_oauth = any(isinstance(each, dict) and "grant_type" in each for each in (body, target.query))
+    if method in READS or is_login or is_oauth or find_propagator(transfer.url) is not None:
         return None
     return plan_unclassified(naming[0].unclassified)
 
@@ -194,9 +197,19 @@ def _unclassified_tool(policy: Unclassified, method: str, target: Target, *, has
     try:
         return unclassified_tool(f"http.{method.lower()}.{host}", policy, has_key=has_key)
     except Rejected:
-        path = "/".join(map(str, Redactor().redact(target.path)))
-        message = f"{method} {f'{host}/{path}'!r} was not sent, because it matches no contract and is blocked."
-        raise Rejected(message, which="unclassified") from None
+        message = f"{method} {host + _show_path(target)!r} was not sent, because it matches no contract and is blocked."
+        raise Rejected(message + _advise(method, target), which="unclassified") from None
+    except OutsideWorkflow as error:
+        error.what_to_do += _advise(method, target)
+        raise
+
+
+def _show_path(target: Target) -> str:
+    return "/" + "/".join(map(str, Redactor().redact(target.path)))
+
+
+def _advise(method: str, target: Target) -> str:
+    return f" If {method} {_show_path(target)!r} only reads or logs in, give it a `read_only` contract with `request`."
 
 
 def is_own_request() -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from amends.integrations import _interception
 from amends.integrations._modes import Mode
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing.routing import Router
@@ -61,6 +62,7 @@ def set_active(rules: tuple[Rules, ...]) -> None:
     """Replace the rules that are in force."""
     global _active
     _active = rules
+    _interception.is_on = bool(rules)
 
 
 def find_propagator(url: str) -> Propagator | None:

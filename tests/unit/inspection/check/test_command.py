@@ -2,11 +2,13 @@
 
 import json
 import sys
+from contextlib import nullcontext
 
 import pytest
 from typer.testing import CliRunner
 
 from amends.inspection.check.command import app
+from amends.integrations import intercept
 
 TOOLS = '''
 from amends.tools import KEY, Absent, compensable, irreversible
@@ -222,3 +224,17 @@ def test_a_lane_is_called_missing_only_if_the_settings_list_others(check, monkey
     result = check("trip_tools")
     assert result.exit_code == 0
     assert "Warning: the lane 'trip' does not exist" in result.stdout
+
+
+@pytest.mark.parametrize("is_intercepted", [True, False])
+def test_an_allowed_tool_passes_only_if_requests_are_intercepted(check, tmp_path, caplog, is_intercepted):
+    (tmp_path / "trip_graphs.py").write_text(
+        "from tests.support.fake_framework import Agent\n"
+        "from trip_tools import book_car\n"
+        "agent = Agent(book_car, unclassified='allow')"
+    )
+    with intercept(contracts=["stripe"]) if is_intercepted else nullcontext():
+        result = check("trip_graphs:agent")
+    assert (result.exit_code, "intercepted" in result.stdout) == (0 if is_intercepted else 1, is_intercepted)
+    assert "operator must decide" not in result.stdout
+    assert ("neither recorded nor undone" in caplog.text) is not is_intercepted

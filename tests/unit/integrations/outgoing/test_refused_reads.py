@@ -1,6 +1,7 @@
 """If the read before a call fails as the call would have, the caller gets its client's own answer."""
 
 import asyncio
+import errno
 import gzip
 import urllib.error
 import urllib.request
@@ -10,9 +11,12 @@ import httpx
 import pytest
 import requests
 from tests.services.catalog.servers import Front
+from tests.support.fake_framework import Agent, Ask
 from tests.unit.integrations.outgoing.conftest import CLIENTS
 
 from amends.integrations import intercept, resource
+from amends.integrations.agents import RolledBack
+from amends.integrations.agents.ending import in_brackets
 from amends.producers import ProducerSettings, workflow
 from amends.testing import Sandbox
 from amends.tools import Rejected
@@ -122,3 +126,20 @@ def test_observe_mode_sends_the_call(front, caplog):
     with Sandbox(settings=ProducerSettings(mode="observe")), workflow("w"):
         assert requests.patch(front.item, json={}, timeout=30).status_code == 401
     assert (front.requests[-1].method, "was not sent" in caplog.text) == ("PATCH", False)
+
+
+def test_an_agents_framework_gets_the_tools_own_exception(front, box):
+    def fail(_):
+        raise httpx.ConnectError("down") from ConnectionRefusedError(errno.ECONNREFUSED, "")
+
+    def update():
+        httpx.Client(transport=httpx.MockTransport(fail)).patch(front.item, json={})
+
+    agent = Agent(update, unclassified="allow")
+    with pytest.raises(RolledBack, match=r"ConnectError: Connection refused\)"):
+        agent.invoke(Ask("update"))
+    assert agent.messages[0].content == "down"  # this framework shows an exception to the model
+
+
+def test_a_long_reason_is_cut_between_words():
+    assert in_brackets("refused " * 24 + "connections").endswith("refused …)")

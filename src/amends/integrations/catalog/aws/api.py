@@ -19,9 +19,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from amends.integrations._extras import needs_extra
+from amends.integrations._interception import ReadRefused
 from amends.integrations.outgoing.boto.locations import current_sender, find_account, find_endpoint
 from amends.integrations.outgoing.boto.outcomes import had_no_effect, read_error_code
-from amends.integrations.outgoing.steps import ReadRefused
 
 # boto3's DynamoDB resources convert between Python values and attribute values with these hooks.
 _RESOURCE_HOOKS = (

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.compensators.checks.schedule import Outcome
+from amends.integrations._interception import ReadRefused
 from amends.integrations.catalog.aws.api import Api, RefusedError, create_own_client
 from amends.integrations.outgoing.boto.locations import current_sender, find_account, find_endpoint
 from amends.integrations.outgoing.boto.outcomes import read_error_code
-from amends.integrations.outgoing.steps import ReadRefused
 from amends.schemas.payload.codec import contains_not_kept
 from amends.schemas.undo_checks import Status
 

@@ -24,6 +24,7 @@ from amends.tools.http_errors import is_unsent
 
 _passed: ContextVar[tuple[Any, bool]] = ContextVar("amends_passed_request", default=(None, False))
 """The request that `send` has already decided on, and whether its response is streamed."""
+_from_auth: ContextVar[Any] = ContextVar("amends_auth_request", default=None)
 
 
 def install(library: str) -> Callable[[], None]:
@@ -32,9 +33,11 @@ def install(library: str) -> Callable[[], None]:
     return patch(
         (httpx.Client, "send", partial(SYNC.bind(_send), httpx)),
         (httpx.Client, "_send_single_request", partial(SYNC.bind(_send_hop), httpx)),
+        (httpx.Client, "_send_handling_redirects", SYNC.bind(_send_for_auth)),
         (httpx.HTTPTransport, "handle_request", _count_try),
         (httpx.AsyncClient, "send", partial(ASYNC.bind(_send), httpx)),
         (httpx.AsyncClient, "_send_single_request", partial(ASYNC.bind(_send_hop), httpx)),
+        (httpx.AsyncClient, "_send_handling_redirects", ASYNC.bind(_send_for_auth)),
         (httpx.AsyncHTTPTransport, "handle_async_request", _count_try),
     )
 
@@ -121,6 +124,14 @@ async def _send(mode: Mode, httpx: Any, original: Any, client: Any, request: Any
         _passed.reset(token)
 
 
+async def _send_for_auth(mode: Mode, original: Any, client: Any, request: Any, **options: Any) -> Any:
+    token = _from_auth.set(request)
+    try:
+        return await mode.result(original(client, request, **options))
+    finally:
+        _from_auth.reset(token)
+
+
 async def _send_hop(mode: Mode, httpx: Any, original: Any, client: Any, request: Any) -> Any:
     async def send(request: Any) -> Any:
         current_trace().hops += 1
@@ -142,7 +153,8 @@ async def _send_hop(mode: Mode, httpx: Any, original: Any, client: Any, request:
         return response
 
     whole = _Transfer(httpx, client, request, mode.bind(send_and_read))
-    call = None if _is_decided(request) else plan_call(whole, asynchronous=mode.is_async)
+    is_login = request is _from_auth.get() and request.url.path != _passed.get()[0].url.path
+    call = None if _is_decided(request) else plan_call(whole, asynchronous=mode.is_async, is_login=is_login)
     return await (send(request) if call is None else mode.either(make_call, make_call_async, call))
 
 
