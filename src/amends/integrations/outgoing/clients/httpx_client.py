@@ -153,7 +153,8 @@ async def _send_hop(mode: Mode, httpx: Any, original: Any, client: Any, request:
         return response
 
     whole = _Transfer(httpx, client, request, mode.bind(send_and_read))
-    is_login = request is _from_auth.get() and request.url.path != _passed.get()[0].url.path
+    asked, _ = _passed.get()  # None if a library has kept the original `send`
+    is_login = request is _from_auth.get() and asked is not None and request.url.path != asked.url.path
     call = None if _is_decided(request) else plan_call(whole, asynchronous=mode.is_async, is_login=is_login)
     return await (send(request) if call is None else mode.either(make_call, make_call_async, call))
 
