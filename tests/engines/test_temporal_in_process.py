@@ -67,9 +67,9 @@ class Completes:
 
 
 @pytest.fixture
-async def client(temporal_server):
+async def client(temporal_server, tmp_path, monkeypatch):
     HELD.clear()
-    example.SEATS.clear()
+    monkeypatch.chdir(tmp_path)  # for the example's reservations
     return await Client.connect(temporal_server.address)
 
 
@@ -104,6 +104,10 @@ async def until(look):
             await asyncio.sleep(0.05)
 
 
+def list_seats():
+    return list(Path().glob("*.seat"))
+
+
 def phases(box):
     return [box.phase(id) for id in box.workflows()]
 
@@ -118,7 +122,7 @@ async def test_the_example_is_rolled_back(client):
             assert await failed(handle) == "no hotel"
             await until(lambda: phases(box) == ["COMPENSATED"])
         assert box.undone(box.workflows()[0]) == ["reserve_seat"]
-    assert example.SEATS == {}
+    assert list_seats() == []
 
 
 async def test_a_decorated_activity_waits_for_the_ledger_and_is_undone(client):
@@ -208,7 +212,7 @@ async def test_observe_and_off_mode_undo_nothing(client, mode, expected):
         async with started(worker, "Calls", "reserve_seat", "LH 400") as handle:
             assert await failed(handle) == "it fails"
             await until(lambda: phases(box) == expected)
-    assert len(example.SEATS) == 2
+    assert len(list_seats()) == 2
 
 
 async def test_a_history_from_a_worker_with_the_plugin_replays_without_it(client):

@@ -1,4 +1,6 @@
+import asyncio
 from datetime import timedelta
+from pathlib import Path
 
 from temporalio import activity, workflow
 from temporalio.client import Client
@@ -8,13 +10,12 @@ from temporalio.worker import Worker
 from amends.integrations.temporal import AmendsPlugin
 from amends.tools import contract
 
-SEATS: dict[str, str] = {}  # stands for a service that takes idempotency keys
-
 
 @activity.defn
 async def reserve_seat(flight: str, request_id: str = "") -> str:
-    SEATS[request_id] = flight
-    return request_id
+    reservation = Path(f"{request_id}.seat")
+    await asyncio.to_thread(reservation.write_text, flight)  # stands for a service that takes idempotency keys
+    return reservation.name
 
 
 @workflow.defn
@@ -30,7 +31,7 @@ seat = contract("reserve_seat", effect="compensable", key_argument="request_id")
 
 @seat.undo(arguments={"reservation": "output"}, idempotency="natural", commutes=True)
 def release_seat(reservation: str) -> None:
-    SEATS.pop(reservation, None)
+    Path(reservation).unlink(missing_ok=True)
 
 
 def build_worker(client: Client) -> Worker:

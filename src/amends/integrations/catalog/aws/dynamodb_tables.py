@@ -2,6 +2,9 @@
 
 The undo deletes the table. It opens `changed_since` instead if a setting in the call's response has changed, or the
 table has items, or new indexes, tags, streams, replicas, an expiry attribute, point-in-time recovery or a policy.
+
+It does not compare warm throughput, which DynamoDB also raises, on-demand backups, Kinesis destinations, Contributor
+Insights, auto scaling, edits of a policy that the call set, or settings that the call's response omitted.
 """
 
 from __future__ import annotations

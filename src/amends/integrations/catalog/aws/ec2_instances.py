@@ -13,6 +13,11 @@ it.
 
 After a lost response, a launch is found by the client token that amends sent. For any other EC2 call that may have
 taken effect, and for a launch with your own token, an operator decides.
+
+The undo of a launch does not compare target groups, the attributes that `DescribeInstances` omits, or an instance's
+host, partition, licenses and secondary interfaces. Of network interfaces, only additional ones and their addresses
+count. Of volumes, it misses snapshots, `DeleteOnTermination`, a replaced root volume, and tags if the launch used a
+template.
 """
 
 from __future__ import annotations

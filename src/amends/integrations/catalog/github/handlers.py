@@ -13,6 +13,9 @@ lock, so it misses work that arrives between it and the undo.
 - A comment is deleted, unless it was edited or has reactions.
 
 amends follows no redirect, so an undo in a renamed repository or of a transferred issue needs an operator.
+
+Requested reviewers, which GitHub also sets from `CODEOWNERS`, and a parent issue count only if the timeline shows
+another account's event.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 - A posted message is deleted. If it has replies, reactions, a pin or someone else's edit, an operator decides. Earlier
   steps in the same channel wait for that decision.
+  Link previews and a message's `metadata` do not count as edits.
 - An updated message gets its text, blocks and attachments back.
 - A scheduled message is deleted. From a minute before it is due, that needs an operator.
 

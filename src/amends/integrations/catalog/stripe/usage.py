@@ -2,6 +2,9 @@
 
 The workflow's own later steps are undone first. What they leave behind does not count: ended subscriptions, cancelled
 or refunded payments, void invoices and restored fields.
+
+Fields that Stripe returns only when expanded, such as `tax`, are not compared. Neither are a customer's setup intents
+and credit grants, or a subscription item's fields other than its price and quantity.
 """
 
 from __future__ import annotations

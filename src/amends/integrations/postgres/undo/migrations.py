@@ -25,6 +25,10 @@ Any other change opens a `changed_since` incident that names it. `undo-anyway` o
 A new column counts as filled if an updated row has another value in it, or, if the transaction deleted rows, any row
 has. amends cannot tell a backfill from an application's write.
 
+A backfill is noticed as `backfills.sql` describes. Without a superuser's installation, only the version tables of
+Django and Alembic show one, which misses a Django migration that also adds an indexed field. A table that is truncated
+and filled again is missed too, and a table that was derived from the rows is not corrected.
+
 To restore another value than the log has, use `edit-args` with `{"values": {"orders.priority": 3}}`, and write the name
 as the incident does. It applies to all deleted rows, and to those in which the transaction changed that column. Each
 `edit-args` replaces the earlier decisions, so give all values at once, and use `undo-anyway` last.
