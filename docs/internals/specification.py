@@ -12,8 +12,8 @@ time limit, its lease, after which the outcome counts as unknown. Three parties 
    the attempts of an undo. If one's outcome is unknown, it allows another only if a repeat cannot pay twice.
 3. A compensator runs an attempt only if its own "started" is the first for that attempt, so no attempt runs twice.
 
-This model has one workflow, in which each step depends on the one before. It has no clock, so an expired lease is just
-an event. "A tour of one killed call" in architecture.md shows the real code.
+This model has one run of one workflow, and no call uses the result of another. It has no clock, so an expired lease is
+just an event. "A tour of one killed call" in architecture.md shows the real code, and lists what the model leaves out.
 
 Each `if` and `case` above the story is a rule. tests/unit/test_specification.py compares them with the real code on
 generated cases, and checks that the two disagree when any one rule is removed.
@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 # These are example values. A real contract sets its own limits for probes and undo attempts.
 PROBES_MAX = 2
 RESENDS_MAX = 3
-UNDO_ATTEMPTS_MAX = 3
+UNDO_ATTEMPTS_MAX = 10
 
 
 @dataclass(frozen=True)
@@ -50,6 +50,8 @@ class Event:
     step: str = ""
     attempt: int = 0
     contract: Contract = Contract()  # The start of a call carries it, so the processor needs none of the agent's code.
+    resources: tuple[str, ...] = ()  # The records that a call touches, if its tool declares them.
+    is_outage: bool = False  # An attempt of an undo has found its service unavailable.
 
 
 @dataclass(frozen=True)
@@ -93,12 +95,29 @@ def call_if_safe(agent: Process, tool: Callable[[], str]) -> str:
     return tool()
 
 
+def judge_retry(ledger: list[Event]) -> str:
+    """Return whether a queue's retry of this workflow's job may "run", must "wait", or is "refused".
+
+    A retry that began earlier could find the first run's record, write nothing and succeed. The first run's undo would
+    then delete that record.
+    """
+    phase, _ = decide(ledger)
+    if any(event.status == "rollback requested" for event in ledger):  # An operator has taken the work back.
+        return "refused"
+    if phase in ("succeeded", "closed with loss"):  # An effect remains, and another run would repeat it.
+        return "refused"
+    if phase == "compensated":
+        return "run"
+    return "wait"
+
+
 # --- 2. The processor decides from the ledger alone -------------------------------------------------------------------
 
 
 @dataclass
 class Step:
     contract: Contract
+    resources: tuple[str, ...]
     effect: str = "open"  # "open" while a request is in flight, and then "present", "absent" or "unknown"
     probes: int = 0
     resends: int = 0
@@ -116,7 +135,7 @@ class Workflow:
 
 
 def apply_event(workflow: Workflow, event: Event) -> None:
-    step = Step(event.contract)
+    step = Step(event.contract, event.resources)
     if event.step:
         step = workflow.steps.setdefault(event.step, step)
     match event.subject, event.status:
@@ -164,6 +183,8 @@ def apply_undo_event(step: Step, event: Event) -> None:
     if event.status == "released":  # Nothing was sent, so the attempt does not count against the limit.
         return
     step.undo_attempts_used += 1
+    if event.is_outage:  # The undo outlasts the outage. The real limit applies again after a day.
+        step.undo_attempts_used -= 1
     if event.status in ("unknown", "timed out"):
         step.undo_may_have_happened = True
         is_safe_to_repeat = step.contract.undo_idempotency != "neither" or step.contract.has_verify
@@ -198,11 +219,17 @@ def decide(ledger: list[Event]) -> tuple[str, dict[str, str | UndoCommand]]:
 
 def plan_rollback(workflow: Workflow, events_seen: int) -> dict[str, str | UndoCommand]:
     needs: dict[str, str | UndoCommand] = {}
+    blocking: list[Step] = []  # The later steps that are not undone yet, and the steps that those depend on.
     for name, step in reversed(workflow.steps.items()):
-        if step.effect == "absent" or step.undo in ("undone", "accepted as a loss"):
+        if step.effect == "absent":
             continue
-        # Later steps are undone first, but the rollback continues past one that waits for an operator.
-        is_blocked = any(need != "operator" for need in needs.values())
+        is_blocked = any(depends_on(later, step) for later in blocking)
+        is_closed = step.undo in ("undone", "accepted as a loss")
+        is_pending = not is_closed and find_need(step) != "operator"  # A rollback does not wait for an operator.
+        if is_pending or is_blocked:
+            blocking.append(step)
+        if is_closed:
+            continue
         needs[name] = find_need(step)
         if is_blocked and needs[name] in ("undo", "re-send"):  # A probe changes nothing, so it need not wait.
             needs[name] = "wait"
@@ -210,6 +237,15 @@ def plan_rollback(workflow: Workflow, events_seen: int) -> dict[str, str | UndoC
             verify_first = step.undo_may_have_happened and step.contract.has_verify
             needs[name] = UndoCommand(name, step.undo_attempt, f"undo-{name}", verify_first, events_seen)
     return needs
+
+
+def depends_on(later: Step, earlier: Step) -> bool:
+    """Return whether the later step must be undone first. Only declared resources allow another order."""
+    if not later.resources or not earlier.resources:
+        return True
+    if earlier.effect != "present":  # Its result is unknown, so the later call may have used an id from it.
+        return True
+    return any(resource in later.resources for resource in earlier.resources)
 
 
 def next_check(step: Step) -> str:
@@ -299,6 +335,7 @@ def tell_story() -> None:
             print(f"    ledger[{offset}]: {event.subject} {event.status}{attempt}")
         printed = len(ledger)
         phase, needs = decide(ledger)
+        print(f"    a retry of the job: {judge_retry(ledger)}")
         print(f"    processor: {phase}; next: {needs.get('charge', 'nothing')}\n")
 
     def charge_and_die() -> str:

@@ -29,7 +29,7 @@ from amends.compensators.core.execute_command import decide
 from amends.processors.planning.compensation_plan import plan
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.model import effects as agent
-from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand
+from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
     Decision,
@@ -45,6 +45,9 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules import jobs
+from amends.schemas.rules.data_flow import RULES
+from amends.schemas.rules.retries import UNAVAILABLE, UNDO_ATTEMPTS
 from amends.schemas.serialization.codec import decode
 from amends.tools.errors import AmendsError
 
@@ -73,13 +76,15 @@ def translate(event: object) -> spec.Event:
         case StepEvent(status=StepStatus.STARTED, writer=Party.COMPENSATOR):
             return spec.Event("call", "re-sent", event.step_id)
         case StepEvent(contract=bytes(contract)):
-            return spec.Event("call", spell(event.status), event.step_id, contract=translate_contract(contract))
+            terms = translate_contract(contract)
+            return spec.Event("call", spell(event.status), event.step_id, contract=terms, resources=event.touches)
         case StepEvent():
             return spec.Event("call", spell(event.status), event.step_id)
         case UndoEvent(status=UndoStatus.FAILED, retryable=False):
             return spec.Event("undo", "failed permanently", event.step_id, event.attempt)
         case UndoEvent():
-            return spec.Event("undo", spell(event.status), event.step_id, event.attempt)
+            is_outage = UNAVAILABLE in event.attributes
+            return spec.Event("undo", spell(event.status), event.step_id, event.attempt, is_outage=is_outage)
         case Resolution(step_id=str(step)):
             return spec.Event("operator" if event.writer is Party.PERSON else "probe", spell(event.decision), step)
         case Timeout(kind=TimeoutKind.HEARTBEAT):
@@ -144,6 +149,7 @@ def play_agent(is_acknowledged: bool, has_seen_end: bool, lease_used: float, out
 
 CALL_ENDS = [*[StepStatus.SUCCEEDED, StepStatus.UNKNOWN] * 3, StepStatus.FAILED, StepStatus.NOT_EXECUTED, None]
 UNDO_ENDS = [UndoStatus.UNDONE, UndoStatus.FAILED, UndoStatus.UNKNOWN, UndoStatus.RELEASED, None]
+RESOURCES = [(), ("a",), ("b",), ("c",), ("a", "b")]
 
 
 def start_workflow(random: Random) -> Ledger:
@@ -153,33 +159,40 @@ def start_workflow(random: Random) -> Ledger:
     for number in range(random.randint(1, 3)):
         step = f"s{number}"
         contract = contract_of(
-            step,
+            f"shop.{step}",  # The specification has one service, so no undo overtakes another during an outage.
+            attempts_max=UNDO_ATTEMPTS,  # Only the default limit is extended for an outage.
             effect=random.choice([Effect.COMPENSABLE] * 6 + [Effect.IRREVERSIBLE]),
             call=random.choice(list(Idempotency)),
             undo=random.choice([*Idempotency, *Idempotency, None]),
             probe=random.random() < 0.5,
             verify=random.random() < 0.3,
         )
-        ledger.started(step, contract)
+        if contract.undo is not None:
+            contract = replace(contract, undo=replace(contract.undo, backoff_cap_ms=1_000))
+        ledger.started(step, contract, touches=random.choice(RESOURCES), data_flow=RULES)
         if end := random.choice(CALL_ENDS):
-            ledger.ended(step, end)
+            ledger.ended(step, end, data_flow=RULES)
     if report := random.choice([WorkflowStatus.FAILED, WorkflowStatus.SUCCEEDED, None]):
         ledger.report(report)
     return ledger
 
 
-def answer_command(ledger: Ledger, command: Command, random: Random) -> None:
+def answer_command(ledger: Ledger, command: Command, random: Random, *, is_broken: bool) -> None:
     match command:
         case ProbeCommand():
             answer = random.choice([Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.UNKNOWN])
-            ledger.resolve(command.step_id, answer, *command.attempts, probe_number=command.number)
+            ledger.resolve(command.step_id, answer, *command.attempts, probe_number=command.number, data_flow=RULES)
         case ResendCommand():
             attempt = f"c{len(ledger.entries)}"
             for status in (
                 StepStatus.STARTED,
                 random.choice([StepStatus.SUCCEEDED, StepStatus.UNKNOWN, StepStatus.FAILED]),
             ):
-                ledger.ended(command.step_id, status, attempt=attempt, writer=Party.COMPENSATOR)
+                ledger.ended(command.step_id, status, attempt=attempt, writer=Party.COMPENSATOR, data_flow=RULES)
+        case UndoCommand(entries=[undo, *_]) if is_broken:  # the undo fails until it has no attempt left
+            attributes = {UNAVAILABLE: "true"} if random.random() < 0.2 else {}
+            ledger.undo(undo.step_id, UndoStatus.STARTED, attempt=undo.attempt)
+            ledger.undo(undo.step_id, UndoStatus.FAILED, attempt=undo.attempt, retryable=True, attributes=attributes)
         case UndoCommand(entries=[undo, *_]):
             if undo.attempt and random.random() < 0.3:  # an old command is delivered again, or is answered late
                 late = random.choice([UndoStatus.STARTED, UndoStatus.UNDONE])
@@ -206,10 +219,17 @@ def observe_processor(ledger: Ledger, commands: list[Command], events: list[spec
 
     def specified() -> object:
         phase, wanted = spec.decide(events)
-        return phase, {step: need for step, need in wanted.items() if need != "wait"}
+        return phase, {step: need for step, need in wanted.items() if need != "wait"}, spec.judge_retry(events)
 
     phase = "rolling back" if ledger.phase == Phase.TURNED else spell(ledger.phase)
-    return Case(events, (phase, needs), specified)
+    return Case(events, (phase, needs, observe_retry(ledger)), specified)
+
+
+def observe_retry(ledger: Ledger) -> str:
+    attempt = jobs.judge_attempt(ledger.of(WorkflowEcho)[-1])
+    if attempt is jobs.Attempt.UNDONE:
+        return "run"
+    return "refused" if attempt in jobs.FINAL else "wait"
 
 
 def play_processor(seed: int) -> Iterator[Case]:
@@ -233,7 +253,7 @@ def play_processor(seed: int) -> Iterator[Case]:
         if workflow.is_rolled_back and not has_reported and random.random() < 0.1:  # the agent was only slow
             ledger.report(WorkflowStatus.SUCCEEDED)
         elif commands:
-            answer_command(ledger, random.choice(commands), random)
+            answer_command(ledger, random.choice(commands), random, is_broken=seed % 20 == 0)
         elif has_open_lease:
             ledger.wait(70_000, step_ms=7_000)  # on an idle partition, a dead agent is detected after two leases
         elif abandoned:
