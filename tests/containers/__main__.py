@@ -17,12 +17,12 @@ from collections.abc import Iterator, Sequence
 from tests.containers.engine import Docker, DockerMissing, docker, ran
 from tests.containers.images import OURS, base_images, build_ours, have_images
 from tests.containers.project import Project, project
-from tests.containers.scenarios import BLOWS, play
+from tests.containers.scenarios import FAULTS, play
 from tests.support.termination import interrupted_when_told_to_end
 
 INTERRUPTED = 130
 AT_ONCE_CPU_S, AT_ONCE_S = 1.0, 30.0
-"""What an error at the start may cost, and how long it may take where others want the cores too."""
+"""The CPU time that a startup error may cost, and the elapsed time that it may take on a busy machine."""
 TIMED = 'TIMEFORMAT="took %R s, on a core %U and %S"; time amends "$@"'
 TIMES = re.compile(r"^took (\S+) s, on a core (\S+) and (\S+)$", re.MULTILINE)
 BUILD_TOOLS = ("gcc", "cc", "make", "git")
@@ -34,19 +34,19 @@ OF_CONTAINERS = (
     f"{SERVERS}::test_apache_kafka_keeps_acknowledged_records_over_a_kill_and_a_restart",
     f"{SERVERS}::test_a_redis_server_appends_and_never_evicts_and_keeps_its_data_over_a_restart",
 )
-"""Tests that do to a server whatever the fixtures promise of one."""
+"""Tests that kill and restart a server, and so use every operation of its fixture."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.containers", description=__doc__)
-    parser.add_argument("--scene", action="append", choices=sorted(BLOWS), help="run only this scenario (repeatable)")
+    parser.add_argument("--scene", action="append", choices=sorted(FAULTS), help="run only this scenario (repeatable)")
     parser.add_argument("--told", action="store_true", help="print the timeline of each scenario")
     parser.add_argument("--compose", metavar="PROGRAM", help="the Compose program to use instead of the detected one")
     options = parser.parse_args(arguments)
     try:
         with interrupted_when_told_to_end(), docker(options.compose) as engine:
             say(f"compose {ran([*engine.compose, 'version', '--short'], engine.environment).stdout.strip()}")
-            problems = _run(engine, options.scene or list(BLOWS), told=options.told)
+            problems = _run(engine, options.scene or list(FAULTS), told=options.told)
     except DockerMissing as missing:
         say(f"not run: {missing}")
         return 2
@@ -65,7 +65,7 @@ def say(line: str) -> None:
 
 def _run(engine: Docker, scenes: Sequence[str], *, told: bool) -> list[str]:
     for image in have_images(engine):
-        say(f"{image} is made of packages: no registry of images gave it")
+        say(f"{image} could not be pulled, so a substitute was built from packages")
     try:
         build_ours(engine)
         return [*_image(engine), *_up(engine, scenes, told=told), *_served(engine)]
@@ -93,34 +93,36 @@ def _scene(up: Project, scene: str, engine: str = "", *, told: bool) -> list[str
     begun_s = time.monotonic()
     played = play(up, scene, engine)
     if told:
-        print(played.told)
-    problems = played.wrong(scene)
+        print(played.timeline)
+    problems = played.list_problems(scene)
     name = f"{scene} on {engine}" if engine else scene
     word = "failed" if problems else "passed"
-    say(f"scenario {name}: {word} after {time.monotonic() - begun_s:.0f} s; {'; '.join(played.blows)}")
+    say(f"scenario {name}: {word} after {time.monotonic() - begun_s:.0f} s; {'; '.join(played.faults)}")
     up.wait_until_healthy()
     return problems
 
 
 def _image(engine: Docker) -> Iterator[str]:
-    """Look at the image alone: how large, who it is, what is in it, what it says without settings."""
+    """Print the images' sizes. Check the user, the absence of build tools, and the error for missing settings."""
     base = _size(engine, base_images()["python"])
     for tag in OURS.values():
-        say(f"{tag}: {_size(engine, tag) / 1e6:.0f} MB, of which ours {(_size(engine, tag) - base) / 1e6:.0f} MB")
+        say(
+            f"{tag}: {_size(engine, tag) / 1e6:.0f} MB, of which amends adds {(_size(engine, tag) - base) / 1e6:.0f} MB"
+        )
     who = engine.run("run", "--rm", "--entrypoint", "id", OURS["amends"], "-u").stdout.strip()
     if who != "10001":
-        yield f"the image runs as {who}"
+        yield f"the image runs as user {who} instead of 10001"
     for tool in BUILD_TOOLS:
         found = engine.run("run", "--rm", "--entrypoint", "sh", OURS["amends"], "-c", f"command -v {tool}", check=False)
         if found.returncode == 0:
-            yield f"there is a {tool} in the image"
+            yield f"the image contains the build tool {tool}"
     for command in (["processor"], ["compensator", "shop"], ["topics", "create"]):
         bash = ("--entrypoint", "bash", OURS["amends"], "-c", TIMED, "amends")
         run = engine.run("run", "--rm", *bash, *command, check=False)
         times = TIMES.search(run.stderr)
         at_once = times and float(times[1]) < AT_ONCE_S and float(times[2]) + float(times[3]) < AT_ONCE_CPU_S
         if run.returncode != 2 or "AMENDS_KAFKA__BOOTSTRAP_SERVERS is not set" not in run.stderr or not at_once:
-            yield f"without settings `amends {' '.join(command)}` ended with {run.returncode}:\n{run.stderr}"
+            yield f"without settings `amends {' '.join(command)}` exited with {run.returncode}:\n{run.stderr}"
 
 
 def _size(engine: Docker, image: str) -> int:
@@ -128,7 +130,7 @@ def _size(engine: Docker, image: str) -> int:
 
 
 def _console(up: Project) -> Iterator[str]:
-    """Ask as a person would."""
+    """Run an operator's commands in the console's container."""
     for words in (["topics", "check"], ["workflows", "list", "--limit", "1"]):
         try:
             up.compose("run", "--rm", "-T", "console", *words)
@@ -137,22 +139,22 @@ def _console(up: Project) -> Iterator[str]:
 
 
 def _stops(up: Project) -> Iterator[str]:
-    """Stop what runs as process 1 and see that it ended by itself, well."""
+    """Stop each service with SIGTERM, and check that it exits with 0."""
     for service in STOPS:
         up.compose("stop", service)
         code = up.state(service)["ExitCode"]
         if code != 0:
-            yield f"{service} ended with {code} on SIGTERM:\n{up.compose('logs', '--tail=15', service)}"
+            yield f"{service} exited with {code} on SIGTERM:\n{up.compose('logs', '--tail=15', service)}"
 
 
 def _served(engine: Docker) -> Iterator[str]:
-    """Have tests take their Kafka and Redis from containers (`servers`). One that is skipped is wrong, too."""
+    """Run tests whose Kafka and Redis are containers (see `servers`). A skipped test counts as a failure."""
     begun_s = time.monotonic()
     environment = {**engine.environment, "AMENDS_TEST_SERVERS": "containers"}
     run = ran([sys.executable, "-m", "pytest", "-q", "-rs", *OF_CONTAINERS], environment, check=False)
     if f"{len(OF_CONTAINERS)} passed" not in run.stdout:
         yield f"tests with servers in containers:\n{run.stdout}{run.stderr}"
-    say(f"tests with servers in containers: over after {time.monotonic() - begun_s:.0f} s")
+    say(f"tests with servers in containers: finished after {time.monotonic() - begun_s:.0f} s")
 
 
 if __name__ == "__main__":

@@ -15,12 +15,12 @@ _VARIABLE = re.compile(r"\$\{(?P<name>\w+):-(?P<default>[^}]*)\}")
 
 @cache
 def compose() -> dict[str, Any]:
-    """Return the file as compose reads it where no variable is set. A variable without a default is an error.
+    """Return the file as Compose reads it when no variable is set. A variable without a default is an error.
 
     Callers share the result and must not change it.
     """
     text = _VARIABLE.sub(lambda found: found["default"], FILE.read_text("utf-8"))
-    assert "${" not in text, "a variable without a default: `docker compose up` would not do"
+    assert "${" not in text, "a variable has no default, so `docker compose up` would not work without it"
     read: dict[str, Any] = yaml.safe_load(text)
     return read
 
@@ -37,5 +37,5 @@ def is_ours(service: dict[str, Any]) -> bool:
 
 
 def runs_on(service: dict[str, Any]) -> bool:
-    """Whether a service is to run until it is stopped."""
+    """Whether a service runs until it is stopped."""
     return str(service.get("restart")) == "unless-stopped"

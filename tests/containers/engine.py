@@ -25,7 +25,7 @@ COMPOSE = "docker-compose=2.40.1"
 BRIDGE = Path("/sys/class/net/docker0")
 
 
-class DockerMissing(Exception):  # noqa: N818 - what is so
+class DockerMissing(Exception):  # noqa: N818 - the name states the condition
     """Docker is not running and cannot be started. The message says what to install."""
 
 
@@ -42,14 +42,14 @@ class Docker:
         return {**os.environ, **self.variables, "DOCKER_BUILDKIT": "1"}
 
     def run(self, *arguments: str, check: bool = True, timeout_s: float = 900) -> subprocess.CompletedProcess[str]:
-        """Run `docker ARGUMENTS…`. Raises RuntimeError with its last words if it fails and `check` is set."""
+        """Run `docker ARGUMENTS…`. Raises RuntimeError with its output if it fails and `check` is set."""
         return ran([self.program, *arguments], self.environment, check=check, timeout_s=timeout_s)
 
     def has_image(self, name: str) -> bool:
         return self.run("image", "inspect", name, check=False).returncode == 0
 
     def inspect(self, *names: str) -> list[dict[str, Any]]:
-        """Return what is known of each container."""
+        """Return the result of `docker inspect` for each container."""
         found: list[dict[str, Any]] = json.loads(self.run("inspect", *names).stdout)
         return found
 
@@ -57,19 +57,19 @@ class Docker:
 def ran(
     command: Sequence[str], environment: Mapping[str, str], *, check: bool = True, timeout_s: float = 900
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end. Raises RuntimeError with its last words if it fails and `check` is set."""
+    """Run a command and wait for it. Raises RuntimeError with its output if it fails and `check` is set."""
     with started(command, environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         output, complained = process.communicate(timeout=timeout_s)
     done = subprocess.CompletedProcess(list(command), process.returncode, output, complained)
     if check and done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()
-        raise RuntimeError(f"{' '.join(command)} ended with {done.returncode}:\n" + "\n".join(lines[-30:]))
+        raise RuntimeError(f"{' '.join(command)} exited with {done.returncode}:\n" + "\n".join(lines[-30:]))
     return done
 
 
 @contextlib.contextmanager
 def docker(compose: str | None = None) -> Iterator[Docker]:
-    """Have a Docker for the length of a block, with that program for its compose. Raises DockerMissing."""
+    """Provide a Docker daemon during a block. `compose` overrides the Compose program. Raises DockerMissing."""
     if _answers({}):
         yield _found({}, compose)
         return
@@ -102,12 +102,12 @@ def docker(compose: str | None = None) -> Iterator[Docker]:
 def _started(folder: Path, socket: Path) -> subprocess.Popen[bytes]:
     program = shutil.which("dockerd")
     if program is None or os.geteuid() != 0:
-        raise DockerMissing("no Docker answers, and one can be started only by root where `dockerd` is (docker.io)")
-    # What it keeps, images and what was built of them, makes the next run quick.
+        raise DockerMissing("Docker is not running. Start it, or run this as root with `dockerd` (docker.io) installed")
+    # The images and the build cache are kept, which speeds up the next run.
     kept = _kept("docker")
     path_options = ["--data-root", str(kept), "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "pid")]
     with (folder / "log").open("wb") as log:
-        # A session of its own: what ends us from a terminal must leave it there, to take down what runs in it.
+        # In its own session, the daemon survives Ctrl-C and can still remove the containers.
         command = [program, *path_options, "--host", f"unix://{socket}"]
         return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
 
@@ -119,7 +119,7 @@ def _kept(name: str) -> Path:
 
 
 def _newer_compose() -> str | None:
-    """Return a compose 2, which Debian has not, where `micromamba` is there to install it."""
+    """Return the path of Compose 2, which Debian lacks, or None if `micromamba` cannot install it."""
     if shutil.which("micromamba") is None:
         return None
     folder = _kept(COMPOSE)
@@ -131,7 +131,7 @@ def _newer_compose() -> str | None:
 
 
 def _install() -> None:
-    """Install Debian's Docker where there is none and that can be done, as CI does with what it lacks."""
+    """Install Debian's Docker packages if they are missing and this process is root."""
     there = shutil.which("dockerd") and (shutil.which("docker-compose") or _plugin({}))
     if there or os.geteuid() != 0 or shutil.which("apt-get") is None:
         return
@@ -144,13 +144,13 @@ def _install() -> None:
 def _found(variables: Mapping[str, str], compose: str | None) -> Docker:
     program = next((path for path in _programs() if _builds_with_secrets(path)), None)
     if program is None:
-        raise DockerMissing("no `docker` here can build with secrets: install the plugin buildx, or Debian's docker.io")
+        raise DockerMissing("`docker` cannot build with secrets. Install the buildx plugin, or Debian's docker.io")
     if compose is not None:
         return Docker(program, (compose,), variables)
     if _plugin(variables):
         return Docker(program, ("docker", "compose"), variables)
     if shutil.which("docker-compose") is None:
-        raise DockerMissing("there is neither `docker compose` nor `docker-compose`")
+        raise DockerMissing("Compose is missing. Install `docker compose` or `docker-compose`")
     return Docker(program, ("docker-compose",), variables)
 
 

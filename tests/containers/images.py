@@ -22,11 +22,11 @@ STAND_INS = Path(__file__).parent / "stand_ins"
 DEBIAN = "debian:bookworm-slim"
 PULL_S = 600
 OURS = {"amends": "amends:test-docker", "examples": "amends-examples:test-docker"}
-"""Tags of their own: a person's images of these names stay what they are."""
+"""The test uses its own tags, so that it does not replace a developer's images."""
 
 
 def base_images() -> dict[str, str]:
-    """Return the images the files name, by what stands in for them."""
+    """Return the third-party images of the Dockerfile and the compose file, keyed by their folder in `stand_ins/`."""
     base = re.search(r"^ARG PYTHON=(\S+)$", (ROOT / "Dockerfile").read_text("utf-8"), re.MULTILINE)
     assert base is not None
     named = {name: str(service["image"]) for name, service in services().items() if not is_ours(service)}
@@ -34,7 +34,7 @@ def base_images() -> dict[str, str]:
 
 
 def have_images(docker: Docker) -> list[str]:
-    """Have every image that is named; return those that were made here."""
+    """Pull or build each missing base image, and return those for which a substitute was built."""
     made = []
     for name, image in base_images().items():
         if docker.has_image(image) or _pulled(docker, image):
@@ -46,7 +46,7 @@ def have_images(docker: Docker) -> list[str]:
 
 
 def build_ours(docker: Docker) -> None:
-    """Build the images of the Dockerfile, with this machine's index of packages."""
+    """Build the images of the Dockerfile, with this machine's package index."""
     folder = make_folder("pip")
     try:
         secrets = [f"--secret=id={name},src={path}" for name, path in _index(folder).items()]
@@ -67,7 +67,7 @@ def _debian(docker: Docker) -> None:
     if docker.has_image(DEBIAN):
         return
     if shutil.which("debootstrap") is None or os.geteuid() != 0:
-        raise RuntimeError(f"{DEBIAN} can neither be fetched nor made: that takes root and debootstrap")
+        raise RuntimeError(f"{DEBIAN} could not be pulled, and building it needs root and debootstrap")
     folder = make_folder("debian")
     try:
         ran(["debootstrap", "--variant=minbase", "bookworm", str(folder / "root")], os.environ)
@@ -94,9 +94,9 @@ def _stand_in(docker: Docker, name: str, image: str) -> None:
 
 
 def _index(folder: Path) -> dict[str, Path]:
-    """Return the secrets that let a build reach packages as this machine does: its settings of pip, its authorities.
+    """Return the build secrets that hold this machine's pip settings and CA certificate.
 
-    Folders of this machine are not in a build, and a certificate authority is where the secret is.
+    A build cannot see local folders, so such settings are left out, and `cert` names the mounted secret.
     """
     output = ran(["pip", "config", "list"], os.environ, check=False).stdout
     settings: dict[str, str] = {}

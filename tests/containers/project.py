@@ -36,12 +36,12 @@ class Project:
         self._files = ("-f", str(FILE), "-f", str(override))
 
     def compose(self, *arguments: str, check: bool = True, timeout_s: float = 900) -> str:
-        """Run `docker compose ARGUMENTS…` and return what it wrote. Raises RuntimeError."""
+        """Run `docker compose ARGUMENTS…` and return its output. Raises RuntimeError."""
         done = ran(self._command(*arguments), self.environment, check=check, timeout_s=timeout_s)
         return done.stdout + done.stderr
 
     def up(self) -> None:
-        """Start everything. Compose gives up on who is not healthy in time; on a busy machine he is later."""
+        """Start all services. Retry, because on a busy machine Compose gives up before they are healthy."""
         end = time.monotonic() + HEALTHY_WITHIN_S
         while True:
             try:
@@ -53,7 +53,7 @@ class Project:
                 time.sleep(UP_AGAIN_S)
 
     def follow(self, service: str, *arguments: str, on_line: Callable[[str], None]) -> tuple[int, str]:
-        """Run a service that is started by hand to its end; return its exit code and what it wrote."""
+        """Run a one-off service, pass each line to `on_line`, and return its exit code and output."""
         command = self._command("run", "--rm", "-T", service, *arguments)
         lines = []
         with started(command, self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
@@ -64,7 +64,7 @@ class Project:
         return process.returncode, "".join(lines)
 
     def running(self) -> list[str]:
-        """Return the services that are to run until they are stopped."""
+        """Return the services that run until they are stopped."""
         return [
             name
             for name, service in services().items()
@@ -77,12 +77,12 @@ class Project:
         return found
 
     def state(self, service: str) -> dict[str, Any]:
-        """Return Docker's word on the container of a service, `State` of its `inspect`."""
+        """Return the `State` and `RestartCount` that `docker inspect` shows for a service's container."""
         (found,) = self.docker.inspect(self.container(service))
         return dict(found["State"], RestartCount=found["RestartCount"])
 
     def unhealthy(self) -> list[str]:
-        """Return what is not well, in words."""
+        """Describe each service that is not running and healthy."""
         states = {name: self.state(name) for name in self.running()}
         return [
             f"{name} is {state['Status']}, {state['Health']['Status']}"
@@ -91,7 +91,7 @@ class Project:
         ]
 
     def wait_until_healthy(self) -> None:
-        """Until everything that is to run is healthy. Raises RuntimeError."""
+        """Wait until all long-running services are healthy. Raises RuntimeError."""
         end = time.monotonic() + HEALTHY_WITHIN_S
         while wrong := self.unhealthy():
             if time.monotonic() > end:
@@ -100,11 +100,11 @@ class Project:
             time.sleep(1)
 
     def kill(self, service: str) -> None:
-        """SIGKILL a service's process 1, as when it crashes: Docker starts it again (`docker kill` would not)."""
+        """Send SIGKILL to a service's process 1. Docker restarts it, which it would not do after `docker kill`."""
         state = self.state(service)
         try:
             os.kill(int(state["Pid"]), signal.SIGKILL)
-        except (PermissionError, ProcessLookupError):  # a Docker of another machine or of another user
+        except (PermissionError, ProcessLookupError):  # the daemon runs on another machine or as another user
             self.docker.run("kill", self.container(service))
             self.docker.run("start", self.container(service))
 
@@ -121,7 +121,7 @@ class Project:
         return self.docker.run("ps", "--all", "--quiet", *words).stdout.split()
 
     def left(self) -> list[str]:
-        """Return what there still is of the project."""
+        """Return the project's remaining containers, networks and volumes."""
         mine = f"label=com.docker.compose.project={self.name}"
         kinds = {
             "container": ("ps", "-a", "-q"),
@@ -138,7 +138,7 @@ class Project:
 
 @contextlib.contextmanager
 def project(docker: Docker, profiles: Sequence[str] = ()) -> Iterator[Project]:
-    """Have the compose file up and healthy for the length of a block, with the images of this run."""
+    """Start the compose file with this run's images, wait until it is healthy, and remove it after the block."""
     folder = make_folder("compose")
     override = folder / "images.yml"
     tags = {name: {"image": OURS[s["build"]["target"]]} for name, s in services().items() if is_ours(s)}

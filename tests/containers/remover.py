@@ -19,24 +19,24 @@ class Remover:
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
 
-    def keep_in_mind(self, container: str) -> None:
-        self._tell(f"+ {container}")
+    def track(self, container: str) -> None:
+        self._send(f"+ {container}")
 
     def forget(self, container: str) -> None:
-        self._tell(f"- {container}")
+        self._send(f"- {container}")
 
-    def _tell(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         if self._process is None:
             command = [sys.executable, __file__]
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, text=True, start_new_session=True)
         assert self._process.stdin is not None
-        with contextlib.suppress(OSError):  # somebody killed it
+        with contextlib.suppress(OSError):  # the remover process was killed
             self._process.stdin.write(line + "\n")
             self._process.stdin.flush()
 
 
 def watch(lines: Iterable[str]) -> None:
-    """Follow the parent's lines to their end, then remove what is left."""
+    """Read the parent's lines until the end of input, and then remove the containers that are still listed."""
     named: dict[str, None] = {}
     for line in lines:
         verb, _, container = line.rstrip("\n").partition(" ")

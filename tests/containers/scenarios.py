@@ -15,43 +15,43 @@ FAILS = re.compile(r"^ *[\d.]+ s +agent +.*fails: ")
 BEGINS = re.compile(r"started the agent \(pid")
 KILLED = re.compile(r"SIGKILL to the agent")
 
-Blow = Callable[[Project, re.Match[str], str], str]
-"""Strikes, and says whom. The last argument is the engine whose processors are meant; empty: the default's."""
+Fault = Callable[[Project, re.Match[str], str], str]
+"""Injects a fault and describes it. The last argument names the processors' engine, and is empty for the default."""
 
 
-def kill(service: str) -> Blow:
-    def blow(project: Project, _: re.Match[str], engine: str) -> str:
+def kill(service: str) -> Fault:
+    def fault(project: Project, _: re.Match[str], engine: str) -> str:
         victim = service.replace("processor-", f"processor-{engine}-") if engine else service
         project.kill(victim)
         return f"SIGKILL to {victim}"
 
-    return blow
+    return fault
 
 
-def restart(service: str) -> Blow:
-    def blow(project: Project, _: re.Match[str], engine: str) -> str:
+def restart(service: str) -> Fault:
+    def fault(project: Project, _: re.Match[str], engine: str) -> str:
         project.compose("restart", service)
         return f"restarted {service}"
 
-    return blow
+    return fault
 
 
-def kill_who_waits(project: Project, found: re.Match[str], engine: str) -> str:
+def kill_waiting_compensator(project: Project, found: re.Match[str], engine: str) -> str:
     service = project.service_at(found["address"])
     project.kill(service)
     return f"SIGKILL to {service}, inside that call"
 
 
-BLOWS: Mapping[str, tuple[tuple[re.Pattern[str], Blow], ...]] = {
-    "killed": ((KILLED, kill("processor-1")), (HELD, kill_who_waits)),
+FAULTS: Mapping[str, tuple[tuple[re.Pattern[str], Fault], ...]] = {
+    "killed": ((KILLED, kill("processor-1")), (HELD, kill_waiting_compensator)),
     "clean": ((BEGINS, kill("processor-2")),),
     "failed-call": ((FAILS, restart("kafka")),),
     "remote-down": ((FAILS, restart("redis")),),
     "irreversible": ((FAILS, kill("redis")),),
-    "twenty": ((FAILS, kill("processor-1")), (HELD, kill_who_waits)),
+    "twenty": ((FAILS, kill("processor-1")), (HELD, kill_waiting_compensator)),
 }
-"""In each scene, what happens once its time line says so."""
-assert BLOWS.keys() == DEMO_SCENARIOS.keys(), "every scene of the demo is played"
+"""For each scenario, the faults to inject and the lines of its timeline that trigger them."""
+assert FAULTS.keys() == DEMO_SCENARIOS.keys(), "every demo scenario needs its faults"
 
 
 @dataclass(slots=True)
@@ -59,30 +59,30 @@ class ScenarioResult:
     """The result of one scenario."""
 
     exit_code: int = 0
-    told: str = ""
-    blows: list[str] = field(default_factory=list[str])
+    timeline: str = ""
+    faults: list[str] = field(default_factory=list[str])
 
-    def wrong(self, scene: str) -> list[str]:
-        missing = len(BLOWS[scene]) - len(self.blows)
-        problems = [f"{scene}: {missing} of its blows did not fall"] if missing else []
-        if self.exit_code != 0 or "All is well" not in self.told:
-            problems.append(f"{scene} ended with {self.exit_code}:\n{self.told}")
+    def list_problems(self, scene: str) -> list[str]:
+        missing = len(FAULTS[scene]) - len(self.faults)
+        problems = [f"{scene}: {missing} of its faults were not injected"] if missing else []
+        if self.exit_code != 0 or "All is well" not in self.timeline:
+            problems.append(f"{scene} exited with {self.exit_code}:\n{self.timeline}")
         return problems
 
 
 def play(project: Project, scene: str, engine: str = "") -> ScenarioResult:
-    """Play a scene in containers, with its blows; return when it is over. `engine`: see `Blow`."""
+    """Run a scenario in containers, inject its faults and wait for its end. `Fault` explains `engine`."""
     played = ScenarioResult()
-    waiting = list(BLOWS[scene])
+    waiting = list(FAULTS[scene])
 
     def look(line: str) -> None:
-        for blow in list(waiting):
-            pattern, strike = blow
+        for fault in list(waiting):
+            pattern, inject = fault
             if (found := pattern.search(line)) is not None:
-                waiting.remove(blow)
-                played.blows.append(strike(project, found, engine))
+                waiting.remove(fault)
+                played.faults.append(inject(project, found, engine))
 
-    played.exit_code, played.told = project.follow(
+    played.exit_code, played.timeline = project.follow(
         f"demo-{engine}" if engine else "demo", "--scene", scene, on_line=look
     )
     return played

@@ -30,31 +30,31 @@ CONTROLLER_PORT = 9093
 REDIS_PORT = 6379
 
 remover = Remover()
-"""Of this process: a run that is told to end, or killed, leaves no container."""
+"""Removes this process's containers even if the process is terminated or killed."""
 
 
 def image_of(service: str) -> str:
-    """Return the image of a service in docker-compose.yml: tests run what it names."""
+    """Return the image of a service in docker-compose.yml, so that the tests run the same version."""
     return str(yaml.safe_load(COMPOSE.read_text("utf-8"))["services"][service]["image"])
 
 
 @functools.cache
 def why_no_container(service: str) -> str | None:
-    """Return why there can be no container of a service of docker-compose.yml here, or None."""
+    """Return why a service of docker-compose.yml cannot run in a container here, or None if it can."""
     if not _has_socket():
-        return "no Docker runs here"
+        return "Docker is not running"
     try:
         import docker
-        import testcontainers  # noqa: F401 - it is what starts them
+        import testcontainers  # noqa: F401 - only checks that it is installed
     except ModuleNotFoundError as missing:
         return f"{missing.name} is not installed"
     try:
         client = docker.from_env(timeout=ANSWERS_WITHIN_S)
     except docker.errors.DockerException as silent:
-        return f"no Docker answers: {silent}"
+        return f"Docker does not respond: {silent}"
     try:
         client.api.timeout = FIRST_BYTES_WITHIN_S
-        _without_a_reaper_that_is_not_there(client)
+        _disable_missing_reaper(client)
         return _fetched(client, image_of(service))
     finally:
         client.close()
@@ -75,12 +75,12 @@ def _fetched(client: Any, image: str) -> str | None:
         try:
             client.images.pull(image)
         except (docker.errors.DockerException, requests.RequestException) as failed:
-            return f"Docker can't fetch {image}: {failed}"
+            return f"Docker cannot pull {image}: {failed}"
     return None
 
 
-def _without_a_reaper_that_is_not_there(client: Any) -> None:
-    """Have testcontainers do without its reaper where that can't be had: what fixtures start they stop themselves."""
+def _disable_missing_reaper(client: Any) -> None:
+    """Disable the testcontainers reaper if its image is missing. The fixtures stop their own containers."""
     import docker
     from testcontainers.core.config import testcontainers_config
 
@@ -108,7 +108,7 @@ class _Container:
 
     @property
     def pid(self) -> int:
-        """Return the process id of its process 1, as this machine counts."""
+        """Return the host's process id for the container's process 1."""
         found = self._container.get_wrapped_container()
         found.reload()
         return int(found.attrs["State"]["Pid"])
@@ -119,7 +119,7 @@ class _Container:
         else:
             self._container.start()
             self._started = True
-            remover.keep_in_mind(self._id)
+            remover.track(self._id)
 
     def alive(self) -> bool:
         found = self._container.get_wrapped_container()
@@ -165,7 +165,7 @@ class _ContainerServer:
         self._box.remove()
 
     def start(self) -> None:
-        """Start it and block until it answers. Raises ServerUnavailable."""
+        """Start the server and wait until it responds. Raises ServerUnavailable."""
         self._box.start()
         if not wait_for(
             lambda: self._answers("127.0.0.1", self._box.port),
@@ -197,7 +197,7 @@ class ContainerRedis(_ContainerServer, RedisServer):
     def __init__(self, image: str) -> None:
         port = free_port()
         super().__init__(f"redis://127.0.0.1:{port}/0", f"redis {_tag(image)} in a container")
-        # It is this machine's loopback that the port is open on; from inside all callers come from elsewhere.
+        # The port is published only on loopback, but inside the container every client looks remote.
         command = ["redis-server", "--protected-mode", "no", *DURABLE]
         self._box = _Container(image, port=port, inner_port=REDIS_PORT, env={}, command=command)
 
@@ -207,10 +207,10 @@ def _tag(image: str) -> str:
 
 
 def _as_variables(port: int) -> dict[str, str]:
-    """Return the settings of a broker without a container, as the image takes them."""
+    """Return a local broker's settings as the environment variables that the image reads."""
     text = server_properties(broker_port=port, controller_port=CONTROLLER_PORT, data=Path("/var/lib/kafka/data"))
     settings = dict(line.split("=", 1) for line in text.splitlines())
-    # Known at this machine's loopback, and listening where that leads to.
+    # The broker advertises the host's loopback, so it must listen on all of the container's interfaces.
     settings["listeners"] = f"PLAINTEXT://:{port},CONTROLLER://127.0.0.1:{CONTROLLER_PORT}"
     return {f"KAFKA_{name.upper().replace('.', '_')}": value for name, value in settings.items()}
 

@@ -39,13 +39,15 @@ SHELL = {
     "AMENDS_COMPENSATOR__CONNECTIONS__APP__URL": "https://shop.example/api/amends",
     "AMENDS_COMPENSATOR__CONNECTIONS__APP__TOKEN": "the-token-of-the-undo-route",
 }
-"""What a user of the gateway exports."""
+"""The variables that a user of the gateway exports."""
 
 
 def environment(name: str, shell: Mapping[str, str] = SHELL) -> dict[str, str]:
     """Return the variables of a service. Compose takes one without a value from the shell, or else leaves it unset."""
     listed: dict[str, Any] = services()[name].get("environment", {})
-    assert all(isinstance(value, str | None) for value in listed.values()), f"{name}: quote what is not a word"
+    assert all(isinstance(value, str | None) for value in listed.values()), (
+        f"{name}: quote each value that YAML does not read as a string"
+    )
     given = {variable: shell.get(variable) if value is None else value for variable, value in listed.items()}
     return {variable: value for variable, value in given.items() if value is not None}
 
@@ -65,7 +67,7 @@ def test_every_variable_of_a_service_is_a_known_setting(name: str) -> None:
     unknown = {variable for variable in given if not variable.startswith("AMENDS_")} - STORY
     assert not unknown
     for section, model in sections().items():
-        load_settings(model, section, given)  # refuses a name that is unknown, a value that does not fit
+        load_settings(model, section, given)  # rejects an unknown name or an invalid value
 
 
 @pytest.mark.parametrize("name", OURS)
@@ -145,7 +147,7 @@ def test_the_faust_engine_has_its_own_topics_and_application_id() -> None:
 
     assert not {part for name in faust for part in whose(name)} & {part for name in others for part in whose(name)}
     undone_under = {environment(n).get("AMENDS_COMPENSATOR__REGISTRY_PREFIX", "amends") for n in parts("compensator")}
-    assert len(undone_under) == 2, "two pipelines share a Redis: each has keys of its own"
+    assert len(undone_under) == 2, "the two pipelines share one Redis, so each needs its own key prefix"
 
 
 @pytest.mark.parametrize("name", parts("processor") + parts("compensator"))
@@ -163,9 +165,9 @@ def test_long_running_services_have_a_health_check_and_are_restarted(name: str) 
 
 
 def broker_is_healthy(address: str) -> bool:
-    """Run the broker's own check against another address, and with little patience."""
+    """Run the broker's health check against another address, with a short timeout."""
     kind, line = services()["kafka"]["healthcheck"]["test"]
-    assert (kind, "java" in line, ".sh" in line) == ("CMD-SHELL", False, False), "a Java for each check"
+    assert (kind, "java" in line, ".sh" in line) == ("CMD-SHELL", False, False), "the check must not start a JVM"
     line = line.replace("/dev/tcp/kafka/19092", f"/dev/tcp/{address.replace(':', '/')}").replace(
         "timeout 4", "timeout 1"
     )
@@ -176,10 +178,10 @@ def broker_is_healthy(address: str) -> bool:
 def test_a_broker_that_answers_is_healthy(kafka: KafkaServer) -> None:
     deadline = time.monotonic() + 30
     while not broker_is_healthy(kafka.bootstrap_servers):
-        assert time.monotonic() < deadline, "it answers our clients and is said to be unhealthy"
+        assert time.monotonic() < deadline, "the health check fails although the broker is running"
 
 
-def test_an_open_port_without_a_broker_is_not_healthy_nor_is_a_closed_one() -> None:
+def test_a_silent_or_closed_port_is_unhealthy() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         assert not broker_is_healthy(f"127.0.0.1:{silent.getsockname()[1]}")
     assert not broker_is_healthy(f"127.0.0.1:{free_port()}")
@@ -196,7 +198,7 @@ def test_every_other_service_is_a_job_or_an_operator_tool(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_a_port_is_open_to_this_machine_only(name: str) -> None:
+def test_ports_are_published_only_on_loopback(name: str) -> None:
     for port in services()[name].get("ports", []):
         assert re.fullmatch(r"127\.0\.0\.1:\d+:\d+", str(port)), port
     assert "network_mode" not in services()[name]
@@ -210,7 +212,7 @@ def test_no_service_runs_as_root_or_can_gain_privileges(name: str) -> None:
     assert "privileged" not in service
     if is_ours(service):
         assert service["read_only"] is True
-        assert "user" not in service, "the image says who"
+        assert "user" not in service, "the image sets the user"
     else:
         assert int(service["user"].partition(":")[0]) > 0
 
@@ -222,7 +224,7 @@ def test_only_kafka_and_redis_have_volumes_and_none_is_a_host_mount(name: str) -
     assert bool(kept) == (name in {"kafka", "redis"})
 
 
-def test_images_of_others_are_pinned_and_ours_are_built() -> None:
+def test_third_party_images_are_pinned_and_amends_images_are_built() -> None:
     for name, service in services().items():
         if is_ours(service):
             assert service["build"]["target"] in re.findall(r"^FROM .* AS (\w+)$", DOCKERFILE, re.MULTILINE), name
@@ -255,10 +257,10 @@ def test_every_dependency_exists_and_has_a_health_check_or_is_a_job() -> None:
 
 
 def test_redis_is_persistent_and_never_evicts() -> None:
-    told = " ".join(services()["redis"]["command"])
-    assert "--appendonly yes" in told
-    assert "--maxmemory-policy noeviction" in told
-    assert "--protected-mode no" in told, "or it refuses the other containers"
+    arguments = " ".join(services()["redis"]["command"])
+    assert "--appendonly yes" in arguments
+    assert "--maxmemory-policy noeviction" in arguments
+    assert "--protected-mode no" in arguments, "protected mode would reject the other containers"
 
 
 def test_each_service_of_the_example_app_is_an_existing_module() -> None:
@@ -274,7 +276,7 @@ def test_the_image_runs_amends_as_process_1_under_an_unprivileged_user() -> None
     assert re.findall(r"^ENTRYPOINT (.*)$", DOCKERFILE, re.MULTILINE) == ['["amends"]']
     last = DOCKERFILE[DOCKERFILE.index(" AS amends") :].partition("\nFROM ")[0]
     assert "apt-get" not in last
-    assert "pip" not in re.sub(r"#.*|PIP_PYTHON\S*", "", last), "what builds stays in the first stage"
+    assert "pip" not in re.sub(r"#.*|PIP_PYTHON\S*", "", last), "build tools belong in the first stage"
 
 
 def test_the_image_has_every_extra_that_a_compensator_may_ask_for() -> None:

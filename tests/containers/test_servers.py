@@ -19,15 +19,15 @@ import pytest
 from tests.architecture.source_roots import ROOT
 from tests.containers.servers import image_of, why_no_container
 
-look = why_no_container.__wrapped__  # without what was found before
+look = why_no_container.__wrapped__  # bypasses the cache
 
 
 REMOVED: list[str] = []
-"""What was to be removed."""
+"""The paths of the DELETE requests that the fake daemon has received."""
 
 
 class DockerWithoutRegistry(BaseHTTPRequestHandler):
-    """As much of a Docker's API as is asked: one that has no image and reaches no registry."""
+    """A fake Docker daemon that has no images and cannot reach an image registry."""
 
     def do_GET(self) -> None:
         if self.path.endswith("/version"):
@@ -51,7 +51,7 @@ class DockerWithoutRegistry(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def log_message(self, format: str, *arguments: object) -> None:
-        """Nobody reads it."""
+        """Suppress the request log."""
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def without_registry() -> Iterator[str]:
 
 def test_no_container_is_available_without_docker(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
-    assert look("kafka") == "no Docker runs here"
+    assert look("kafka") == "Docker is not running"
 
 
 def test_an_unresponsive_docker_times_out_quickly(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -75,25 +75,25 @@ def test_an_unresponsive_docker_times_out_quickly(monkeypatch: pytest.MonkeyPatc
         silent.bind(f"{tmp_path}/docker.sock")
         silent.listen()
         monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
-        assert str(look("redis")).startswith("no Docker answers: ")
+        assert str(look("redis")).startswith("Docker does not respond: ")
 
 
-def test_an_image_that_docker_cannot_fetch_gives_a_reason_and_not_an_error(
+def test_an_image_that_docker_cannot_pull_gives_a_reason_and_not_an_error(
     monkeypatch: pytest.MonkeyPatch, without_registry: str
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", without_registry)
     monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
     reason = look("kafka")
     assert reason is not None
-    assert reason.startswith(f"Docker can't fetch {image_of('kafka')}: ")
+    assert reason.startswith(f"Docker cannot pull {image_of('kafka')}: ")
 
 
 STARTS_TWO_AND_FORGETS_ONE = """
 import sys
 from tests.containers.remover import Remover
 remover = Remover()
-remover.keep_in_mind("one")
-remover.keep_in_mind("two")
+remover.track("one")
+remover.track("two")
 remover.forget("one")
 print("started", flush=True)
 sys.stdin.read()

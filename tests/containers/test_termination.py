@@ -15,7 +15,7 @@ from tests.support.processes import left_running, new_mark
 
 DOCKER = """#!/bin/sh
 case "$*" in
-  "compose version") exit 1;;  # then it is docker-compose
+  "compose version") exit 1;;  # makes the run fall back to docker-compose
   *--format*) echo 1;;
   "build --help") echo --secret;;
 esac

@@ -1,6 +1,6 @@
-# Stands in for apache/kafka where no registry of images is: Debian's Java and the jars of Maven, with the user, folders,
-# volumes and command of the official image. `kafka.docker.KafkaDockerWrapper`, out of those jars, makes its settings of
-# KAFKA_… variables there and here.
+# A substitute for apache/kafka if no image registry is reachable: Debian's Java and Maven's jars, with the user, folders,
+# volumes and command of the official image. In both images, `kafka.docker.KafkaDockerWrapper` turns the
+# KAFKA_… variables into the broker's settings.
 FROM debian:bookworm-slim
 RUN --mount=type=cache,target=/var/cache/apt --mount=type=cache,target=/var/lib/apt/lists \
     apt-get update -qq \

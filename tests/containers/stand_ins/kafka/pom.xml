@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The jars of the image that stands in for apache/kafka: the broker, and the tools its scripts name. -->
+<!-- The jars of the substitute for apache/kafka: the broker, and the tools that its scripts run. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>amends.local</groupId>

@@ -1,4 +1,4 @@
-# Stands in for python:3.…-slim-bookworm where no registry of images is: Debian's Python, with its pip and venv.
+# A substitute for python:3.…-slim-bookworm if no image registry is reachable: Debian's Python, with pip and venv.
 FROM debian:bookworm-slim
 RUN --mount=type=cache,target=/var/cache/apt --mount=type=cache,target=/var/lib/apt/lists \
     apt-get update -qq \

@@ -1,4 +1,4 @@
-# Stands in for redis:…-bookworm where no registry of images is: Debian's Redis, with the user, folder and command of
+# A substitute for redis:…-bookworm if no image registry is reachable: Debian's Redis, with the user, folder and command of
 # the official image.
 FROM debian:bookworm-slim
 RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid redis redis

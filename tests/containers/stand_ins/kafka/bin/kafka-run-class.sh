@@ -1,3 +1,3 @@
 #!/bin/bash
-# Runs a class of Kafka's, as the script of that name does.
+# Runs a Kafka class, like Kafka's own script of this name.
 exec java ${KAFKA_HEAP_OPTS:--Xmx256m} ${KAFKA_JVM_PERFORMANCE_OPTS:-} -XX:-UsePerfData -Djava.awt.headless=true ${KAFKA_OPTS:-} -cp '/opt/kafka/libs/*' "$@"
