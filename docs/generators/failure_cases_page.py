@@ -11,9 +11,8 @@ from tests.compatibility.modules import ROOT
 MARKER = "pytest.mark.failure_case"
 INTRODUCTION = f"""
 Each row is a failure that users have publicly reported for similar systems, restated as the behaviour that amends must
-show. `pytest -m failure_case` runs the tests. The [simulation and the chaos runs](testing.md) combine
-these cases. To add a case, describe it in `docs/generators/failure_cases_page.py` and mark its tests, as in
-`@{MARKER}("C1")`.
+show. `pytest -m failure_case` runs the tests. To add a case, describe it in
+`docs/generators/failure_cases_page.py` and mark its tests, as in `@{MARKER}("C1")`.
 """
 CASES = {
     "Tool calls": {
@@ -25,8 +24,8 @@ CASES = {
         " reported while it is.",
         "C4": "When a process is killed anywhere in a call, completed steps are undone, open ones are reconciled, "
         "and nothing waits indefinitely.",
-        "C5": "While the ledger is down, no tool is called and the agent gets an error. An unwritten outcome delays "
-        "the report of success.",
+        "C5": "While the ledger is down, no tool with side effects runs, and the agent gets an error. An unwritten "
+        "outcome delays the report of success.",
         "C6": "An effect that arrives after its undo found nothing is still undone.",
         "C7": "An effect that the agent cleaned up itself is not undone again and causes no error.",
         "C8": "A result whose text sounds like an error is a success. A returned error object is not.",
@@ -86,7 +85,7 @@ CASES = {
         "C41": "After brokers restart, one by one or all at once, acknowledged records remain and processing resumes "
         "unaided. `make chaos` tests this on three brokers.",
         "C42": "The cost of an event grows with neither the length nor the number of workflows, with [a few "
-        "exceptions](performance.md). A 900 kB result is recorded whole, returned on resume and "
+        "exceptions](performance.md#growth). A 900 kB result is recorded whole, returned on resume and "
         "used for the undo; a larger one is truncated.",
     },
 }
