@@ -10,6 +10,7 @@ import typing
 from collections.abc import Iterator
 from typing import Any
 
+from docs.generators import everyday
 from docs.generators.markdown import (
     WIDTH,
     bullets,
@@ -74,6 +75,25 @@ def render() -> str:
 
 
 def _blocks() -> Iterator[str]:
+    objects = {
+        path: {name: getattr(importlib.import_module(path), name) for name in _sorted_names(path)}
+        for path in DOCUMENTED
+    }
+    # An object that several modules export is described once, under the first of them.
+    homes: dict[tuple[str, int], str] = {}
+    for path, names in objects.items():
+        for name, value in names.items():
+            homes.setdefault((name, id(value)), f"{path}.{name}")
+    classes = {value for names in objects.values() for value in names.values() if isinstance(value, type)}
+
+    listed = everyday.names(everyday.NAMES)
+    modules = everyday.first((name.rpartition(".")[0] for name in listed), DOCUMENTED)
+    known = set(homes.values())
+    everyday.require(everyday.NAME_SYNONYMS, known)
+    everyday.require((instead for instead, _ in everyday.NAME_SYNONYMS.values()), known)
+
+    yield "Most programs need only these names, and the first few [options of the decorators](#decorator-options)."
+    yield everyday.overview(["To", "Use"], everyday.NAMES, known, _link)
     yield paragraph(
         """This page lists the public Python API. **A name that is neither in the manual nor in a module's `__all__` is
         internal** and may change in any release, even if it appears as a type in a signature.
@@ -85,23 +105,13 @@ def _blocks() -> Iterator[str]:
         advisor, and the Restate and DBOS adapters are **only maintained**: they are fixed and tested, but not
         extended."""
     )
-    rows = ([link(code(path), path), _role(path), PURPOSES[path]] for path in DOCUMENTED)
+    rows = ([link(code(path), path), _role(path), PURPOSES[path]] for path in modules)
     yield table(["Module", "Role", "Purpose"], rows)
     yield "These paths are also stable, because entry points, `docker-compose.yml` or the demo refer to them:"
     yield bullets(code(":".join([path, *names])) for path, names in DEPLOYED.items())
 
-    objects = {
-        path: {name: getattr(importlib.import_module(path), name) for name in sorted(public_names(path), key=_order)}
-        for path in DOCUMENTED
-    }
-    # An object that several modules export is described once, under the first of them.
-    homes: dict[tuple[str, int], str] = {}
-    for path, names in objects.items():
-        for name, value in names.items():
-            homes.setdefault((name, id(value)), f"{path}.{name}")
-    classes = {value for names in objects.values() for value in names.values() if isinstance(value, type)}
-
-    for path, names in objects.items():
+    for path in modules:
+        names = objects[path]
         yield f"## {code(path)}"
         yield PURPOSES[path]
         if path in ONLY_MAINTAINED:
@@ -110,12 +120,28 @@ def _blocks() -> Iterator[str]:
         for name, value in names.items():
             if homes[name, id(value)] == f"{path}.{name}":
                 yield f"### `{path}.{name}`"
+                if synonym := everyday.NAME_SYNONYMS.get(f"{path}.{name}"):
+                    instead, difference = synonym
+                    yield paragraph(f"Prefer {_link(instead)}. {difference}")
+                    continue
                 yield from _object(name, value, classes)
                 for dotted, method in attribute_methods().items():
                     if dotted.startswith(f"{path}.{name}."):
                         yield f"#### {code(dotted.removeprefix(f'{path}.'))}"
                         yield from _function(dotted.rpartition(".")[2], method)
     yield from _options(objects["amends.tools"])
+
+
+def _sorted_names(path: str) -> list[str]:
+    """Return a module's public names, with the everyday ones first and the synonyms last."""
+    listed = [name.removeprefix(f"{path}.") for name in everyday.names(everyday.NAMES)]
+    names = everyday.first(listed, sorted(public_names(path), key=_order))
+    # Anchors ignore case, so `Secret` must come before its synonym `secret`.
+    return sorted(names, key=lambda name: f"{path}.{name}" in everyday.NAME_SYNONYMS)
+
+
+def _link(dotted: str) -> str:
+    return link(code(dotted.rpartition(".")[2]), dotted)
 
 
 def _list_packages(packages: tuple[str, ...]) -> str:
@@ -139,21 +165,32 @@ def _options(tools: dict[str, Any]) -> Iterator[str]:
         *(f for key in handlers for f in overloads(declared, key)),
     ]
     yield "## Decorator options"
-    for options in dict.fromkeys(filter(None, map(keyword_options, functions))):
-        hints = typing.get_type_hints(options)
-        yield f"### {code(options.__name__)}"
+    yield paragraph(
+        """To say that a call was refused and had no effect, use `refused_by` if the tool raises, and `refused_when` if
+        it returns. `error_text` describes no refusal: it leaves the call's outcome unknown."""
+    )
+    sets = {options.__name__: options for options in filter(None, map(keyword_options, functions))}
+    everyday.require([*everyday.OPTIONS, *everyday.OPTION_SYNONYMS], sets)
+    for name, options in sets.items():
+        yield f"### {code(name)}"
         yield from from_docstring(docstring(options), without="Attributes:")
-        yield table(
-            ["Option", "Type", "Description"],
-            (
-                [
-                    code(name),
-                    ", ".join(code(repr(value)) for value in literal_values(hints[name])) or code(written.annotation),
-                    escaped(written.description),
-                ]
-                for name, written in class_assignments(options).items()
-            ),
-        )
+        yield table(["Option", "Type", "Description"], _option_rows(options))
+
+
+def _option_rows(options: type) -> Iterator[list[str]]:
+    """Describe the everyday options first, and the synonyms last."""
+    hints = typing.get_type_hints(options)
+    written = class_assignments(options)
+    listed = everyday.OPTIONS.get(options.__name__, ())
+    synonyms = everyday.OPTION_SYNONYMS.get(options.__name__, {})
+    everyday.require([*listed, *synonyms, *(instead for instead, _ in synonyms.values())], written)
+    for name in sorted(everyday.first(listed, written), key=lambda name: name in synonyms):
+        kind = ", ".join(code(repr(value)) for value in literal_values(hints[name])) or code(written[name].annotation)
+        if name in synonyms:
+            instead, difference = synonyms[name]
+            yield [code(name), kind, f"Prefer {code(instead)}. {difference}"]
+        else:
+            yield [code(name), kind, escaped(written[name].description)]
 
 
 def _order(name: str) -> tuple[bool, str]:

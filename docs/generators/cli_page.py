@@ -7,8 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from docs.generators import everyday
 from docs.generators.markdown import code, code_block, escaped, from_docstring, link, page, paragraph, table
 from tests.compatibility import command_line
+
+from amends.console.cli.plugins import SECTIONS
 
 COMMAND_EXITS = {
     "ok": "The command succeeded.",
@@ -35,20 +38,58 @@ def render() -> str:
 
 
 def _blocks() -> Iterator[str]:
-    commands = command_line.commands()
+    commands = _in_order_of_help(command_line.commands())
+    synonyms = {f"amends {name}" for name in everyday.COMMAND_SYNONYMS}
+    described = {name: command for name, command in commands.items() if name not in synonyms}
     yield paragraph(
         """The `amends` command needs the `console` extra. Every command accepts `--help`. Commands take their
         configuration from the [settings](settings.md) and end with one of the [exit codes](#exit-codes) below."""
     )
-    runnable = {name: command for name, command in commands.items() if name != "amends" and _is_runnable(command)}
-    yield table(["Command", "Purpose"], ([link(code(name), name), _summary(each)] for name, each in runnable.items()))
-    for name, command in commands.items():
+    yield "## Everyday commands"
+    known = [name.removeprefix("amends ") for name in described]
+    yield everyday.overview(["To", "Run"], everyday.COMMANDS, known, lambda name: _link(f"amends {name}"))
+    yield "## Other commands"
+    shown = {"amends", *(f"amends {name}" for name in everyday.names(everyday.COMMANDS))}
+    others = {name: command for name, command in described.items() if name not in shown and _is_runnable(command)}
+    yield table(["Command", "Purpose"], ([_link(name), _summary(each)] for name, each in others.items()))
+    yield from _synonyms(commands)
+    for name, command in described.items():
         yield f"{'###' if name.count(' ') > 1 else '##'} {code(name)}"
         yield from from_docstring(command.help)
         yield code_block(_usage(name, command))
         yield table(["Argument", "Description"], ([code(_value(each)), _help(each)] for each in _arguments(command)))
         yield table(["Option", "Default", "Description"], map(_option_row, _options(command)))
     yield from _exit_codes()
+
+
+def _in_order_of_help(commands: dict[str, Any]) -> dict[str, Any]:
+    listed = ["amends"]
+    for name in (f"amends {name}" for names in SECTIONS.values() for name in names):
+        listed += [name, *(f"{name} {inner}" for inner in getattr(commands[name], "commands", ()))]
+    return {name: commands[name] for name in everyday.first(listed, commands)}
+
+
+def _link(name: str) -> str:
+    return link(code(name), name)
+
+
+def _synonyms(commands: dict[str, Any]) -> Iterator[str]:
+    yield "## Synonyms"
+    yield "These commands do what another one does. They keep working, and `--help` describes each in full."
+    bulk = "amends incidents retry"
+    rows = []
+    for synonym, (instead, difference) in everyday.COMMAND_SYNONYMS.items():
+        name = f"amends {synonym}"
+        target = f"amends {instead.partition(' --')[0]}"
+        everyday.require([name, target], commands)
+        options = _flags(commands[name])
+        listed = f"As for {_link(bulk)}" if options == _flags(commands[bulk]) else ", ".join(map(code, options))
+        rows.append([code(_usage(name, commands[name])), link(code(f"amends {instead}"), target), difference, listed])
+    yield table(["Synonym", "Use instead", "How the synonym differs", "Its options"], rows)
+
+
+def _flags(command: Any) -> list[str]:
+    return [_spelling(each) for each in _options(command)]
 
 
 def _is_runnable(command: Any) -> bool:
@@ -70,13 +111,18 @@ def _summary(command: Any) -> str:
 
 
 def _usage(name: str, command: Any) -> str:
-    words = [name, *(_value(each) if each.required else f"[{_value(each)}]" for each in _arguments(command))]
+    words = [name, *map(_argument_usage, _arguments(command))]
     words += [_spelling(each) for each in _options(command) if each.required]
     if not all(each.required for each in _options(command)):
         words.append("[OPTIONS]")
     if name == "amends" or getattr(command, "commands", None):
         words.append("[COMMAND]" if _is_runnable(command) else "COMMAND")
     return " ".join(words)
+
+
+def _argument_usage(argument: Any) -> str:
+    value = _value(argument)
+    return value if argument.required or value.startswith("[") else f"[{value}]"
 
 
 def _value(parameter: Any) -> str:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
-from docs.generators.markdown import code, escaped, page, paragraph, table
+from docs.generators import everyday
+from docs.generators.markdown import code, escaped, link, page, paragraph, table
 from tests.compatibility.endpoints import collect_health, metrics_by_service
 
 HEALTH_KEYS = {
@@ -55,6 +57,13 @@ def render() -> str:
 
 
 def _blocks() -> Iterator[str]:
+    services = metrics_by_service()
+    homes = {name: service for service, metrics in services.items() for name in metrics}
+    everyday.require([*everyday.METRIC_SYNONYMS, *everyday.METRIC_SYNONYMS.values()], homes)
+    yield "A first dashboard needs only these metrics. [Alerts](../operations/alerts.md) has ready-made rules."
+    yield everyday.overview(
+        ["Question", "Metrics"], everyday.METRICS, homes, lambda name: link(code(name), homes[name])
+    )
     yield paragraph(
         """The processor, the compensator and the notifier serve three HTTP endpoints at the address in their
         `health_host` and `health_port` [settings](settings.md). These endpoints have no authentication. The console
@@ -74,16 +83,19 @@ def _blocks() -> Iterator[str]:
         its own health keys only once it has started to serve its lanes."""
     )
     health = collect_health()
-    for service, metrics in metrics_by_service().items():
+    listed = everyday.names(everyday.METRICS)
+    for service in everyday.first((homes[name] for name in listed), services):
+        metrics = services[service]
         yield f"## {service.capitalize()}"
-        yield table(
-            ["Metric", "Type", "Labels", "Description"],
-            (
-                [code(name), metric["type"], ", ".join(map(code, metric["labels"])), escaped(metric["help"])]
-                for name, metric in metrics.items()
-            ),
-        )
+        rows = (_row(name, metrics[name]) for name in everyday.first(listed, metrics))
+        yield table(["Metric", "Type", "Labels", "Description"], rows)
         keys = health[service]["/healthz"]
         if unknown := [key for key in keys if key not in HEALTH_KEYS]:
             raise KeyError(f"describe the /healthz keys {unknown} in HEALTH_KEYS of {__file__}")
         yield table(["`/healthz` key", "Meaning"], ([code(k), text] for k, text in HEALTH_KEYS.items() if k in keys))
+
+
+def _row(name: str, metric: dict[str, Any]) -> list[str]:
+    instead = everyday.METRIC_SYNONYMS.get(name)
+    description = f"Like {link(code(instead), 'console')}, but also available without a console" if instead else None
+    return [code(name), metric["type"], ", ".join(map(code, metric["labels"])), description or escaped(metric["help"])]

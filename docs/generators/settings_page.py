@@ -11,6 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
+from docs.generators import everyday
 from docs.generators.markdown import bullets, code, escaped, from_docstring, link, page, paragraph, table
 from docs.generators.source import class_assignments, docstring
 from pydantic import BaseModel, SecretStr
@@ -27,6 +28,9 @@ def render() -> str:
 
 def _blocks() -> Iterator[str]:
     sections = settings_by_section()
+    by_name = {f"{section}.{each.name}": each for section, settings in sections.items() for each in settings}
+    yield "These are the settings to know first. Most others can keep their defaults."
+    yield everyday.overview(["To", "Set"], everyday.SETTINGS, by_name, lambda name: _link(name, by_name[name]))
     yield "Each component takes a setting from the first of these sources that has it:"
     yield "\n".join(
         [
@@ -48,11 +52,19 @@ def _blocks() -> Iterator[str]:
             "Where a `_FILE` variable is listed, it names a file that contains the secret.",
         ]
     )
-    yield paragraph(f"Sections: {', '.join(link(code(section), section) for section in sections)}.")
-    for section, settings in sections.items():
+    ordered: dict[str, list[Setting]] = {}
+    for name in everyday.first(everyday.names(everyday.SETTINGS), by_name):
+        ordered.setdefault(name.partition(".")[0], []).append(by_name[name])
+    yield paragraph(f"Sections: {', '.join(link(code(section), section) for section in ordered)}.")
+    for section, settings in ordered.items():
         yield f"## {code(section)}"
-        yield from from_docstring(docstring(settings[0].model), without="Attributes:")
+        yield from from_docstring(docstring(sections[section][0].model), without="Attributes:")
         yield table(["Setting", "Environment variable", "Type", "Default", "Description"], map(_row, settings))
+
+
+def _link(name: str, setting: Setting) -> str:
+    """Link to a setting's section, under its shortest variable."""
+    return link(code(min(setting.variables, key=len, default=name)), name.partition(".")[0])
 
 
 def _row(setting: Setting) -> list[str]:

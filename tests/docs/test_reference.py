@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+from docs.generators import everyday
 from docs.generators.__main__ import COMMAND, check
 from docs.generators.markdown import documented_attributes, from_docstring, table
 from tests.compatibility.modules import ROOT
@@ -26,6 +28,15 @@ def test_stale_and_missing_pages_are_reported_with_the_command_to_run(tmp_path: 
     assert check({"api.md": "current"}, tmp_path) is None
     message = check(dict.fromkeys(["api.md", "cli.md", "metrics.md"], "current"), tmp_path)
     assert message == f"Out of date: cli.md, metrics.md. Run `{COMMAND}`."
+
+
+def test_a_listed_name_that_does_not_exist_fails_the_generator() -> None:
+    with pytest.raises(KeyError, match="gone"):
+        everyday.overview(["To", "Run"], {"Start": ("up", "gone")}, ["up"], str)
+
+
+def test_everyday_names_come_first_and_none_is_lost() -> None:
+    assert everyday.first(["up", "of another page", "check"], ["acls", "check", "up"]) == ["up", "check", "acls"]
 
 
 def test_a_docstring_becomes_markdown() -> None:

@@ -7,13 +7,14 @@ import subprocess
 import sys
 
 import pytest
-from docs.generators import recording
+from docs.generators import everyday, recording
 from playwright.sync_api import expect, sync_playwright
 from tests.architecture.source_roots import ROOT, SOURCE_ROOTS
 from tests.console.browser.chromium import FLAGS
 
 from amends.console.cli import plugins
 from amends.console.cli.app import run
+from amends.console.commands.docs import MERGED
 
 SEARCHES = {
     "refund twice": "guide/tools.html",
@@ -115,6 +116,27 @@ def test_a_wrong_page_or_section_is_answered_with_the_choices(page, code, hint, 
     assert (printed.out, hint in printed.err) == ("", True)
 
 
+@pytest.mark.parametrize(("old", "new"), MERGED.items())
+def test_a_merged_page_opens_the_page_that_absorbed_it(old, new, capsys):
+    assert run(["docs", new]) == 0
+    expected = capsys.readouterr().out
+    for spelling in (old, f"docs/{old}.md", old.rpartition("/")[2], f"{old}#a-dropped-heading"):
+        assert (run(["docs", spelling]), capsys.readouterr().out) == (0, expected)
+
+    heading = re.findall(r"^## ([\w ]+)$", expected, re.MULTILINE)[0]
+    assert run(["docs", f"{old}#{heading.replace(' ', '-')}"]) == 0
+    assert capsys.readouterr().out.startswith(f"## {heading}\n")
+
+
+@pytest.mark.parametrize("command", ["--help", "docs"])
+def test_the_first_lines_point_to_the_three_routes(command, capsys):
+    assert run([command]) == 0
+    first_lines = "\n".join(capsys.readouterr().out.splitlines()[:10])
+    routes = re.findall(r"^ +amends docs (\S+)", first_lines, re.MULTILINE)
+    assert routes == ["guide/jobs", "guide/chat", "operations/on-call"]
+    assert [run(["docs", route]) for route in routes] == [0, 0, 0]
+
+
 def test_a_page_is_printed_on_a_terminal_that_lacks_some_of_its_characters(monkeypatch):
     monkeypatch.setattr(sys, "stdout", terminal := io.TextIOWrapper(io.BytesIO(), "latin-1"))
     assert run(["docs", "internals/testing"]) == 0
@@ -124,8 +146,9 @@ def test_a_page_is_printed_on_a_terminal_that_lacks_some_of_its_characters(monke
 def test_help_puts_each_command_in_a_section_and_cuts_off_no_description(capsys):
     assert run(["--help"]) == 0
     text = capsys.readouterr().out.partition("Show this message and exit.")[2]
+    first = list(dict.fromkeys(name.split()[0] for name in everyday.names(everyday.COMMANDS)))
     listed = re.findall(r"^  (\S+)  ", text, re.MULTILINE)
-    assert (listed[:3], sorted(listed)) == (["demo", "up", "init"], sorted(plugins.commands()))
+    assert (listed[: len(first)], sorted(listed)) == (first, sorted(plugins.commands()))
     assert not re.search(r"\.\.\.|Other commands", text)
 
 

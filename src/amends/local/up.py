@@ -30,14 +30,13 @@ app = typer.Typer(
 
 @app.command()
 def up(
-    modules: Annotated[
+    sources: Annotated[
         list[str] | None,
-        typer.Option(
-            "--module",
-            "-m",
-            help="A module, contract file or ready-made set (such as stripe) for the compensator. May be repeated.",
-        ),
+        typer.Argument(help="Modules, contract files and ready-made sets, such as stripe, with the tools to undo."),
     ] = None,
+    fresh: Annotated[
+        bool, typer.Option("--fresh", help="Delete the data of earlier runs, with their pending undos and incidents.")
+    ] = False,
     lanes: Annotated[
         list[str] | None,
         typer.Option(
@@ -54,9 +53,6 @@ def up(
     data: Annotated[
         Path | None, typer.Option(help="Keep Kafka's data in this directory instead of .amends/up.")
     ] = None,
-    fresh: Annotated[
-        bool, typer.Option("--fresh", help="Delete the data of earlier runs, with their pending undos and incidents.")
-    ] = False,
     console: Annotated[bool, typer.Option(help="Start the web console.")] = True,
     port: Annotated[
         int | None,
@@ -66,7 +62,9 @@ def up(
         str | None,
         typer.Option("--app", metavar="URL", help="The route that serves the undos of the gateway's clients."),
     ] = None,
-    sources: Annotated[list[str] | None, typer.Argument(help="The same as --module, without the option.")] = None,
+    modules: Annotated[
+        list[str] | None, typer.Option("--module", "-m", help="The same as an argument. May be repeated.")
+    ] = None,
 ) -> None:
     """Run amends locally, for development. Starts Kafka, Redis, a processor, a compensator, the console and a gateway.
 

@@ -39,6 +39,13 @@ def frame(
 ) -> None:
     """Saga compensation for AI agents: undo the side effects of failed workflows.
 
+    Start with one of these routes through the manual:
+
+    \b
+      amends docs guide/jobs          A job on a queue
+      amends docs guide/chat          A chat behind a server
+      amends docs operations/on-call  Being on call
+
     Exit codes: 0 success, 1 failure, 2 invalid arguments or settings, 3 not found, 4 needs an operator.
     """
 

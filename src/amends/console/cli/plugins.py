@@ -46,14 +46,16 @@ OWN = {
 }
 
 SECTIONS = {
-    "To start": ("demo", "up", "init", "docs"),
-    "For agent developers": ("check", "discover", "postgres", "mcp-proxy"),
-    "For operators": (
-        *("incidents", "approvals", "workflows", "block", "unblock", "contain", "rewind", "pause", "resume"),
+    "Everyday commands for development": ("up", "check", "docs"),
+    "Everyday commands for production": ("topics", "serve", "doctor"),
+    "Everyday commands on call": ("incidents", "workflows"),
+    "More for developers": ("demo", "init", "postgres", "discover", "mcp-proxy"),
+    "More for operators": (
+        *("approvals", "rewind", "contain", "block", "unblock", "pause", "resume"),
         *("dead-letters", "report", "audit", "ledger"),
     ),
-    "To run the services": ("serve", "processor", "compensator", "console", "notifier", "gateway"),
-    "To set up a deployment": ("doctor", "topics", "config", "acls", "keys", "tokens", "schemas"),
+    "More for a deployment": ("config", "tokens", "acls", "keys", "schemas"),
+    "To run one service alone": ("processor", "compensator", "console", "notifier", "gateway"),
 }
 """The order of `amends --help`. The commands of other packages follow."""
 

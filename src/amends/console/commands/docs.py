@@ -18,6 +18,21 @@ app = typer.Typer()
 
 _ROOT = Path(__file__).parents[3]  # site-packages, or src in a checkout
 MANUAL = _ROOT.parent / "docs" if _ROOT.name == "src" else _ROOT / "amends_manual"
+MERGED = {
+    "guide/contracts": "guide/tools",
+    "guide/shared-services": "guide/tools",
+    "operations/advisor": "operations/console",
+    "operations/console-login": "operations/console",
+    "operations/reports": "operations/console",
+}
+"""The pages of earlier releases, each with the page that has absorbed it."""
+_ROUTES = """\
+Start with one of these routes through the manual:
+
+  amends docs guide/jobs          A job on a queue
+  amends docs guide/chat          A chat behind a server
+  amends docs operations/on-call  Being on call
+"""
 _HEADING = re.compile(r"^```.*?^```|^(#+) ([^\n]+)", re.MULTILINE | re.DOTALL)
 
 
@@ -35,16 +50,19 @@ def docs(
     pages.setdefault("changelog", MANUAL.parent / "CHANGELOG.md")  # a checkout keeps it outside the manual
     if page is None:
         rows = ((name, path.read_text("utf-8").partition("\n")[0].lstrip("# ")) for name, path in pages.items())
+        typer.echo(_ROUTES)
         show_table(["page", "title"], rows, none="no pages")
-        typer.echo(f"\nStart with `amends docs tutorial`. The files are in {MANUAL}.")
+        typer.echo(f"\nThe files are in {MANUAL}.")
         return
     path, _, anchor = page.lower().partition("#")
-    name = _find_page(pages, _name(path))
+    requested = _find_page(pages | MERGED, _name(path))
+    name = MERGED.get(requested, requested)
     if name == "operations/runbook" and anchor in RUNBOOK:  # the runbook only links to these sections
         name = "reference/incidents"
     text = pages[name].read_text("utf-8")
     sections = _split_sections(text)
-    if anchor and anchor not in sections:
+    is_missing = anchor and anchor not in sections
+    if is_missing and requested not in MERGED:  # a merge may have dropped the heading, so the whole page is printed
         raise Stop(f"the page {name} has no section {anchor!r}. It has {', '.join(sections)}", NOT_FOUND)
     encoding = sys.stdout.encoding or "utf-8"
     typer.echo(sections.get(anchor, text).rstrip().encode(encoding, "replace").decode(encoding))

@@ -184,7 +184,6 @@ def resolve(
     incident: Annotated[str, typer.Argument(metavar="INCIDENT", help="The incident id, or a prefix of it.")],
     decision: Annotated[Choice, typer.Option("--decision", help="The decision to record.")],
     reason: Reason,
-    by: By = None,
     evidence: Annotated[
         str,
         typer.Option("--evidence", help="What supports the decision, such as a link or an id in the external service."),
@@ -192,6 +191,7 @@ def resolve(
     arguments: Annotated[
         str | None, typer.Option("--arguments", help="With edit-args: the undo's new arguments, as a JSON object.")
     ] = None,
+    accept_risk: AcceptRisk = False,
     no_effect: Annotated[
         bool,
         typer.Option(
@@ -204,7 +204,7 @@ def resolve(
             "--other-names", help="With edit-args: accept argument names that the recorded undo does not have."
         ),
     ] = False,
-    accept_risk: AcceptRisk = False,
+    by: By = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: AsJson = False,

@@ -199,6 +199,10 @@ def undo_workflows(
         request_rollbacks(backend, subjects, request, dry_run=dry_run, yes=yes, as_json=as_json, kafka=kafka)
 
 
+app.command("retry-now")(retry_now)
+app.command("resolve", context_settings=ANY_SPELLING)(resolve_step)
+
+
 @app.command("retry")
 def retry_undos(
     workflow_id: WorkflowId,
@@ -210,7 +214,7 @@ def retry_undos(
     as_json: AsJson = False,
     kafka: Kafka = None,
 ) -> None:
-    """Retry all abandoned undos of a workflow.
+    """Like `amends incidents retry`, but for all abandoned undos of one workflow.
 
     Each undo gets a fresh retry limit. Only the undos that are shown are retried: one that is decided in the meantime,
     or abandoned later, is not affected. If any of them could undo a call twice, nothing is retried without
@@ -241,10 +245,6 @@ def retry_undos(
         else:
             print_write_result(backend, result.written, dry_run, follow_up("workflows show", workflow_id, kafka))
         _note_children(backend, incidents, kafka)
-
-
-app.command("retry-now")(retry_now)
-app.command("resolve", context_settings=ANY_SPELLING)(resolve_step)
 
 
 def _note_children(backend: Backend, incidents: list[Incident], kafka: str | None) -> None:

@@ -27,13 +27,19 @@ whatever changes in the meantime is skipped. Exits with 4 if something is skippe
 """
 _SAFELY = " Undos that may have taken effect and cannot safely be repeated are skipped and listed."
 _HELP = {
-    Action.RETRY: f"Retry abandoned undos, and ask the probes of unknown calls again.{_SAFELY}",
-    Action.REDRIVE: f"Have the processor run dead-lettered undos again. No record is republished.{_SAFELY}",
-    Action.MARK_UNDONE: "Record that calls have already been reverted, so amends does not undo them.",
-    Action.ACCEPT_LOSS: "Leave calls in effect permanently, and record the loss.",
-    Action.ACCEPT_HARMLESS: "Leave calls that destroyed no data in effect, and run the undos that they hold back.",
-    Action.MARK_ABSENT: "Record that calls with an unknown outcome had no effect, so amends does not undo them.",
     Action.ACKNOWLEDGE: "Stop the pages for incidents from escalating. The incidents stay open.",
+    Action.RETRY: "Retry many abandoned undos at once, as after an outage. The probes of unknown calls are asked again."
+    f"{_SAFELY} For one incident, prefer `amends incidents resolve`.",
+    Action.REDRIVE: "Like `amends incidents retry`, but for dead letters. The processor runs their undos again, and no "
+    f"record is republished.{_SAFELY}",
+    Action.MARK_UNDONE: "Like `resolve --decision mark-undone`, with filters. "
+    "Record that calls have already been reverted, so amends does not undo them.",
+    Action.MARK_ABSENT: "Like `resolve --decision mark-absent`, with filters. "
+    "Record that calls with an unknown outcome had no effect, so amends does not undo them.",
+    Action.ACCEPT_LOSS: "Like `resolve --decision accept-loss`, with filters. "
+    "Leave calls in effect permanently, and record the loss.",
+    Action.ACCEPT_HARMLESS: "Like `resolve --decision accept-harmless`, with filters. "
+    "Leave calls that destroyed no data in effect, and run the undos that they hold back.",
 }
 
 
@@ -51,6 +57,8 @@ def add_bulk_command(app: typer.Typer, action: Action) -> None:
 def _build_command(action: Action) -> Callable[..., None]:
     def command(
         subject: Annotated[str | None, typer.Argument(metavar="[ID]", help="One id, as `list` shows it.")] = None,
+        reason: OptionalReason = "",
+        dry_run: DryRun = False,
         kind: Annotated[str | None, typer.Option("--kind", help="Only incidents of this kind.")] = None,
         tool: Annotated[str | None, typer.Option("--tool", help="Only this tool.")] = None,
         lane: Annotated[str | None, typer.Option("--lane", help="Only this lane.")] = None,
@@ -62,7 +70,6 @@ def _build_command(action: Action) -> Callable[..., None]:
             str | None, typer.Option("--older-than", metavar="AGE", help="Only if open for longer than this (2h, 3d).")
         ] = None,
         everything: Annotated[bool, typer.Option("--all", help="Select everything, without a filter.")] = False,
-        reason: OptionalReason = "",
         evidence: Annotated[str, typer.Option("--evidence", help="What supports the decision, such as a link.")] = "",
         accept_risk: Annotated[
             bool, typer.Option("--accept-risk", help="With one id: run an undo that may already have taken effect.")
@@ -71,7 +78,6 @@ def _build_command(action: Action) -> Callable[..., None]:
             str, typer.Option("--wait", metavar="TIME", help="With filters: how long to wait for results, or 0s.")
         ] = "2m",
         by: By = None,
-        dry_run: DryRun = False,
         yes: Yes = False,
         as_json: AsJson = False,
         kafka: Kafka = None,
