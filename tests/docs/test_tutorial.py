@@ -110,7 +110,9 @@ def test_the_tutorial_protects_the_agent():
     assert "[200, 500, 500]\nunknown COMPENSATED ['flight to Lisbon', 'hotel in Lisbon']" in printed
 
     service = yaml.safe_load(Path("compose.amends.yaml").read_text())["services"]["amends"]
-    assert f"$ amends {shlex.join(service['command'])}\n" in PAGE
+    verb, *sources = service["command"]
+    assert verb == "serve"
+    assert f"$ amends up {shlex.join(sources)}\n" in PAGE
     variables = dict(re.findall(r"^(\w+)=(.*)$", Path(service["env_file"]).read_text(), re.MULTILINE))
     variables |= service["environment"] | {"AMENDS_KAFKA__BOOTSTRAP_SERVERS": "kafka:9092"}
     assert {name: load_settings(model, name, variables) for name, model in sections().items()}["console"].has_login

@@ -18,7 +18,7 @@ from amends.console.access_settings import AccessSettings
 from amends.console.auth.tokens import read_tokens
 from amends.schemas.inputs.hosts import is_loopback
 
-_WAYS = """Set up one of these (see `amends docs operations/console-login`):
+_WAYS = """Set up one of these (see `amends docs operations/console#login`):
 - a login token, printed at start: AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN=true
 - OIDC: AMENDS_CONSOLE__OIDC_ISSUER, AMENDS_CONSOLE__OIDC_CLIENT_ID and AMENDS_CONSOLE__PUBLIC_URL
 - an authenticating proxy: AMENDS_CONSOLE__PROXY_USER_HEADER and AMENDS_CONSOLE__PROXY_ADDRESSES
