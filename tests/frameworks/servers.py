@@ -53,9 +53,11 @@ class Deployment:
 
         def post(path, body):
             headers = {"content-type": "application/json"}
-            request = Request(f"http://127.0.0.1:{port}{path}", json.dumps(body).encode(), headers)
+            request = Request(post.url + path, json.dumps(body).encode(), headers)
             with build_opener(ProxyHandler({})).open(request, timeout=200) as response:
                 return response.read().decode()
+
+        post.url = f"http://127.0.0.1:{port}"
 
         with ExitStack() as stack:
             fcntl.flock(stack.enter_context(settings.with_name(READY_LOCK).open("wb")), fcntl.LOCK_EX)
@@ -88,7 +90,9 @@ def read_events(stream):
 
 
 @contextmanager
-def running_amends(given_kafka, given_redis, folder, lane=travel.LANE, handlers=travel.CONTRACTS, variables=()):
+def running_amends(
+    given_kafka, given_redis, folder, lane=travel.LANE, handlers=travel.CONTRACTS, variables=(), cwd=ROOT
+):
     with ExitStack() as stack:
         kafka = start_kafka(given_kafka)
         stack.callback(kafka.stop)
@@ -115,7 +119,7 @@ def running_amends(given_kafka, given_redis, folder, lane=travel.LANE, handlers=
         for package, arguments in (("processors", []), ("compensators", handlers)):
             command = [sys.executable, "-c", f"from amends.{package}.command import app; app()", *arguments]
             log = stack.enter_context((folder / f"{package}.log").open("wb"))
-            process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=log, stderr=log)
+            process = subprocess.Popen(command, cwd=cwd, env=environment, stdout=log, stderr=log)
             stack.callback(process.wait, 60)
             stack.callback(process.terminate)
         yield Deployment(folder, environment, {**settings, "lanes": [lane]})

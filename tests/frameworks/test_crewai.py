@@ -3,9 +3,6 @@
 import asyncio
 import contextlib
 import importlib.util
-import re
-import subprocess
-import sys
 
 import pytest
 
@@ -14,8 +11,8 @@ if not importlib.util.find_spec("crewai"):  # The driver must switch telemetry o
 
 from tests.frameworks import travel
 from tests.frameworks.driver import Script
-from tests.frameworks.drivers.crewai import build_agent, build_crew
-from tests.frameworks.environments import CHECKOUT
+from tests.frameworks.drivers.crewai import ScriptedModel, build_agent, build_crew
+from tests.frameworks.guide_pages import check_example
 from tests.frameworks.trips import call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack
@@ -162,11 +159,8 @@ def test_a_replay_is_refused(backend):
         protected(build_crew(agent())).replay("task")
 
 
-def test_the_example_in_the_guide_runs():
-    example = CHECKOUT / "tests/frameworks/examples/crewai_trip.py"
-    page = (CHECKOUT / "docs/reference/frameworks.md").read_text()
-    assert example.read_text() in re.findall(r"```python framework\n(.*?)```", page, re.DOTALL)
-    subprocess.run([sys.executable, example], check=True)
+def test_the_example_in_the_guide(backend, world, monkeypatch):
+    check_example("crewai", lambda script: ScriptedModel(model="scripted", script=script), world, monkeypatch)
 
 
 def test_a_release_that_does_not_report_how_agents_end_stops_the_run(backend, world, monkeypatch):

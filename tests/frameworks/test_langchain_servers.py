@@ -3,6 +3,9 @@
 import asyncio
 import json
 import os
+import re
+import subprocess
+import sys
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -15,7 +18,7 @@ from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.drivers.langchain import DRIVER, asking, in_thread
 from tests.frameworks.environments import LANGGRAPH_SERVER
 from tests.frameworks.guide_pages import write_served_example
-from tests.frameworks.servers import read_events
+from tests.frameworks.servers import ROOT, read_events, running_amends
 from tests.frameworks.trips import ModelDown, car, flight, hotel
 from tests.frameworks.world import VARIABLE, World
 
@@ -49,6 +52,22 @@ def test_langgraph_dev_runs_a_protected_graph(deployment, tmp_path, monkeypatch)
     assert answered[-1]["messages"][-1]["content"] == "Booked!"
     assert (failed[-2], failed[-1]["error"]) == ({"amends_notice": NO_HOTEL}, "ModelDown")
     assert (World().booked(), World().cancelled()) == (["flight Rome"], ["hotel Rome"])
+
+
+@pytest.mark.kafka
+@pytest.mark.skipif(LANGGRAPH_SERVER not in os.environ, reason="`langgraph dev` has an environment of its own")
+def test_the_chat_guide_prints_what_its_page_shows(deployment, tmp_path):
+    page = (ROOT / "docs/guide/chat.md").read_text()
+    for name, text in re.findall(r"Save this as `([\w.]+)`.*?```[\w ]+\n(.*?)```", page, re.DOTALL):
+        (tmp_path / name).write_text(text)
+    servers = (deployment.kafka["bootstrap_servers"], deployment.environment["AMENDS_COMPENSATOR__REDIS_URL"])
+    command = [Path(os.environ[LANGGRAPH_SERVER]).with_name("langgraph"), "dev", "--no-browser", "--no-reload"]
+    with (
+        running_amends(*servers, tmp_path, lane="hotel", handlers=["hotel"], cwd=tmp_path) as amends,
+        amends.serving(command, tmp_path, LANGGRAPH_CLI_NO_ANALYTICS="1", LANGGRAPH_NO_VERSION_CHECK="true") as post,
+    ):
+        printed = subprocess.check_output([sys.executable, "client.py", post.url], cwd=tmp_path, text=True)
+    assert [printed] == re.findall(r"```text\n(.*?)```", page, re.DOTALL)
 
 
 @pytest.mark.filterwarnings("ignore::langgraph.warnings.LangGraphDeprecationWarning")  # AG-UI's own calls

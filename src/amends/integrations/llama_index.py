@@ -1,33 +1,16 @@
 """Protects an agent or an AgentWorkflow of LlamaIndex.
 
-`protect` changes an agent or an `AgentWorkflow` and returns it. Every `run()` is then a workflow.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Conversations: Pass the same `Context` to each run, so that the next task is told what was undone and an open task is
-  continued. A `Context` has no id, so also name the conversation from its first message on, with
-  `memory=Memory.from_defaults(session_id=chat_id)` or a memory's `chat_store_key`. No two conversations may share a
-  name. Without one, amends cannot find a first message whose process died.
-- Pauses: A tool that calls `ctx.wait_for_event` pauses the workflow. To resume in another process, save
-  `handler.ctx.to_dict(serializer)` and call `handler.cancel_run()`. If the person says no, raise
-  `amends.tools.NotApproved("...", rejected=True)` in the tool: a returned text would count as a successful call.
-- Several agents: Protect the `AgentWorkflow`, whose handoffs share one workflow. A protected agent inside an
-  unprotected `AgentWorkflow` raises `NotProtected`. `handoff` needs no contract.
-- Agents as tools: An agent or `AgentWorkflow` that one of your tools runs is a child workflow, even if the tool builds
-  it. If it fails, only its calls are undone, and its handler raises. If the tool does nothing else, declare it with
-  `contract(name, effect="none")`.
-- Operators: An operator's approval is an `InputRequiredEvent`, whose `amends` has the requests. Send
-  `HumanResponseEvent(response="yes")` to resume, or `"no"` to decline. One response answers every waiting call, and the
-  handler does not finish without it. A tool that takes the `Context` waits in place instead.
-- Early endings: A run fails if `early_stopping_method="generate"` answers while the model still wants a call, if the
-  last response is truncated or filtered, or if the model request for `output_cls` fails.
-- Streams: The run continues when you stop reading. Its `StopEvent` is delivered after the workflow has ended.
-  `cancel_run()` rolls back a run that is not paused.
-
-amends cannot see the following:
-
-- Tools that the provider runs.
-- The functions that a `CodeActAgent` calls from its code, unless they are decorated. Only `execute` is recorded.
-- The steps of your own `Workflow` classes.
-- An unprotected agent that a tool runs in a thread without the tool's context, or that belongs to another framework.
+- A `Context` has no id, so the memory names the conversation, and stores the note. Without a name, amends cannot find a
+  first message whose process died. No two conversations may share a name.
+- The handoffs of an `AgentWorkflow` share one workflow. A protected agent inside an unprotected one raises
+  `NotProtected`.
+- An operator's approval has its requests in the event's `amends`. One response answers every waiting call, and the
+  handler does not finish without it.
+- A run fails if `early_stopping_method="generate"` answers while the model still wants a call, or if the model request
+  for `output_cls` fails.
+- A stream's `StopEvent` is delivered after the workflow has ended.
 """
 
 from __future__ import annotations

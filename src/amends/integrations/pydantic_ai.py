@@ -1,45 +1,21 @@
 """Protects a Pydantic AI agent.
 
-`protect` returns a wrapper with the agent's `run`, `run_sync`, `run_stream`, `run_stream_sync`, `run_stream_events` and
-`iter`. Register tools on the original agent before you call it.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Errors: `ModelRetry` and `ToolFailed` from a tool are failures, as is any exception that a capability handles. A
-  `ModelRetry` that your tool raises means that nothing happened, so raise it before any effect. If the contract has a
-  probe, the probe decides instead. The outcome is unknown after a timeout, or if your tool raises it while handling
-  another exception. Only a caught `ValueError` or `LookupError` still means that nothing happened, unless it is a
-  `JSONDecodeError` or an `OSError`. List `ToolFailed` in the contract's `refused_by` if it means that nothing happened.
-- Operators: An operator's approval is one of `DeferredToolRequests.approvals`, and its `metadata` has the requests.
-  Resume with `True`, or decline with `False`. That answer does not set `ctx.tool_call_approved`. Without
-  `DeferredToolRequests` among the output types, the call waits in place.
-- Early endings: The run fails if a capability replaces an exception, such as `UsageLimitExceeded`, with a result. It
-  also fails if the answer is truncated or filtered, or if `end_strategy="early"` drops a call with declared side
-  effects.
-- Approvals and deferred calls pause the workflow. The `metadata` of each model response carries the workflow id, so
-  keep it when you store messages. Resuming without it raises `NotProtected`.
-- Streams: `run_stream` ends the workflow when you leave its block, and raises `RolledBack` there. Leaving `iter` or
-  `run_stream_events` before the result cancels the run. `run_stream` takes text before a tool call for the final answer
-  and does not ask the model again, which fails the run. Use `run_stream_events` or `iter` for an agent with tools.
-- Conversations: The workflow id is `conversation_id/run_id`. The next task is told what was undone if its history has a
-  response of the previous task, or if the same process ran that task. A task that is kept open is found in the same
-  way, or by its `conversation_id` for 15 minutes. A run that raises returns no messages, so run the agent inside
-  `capture_run_messages` or `capture_run_conversation` and store what it captures. Without either, a task whose first
-  turn raises stays open for only 10 minutes, and a note on the exception says so. To find such a task, each run with
-  `keep_open` then reads all status records of the last 15 minutes, which is slow on a busy cluster.
-- A note for the model is a `UserPromptPart` that begins with `[Note from amends`. It is among the run's new messages.
-- Retry: If you run the captured messages of a task that was undone without a prompt, a new task begins from before its
-  first undone call.
-- Edit and Regenerate: If a history lacks calls that are still in effect, the model is told of them. To edit the first
-  message, pass `message_history=[]`, because a run without a history is no edit.
-- Sub-agents are the agents with tools that your tools run. If one returns `DeferredToolRequests`, resume it in the
-  tool, or raise `ApprovalRequired` and resume it when the tool runs again.
-
-amends cannot see the following:
-
-- Native tools, which the provider runs, such as web search, code execution and provider-side MCP servers.
-- Deferred calls that you execute outside the run.
-- Output functions, and tools that a capability's wrapper toolset answers itself. Decorate an output function that has a
-  side effect, or the function that it calls.
-- Realtime sessions, which a protected agent refuses.
+- `ModelRetry` and `ToolFailed` from a tool are failures, as is any exception that a capability handles. If the contract
+  has a probe, it decides whether a call that raised `ModelRetry` had an effect. The outcome is unknown after a timeout,
+  or if the tool raises it while handling another exception. Only a caught `ValueError` or `LookupError` still means
+  that nothing happened, unless it is a `JSONDecodeError` or an `OSError`. `ToolFailed` means that only if it is in the
+  contract's `refused_by`.
+- An operator's approval has its requests in its `metadata`. Its answer does not set `ctx.tool_call_approved`.
+- A run fails if a capability replaces an exception, such as `UsageLimitExceeded`, with a result, or if
+  `end_strategy="early"` drops a call with declared side effects.
+- A message with `deferred_tool_results` that decline every waiting call counts as a new message.
+- `run_stream` ends the workflow when its block is left, and raises `RolledBack` there.
+- The workflow id is `conversation_id/run_id`. To find an open task whose messages were not captured, each run with
+  `keep_open` reads all status records of the last 15 minutes, which is slow on a busy cluster.
+- The note is a `UserPromptPart` among the run's new messages.
+- Running the captured messages of an undone task without a prompt begins a new task from before its first undone call.
 """
 
 from __future__ import annotations

@@ -1,32 +1,15 @@
 """Protects an agent of Strands Agents.
 
-`protect` changes an `Agent` and returns it. Every `agent(...)`, `invoke_async` and `stream_async` is then a workflow.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Conversations: The `session_id` of the agent's session manager names the conversation in every process.
-- Pauses: An interrupt pauses the workflow. The task's id is in `agent.state`, so another process can resume it with the
-  same session manager.
-- Sub-agents are agents given as tools, those of the `subagent` tool, and those that your tools run. `protect` also
-  changes an agent that is given as a tool. `todo_write`, `notebook`, `handoff_to_agent` and `handoff_to_user` need no
-  contract.
-- Swarms and graphs: Protect each member. Each invocation is a workflow of its own, so an earlier member's calls stay if
-  a later one fails. amends warns of that at a hand-off and at a graph's first run, where it also names the nodes that
-  have tools and no `protect`. To make them one task, run the team inside `with workflow(...) as task`. A team can fail
-  without raising, so call `task.fail(...)` unless its result's `status` is `Status.COMPLETED`. Answer its interrupts
-  inside the block.
-- Operators: An operator's approval is an interrupt named `amends_approval`, whose `reason` has the requests. Respond
-  with `"approve"` to resume, or with `"reject"` to decline.
-- Early endings: After `agent.cancel()` or a limit, the run is rolled back and raises `RuntimeError`. It raises
-  `RolledBack` after a guardrail, a filter, a refusal, a full context window, an unmet `GoalLoop`, a model error that
-  middleware swallows, or a hook that denies the model its turn after a tool call.
-- Middleware: Add yours before you call `protect`, so that amends records the arguments that the tool gets.
-
-amends cannot see the following:
-
-- Tools that the provider runs, and whatever a remote A2A agent does.
-- The tools of an inner agent with `background_tasks`. amends logs a warning when it runs.
-
-`protect` refuses an agent with `background_tasks`, and a `BidiAgent`. A direct call, `agent.tool.name(...)`, outside a
-run raises `NotProtected`.
+- The task's id is in `agent.state`, so another process can resume an interrupt with the same session manager. The note
+  is a block of the user's message.
+- Sub-agents are agents given as tools, which `protect` changes too, those of the `subagent` tool, and those that a tool
+  runs. `todo_write`, `notebook` and `handoff_to_user` need no contract.
+- An operator's approval has its requests in the interrupt's `reason`.
+- A run raises `RolledBack` after a guardrail, a filter, a refusal, a full context window, an unmet `GoalLoop`, a model
+  error that middleware swallows, or a hook that denies the model its turn after a tool call.
+- A direct call, `agent.tool.name(...)`, outside a run raises `NotProtected`.
 """
 
 from __future__ import annotations

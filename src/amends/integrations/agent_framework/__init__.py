@@ -1,33 +1,16 @@
 """Protects an agent of Microsoft Agent Framework.
 
-`protect` changes an `Agent` and returns it. Every `agent.run()` is then a workflow, with or without `stream=True`.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Conversations: Pass a session, so that the next task is told what was undone. The task's id is in `session.state`.
-  Name the conversation with `agent.create_session(session_id=chat_id)`.
-- Pauses: An approval request pauses the workflow. Answer with `request.to_function_approval_response(...)` and the same
-  session, in any process.
-- Sub-agents are agents given as `other.as_tool()`, which `protect` changes too, and those that your tools run.
-  `as_tool` cannot pass on an approval request, so a sub-agent that makes one is rolled back. The tools of
-  `AgentModeProvider` need no contract, and neither do those of a `TodoProvider` with its default store.
-- Graphs and hand-offs: Protect each agent before you give it to a `WorkflowBuilder` or a `HandoffBuilder`. The hand-off
-  tools need no contract. Each run is a workflow of its own, so an earlier agent's calls stay if a later one fails.
-  amends warns of that at a hand-off and at a graph's first run. To make them one task, run the graph inside `async with
-  workflow(...)`, and answer its requests inside the block.
-- Operators: An operator's approval is one of `response.user_input_requests`, with the requests in
-  `additional_properties["amends"]`. Resume with `to_function_approval_response(True)`, or decline with `False`.
-- Early endings: A run fails if its answer is truncated or filtered, if middleware hides a model error, or if
-  `MiddlewareTermination` prevents a call or a later model request. It also fails if a limit such as `max_iterations` or
-  `max_function_calls` forces its answer, because the model could not ask for more: set these limits above what a task
-  needs. The last round of an `AgentLoopMiddleware` is a normal end, and so is an answer from a fallback model or a
-  cache that has `model` or `usage_details` set.
-- Streams: Updates from the first finish reason other than `tool_calls` are delivered after the workflow has ended.
-
-amends cannot see the following:
-
-- Tools that the provider runs: web search, the code interpreter and hosted MCP servers.
-- Tools without a function, which your own code runs between two calls of `run`.
-- Calls made by your function middleware in place of the tool. Put such middleware on the agent: if middleware on the
-  chat client answers a call, the run raises `NotProtected`.
+- The task's id is in `session.state`, and the note is stored in the session's history.
+- `protect` also changes the agents that are given as `other.as_tool()`. Protect a graph's agents before you give them
+  to its builder. The tools of `AgentModeProvider` need no contract, and neither do those of a `TodoProvider` with its
+  default store.
+- An operator's approval has its requests in `additional_properties["amends"]`.
+- A run fails if middleware hides a model error, or if `MiddlewareTermination` prevents a call or a later model request.
+  The last round of an `AgentLoopMiddleware` is a normal end, and so is an answer from a fallback model or a cache that
+  has `model` or `usage_details` set.
+- A stream's updates from the first finish reason other than `tool_calls` are delivered after the workflow has ended.
 """
 
 from __future__ import annotations

@@ -1,36 +1,18 @@
 """Protects a CrewAI crew or agent.
 
-`protect` takes a crew, or an agent that you kick off alone, and returns a copy. Each kickoff is one workflow, whether
-it is blocking, async, streamed or one input of `kickoff_for_each`.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Names: Contracts and options name a tool as the model sees it: `Book Car` is `book_car`.
-- Errors: An exception or a returned `ToolFailure` is a failure. For a model without native tool calls, CrewAI repeats a
-  call that raised; a protected crew makes it once. Such calls have no tool-call id.
-- Delegation: The tasks of a crew share its workflow. Each delegation or question to a coworker, also from a
-  hierarchical manager, is a child workflow, and so is a crew or agent that a tool kicks off. If one fails, only its
-  calls are undone, and the caller's model gets an error. The crew can then still succeed, so name the tools that the
-  task needs in `requires`.
-- CrewAI's own tools for delegating, and for reading memory, input files, images and skills, need no contract.
-  `save_to_memory` and `save_artifact` change stored data, so they do need one.
-- Operators: An operator's approval cannot pause a crew, so the call waits in place. Set
-  `AMENDS_PRODUCER__APPROVAL_WITHIN_MS` to the time that your operators need.
-- Early endings: A run fails if a task's answer is truncated, filtered, or forced by `max_iter` or by repeated calls, or
-  if its plan stops at an error or a limit. A coworker that has only read can still give such an answer.
-- Flows: Protect each crew of a flow. To undo them together, run the flow inside a workflow.
-- Streams: Chunks do not mark the final message, so read a stream to its end. Closing the stream of `akickoff` earlier
-  cancels the run. `kickoff` and `kickoff_async` run in a thread, which finishes the run.
-- No pauses: Human input blocks the kickoff while the workflow stays open. `replay` and restoring from a checkpoint
-  raise `NotProtected`, because stored results may describe calls that were undone. For the same reason, the tool cache
-  lasts for one kickoff.
-
-amends cannot see the following:
-
-- Tools that the provider runs, and the tools of remote (A2A) agents.
-- The limits of an agent that is adapted from another framework, and its tools that are not CrewAI tools.
-- That the answer of a custom `BaseLLM` is truncated, unless its `call` raises or emits an `LLMCallCompletedEvent` with
-  `from_agent` and `finish_reason`. amends logs a warning for each such class when a run with side effects relies on it.
-- An unprotected agent that a tool runs in a thread without the tool's context, or that belongs to another framework.
-- Side effects of callbacks and guardrails, unless they call decorated tools.
+- An exception or a returned `ToolFailure` is a failure. For a model without native tool calls, CrewAI repeats a call
+  that raised; a protected crew makes it once. Such calls have no tool-call id.
+- The tasks of a crew share its workflow. Each delegation or question to a coworker, also from a hierarchical manager,
+  is a child workflow, and so is a crew or agent that a tool kicks off. CrewAI's own tools for reading memory, input
+  files, images and skills need no contract.
+- A run fails if its plan stops at an error or a limit. A coworker that has only read may give a truncated or forced
+  answer.
+- Chunks do not mark the final message, so a stream must be read to its end. `kickoff` and `kickoff_async` run in a
+  thread, which finishes the run even if the reader leaves.
+- Human input blocks the kickoff while the workflow stays open. The tool cache lasts for one kickoff, because its
+  results may describe calls that were undone.
 """
 
 from __future__ import annotations

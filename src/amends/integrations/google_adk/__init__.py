@@ -1,41 +1,25 @@
 """Protects a runner or an app of Google's Agent Development Kit.
 
-`protect` changes a `Runner` and returns it. Every `run`, `run_async` and `run_debug` is then a workflow. Given an
-`App`, it protects every runner that is built from it afterwards, as by `adk api_server`.
+docs/reference/frameworks.md has the usage and the limits. These are the details that it leaves out:
 
-- Failures: ADK ends a run when a tool raises, unless you have an `on_tool_error_callback`. A result with an `error`
-  key, or with `"status": "error"`, is a failure too.
-- Pauses: A tool confirmation, a request for credentials or a long-running tool pauses the workflow until the client
-  sends the function response. Mark a progress report with `will_continue=True`. The task's id is in the events'
-  `custom_metadata`, so any process can resume it.
-- Sub-agents: An `AgentTool`, a `single_turn` sub-agent, and an agent that a tool runs with `run_node` or its own
-  `Runner` are child workflows. If one fails, only its calls are undone, and its caller gets an error. Transfers, `task`
-  sub-agents, sequences, loops and the nodes of a graph share one workflow.
-- ADK's own tools for transferring, delegating, asking the user, and loading memory, artifacts or skills need no
-  contract. Neither does a graph that is a tool, if all its nodes are agents.
-- Code executors: Their runs are calls of a tool named `code_executor`, which `unclassified="block"` does not block. If
-  the code cannot change anything outside its sandbox, declare `contract("code_executor", effect="none")`.
-- Operators: An operator's approval is a request for a confirmation, with the requests under `amends` in its payload.
-  Resume with `{"confirmed": True}`, or decline with `False`. That answer does not reach the tool's `tool_confirmation`.
-- Early endings: A run fails if any agent's last response is truncated, filtered or malformed, has an error code, or is
-  a text from an `on_model_error_callback` without `usage_metadata` or `model_version`. An `AgentTool` also fails if it
-  waits for a confirmation, because ADK cannot resume it. An `abort_signal`, or a last event that holds only an error
-  code, raises `RuntimeError` instead of `RolledBack`. The last round of a `LoopAgent` is a normal end. So is an answer
-  from a `before_model_callback`; to fail the run there, set its `error_code`.
-- Streams: Events from the first final response are delivered after the workflow has ended. With several agents in
-  sequence, that holds back the events of the later ones. Outside `answering`, a chat's notice comes before them or
-  before the exception, as `amends_notice` in the `custom_metadata` of a partial event whose text is empty.
-- Rewinds: `rewind_async` undoes nothing, and the model is told of the calls that it has hidden. Resuming the last
-  invocation after its rollback rewinds it, and sends its message again.
-
-amends cannot see the following:
-
-- Tools that the provider runs, such as Google Search and `BuiltInCodeExecutor`, and whatever a remote A2A agent does.
-- Callbacks, and graph nodes that are plain functions, unless they call a decorated tool.
-- Other runners of the same agent, outside its tools, unless they are built from the protected `App`.
-- An unprotected agent that a tool runs in a thread without the tool's context, or that belongs to another framework.
-
-`run_live` and an `AgentTool` with `include_plugins=False` raise `NotProtected`.
+- ADK ends a run when a tool raises, unless there is an `on_tool_error_callback`. A result with an `error` key, or with
+  `"status": "error"`, is a failure too.
+- A tool confirmation, a request for credentials or a long-running tool pauses the workflow until the client sends the
+  function response. The task's id is in the events' `custom_metadata`.
+- An `AgentTool`, a `single_turn` sub-agent, and an agent that a tool runs with `run_node` or its own `Runner` are child
+  workflows. Transfers, `task` sub-agents, sequences, loops and the nodes of a graph share one workflow. An `AgentTool`
+  with `include_plugins=False` raises `NotProtected`.
+- ADK's own tools for asking the user, and for loading memory, artifacts or skills, need no contract. Neither does a
+  graph that is a tool, if all its nodes are agents.
+- An operator's approval has its requests under `amends` in the confirmation's payload. Its answer does not reach the
+  tool's `tool_confirmation`.
+- A run fails if any agent's last response is malformed, has an error code, or is a text from an
+  `on_model_error_callback` without `usage_metadata` or `model_version`. An `abort_signal`, or a last event that holds
+  only an error code, raises `RuntimeError` instead of `RolledBack`. The last round of a `LoopAgent` is a normal end,
+  and so is an answer from a `before_model_callback` without an `error_code`.
+- The note is the last part of the user's message. The stored response of a repeated call gains the key `amends_note`.
+- If the client leaves, a chat does not keep a stored answer after which another agent has begun.
+- Resuming the last invocation after its rollback rewinds it, and sends its message again under a new id.
 """
 
 from __future__ import annotations

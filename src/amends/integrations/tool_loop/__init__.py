@@ -8,9 +8,6 @@
 - A call with an unknown name, malformed JSON or wrong arguments does not run, and is no failure. The model is told what
   is wrong.
 
-If the user declines a call, leave it out and write the model's tool result yourself. When a paused task is resumed with
-the same calls, those that have already run are answered from the record.
-
 A `keep_open` rule needs a `thread`. `ending.text` is read from what you give to `finish`, which can be a string or the
 SDK's message.
 """

@@ -1,0 +1,27 @@
+from pathlib import Path
+
+from amends.tools import KEY, Absent, Present, Step, StillThere, Undone, compensable
+
+
+@compensable("hotel.book", refused_when="output.status == 'sold out'")
+def book_hotel(city: str, *, key: str = KEY) -> dict[str, str]:
+    """Book a hotel."""
+    if city == "Atlantis":
+        return {"status": "sold out"}
+    Path(f"{key}.booking").write_text(f"{city}\n")
+    return {"id": key}
+
+
+@book_hotel.undo(arguments={"booking": "output.id"}, idempotency="natural")
+def cancel(booking: str) -> None:
+    Path(f"{booking}.booking").unlink(missing_ok=True)
+
+
+@book_hotel.probe
+def find(step: Step) -> Present | Absent:
+    return Present({"id": step.key}) if Path(f"{step.key}.booking").exists() else Absent()
+
+
+@book_hotel.verify
+def is_cancelled(booking: str) -> Undone | StillThere:
+    return StillThere() if Path(f"{booking}.booking").exists() else Undone()
