@@ -125,7 +125,20 @@ class BulkRollbacks:
 
 def _as_candidate(run: RollbackTarget, tree: RunTree) -> Candidate:
     # The columns that only the read model has stay empty.
-    return Candidate(RunRow(*run.instance, 0, 0, run.agent_id, "", run.started_at_ms, b"", ""), tree, _find_cause(tree))
+    return Candidate(
+        RunRow(
+            *run.instance,
+            partition=0,
+            last_offset=0,
+            agent=run.agent_id,
+            tenant="",
+            started_at_ms=run.started_at_ms,
+            sort=b"",
+            release="",
+        ),
+        tree,
+        _find_cause(tree),
+    )
 
 
 def _find_cause(tree: RunTree) -> SkipCause | None:

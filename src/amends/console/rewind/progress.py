@@ -124,7 +124,11 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
     residues = tuple(dict.fromkeys((call.tool, call.residue) for call in calls if call.residue))
     receipts = [
         Receipt(
-            call.tool, call.fate_at(now_ms), call.amount[1] if call.amount else "", call.external_ids, call.is_manual
+            call.tool,
+            call.fate_at(now_ms),
+            money.currency if (money := call.money) else "",
+            call.external_ids,
+            call.is_manual,
         )
         for call in calls
         if call.external_ids or call.is_manual

@@ -229,8 +229,8 @@ class RewindStore(LeasedActions):
         return build_page(
             rows,
             limit,
-            lambda row: _upgrade(self._decode(row[1], Member, "rewind member", rewind_id, row[0])),
-            lambda row: str(row[0]),
+            lambda row: _upgrade(self._decode(row.value, Member, "rewind member", rewind_id, row.number)),
+            lambda row: str(row.number),
             total,
         )
 

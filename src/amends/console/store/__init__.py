@@ -1,7 +1,10 @@
 """The console's read model: a database that follows the topics and can be rebuilt from them at any time.
 
-It is rebuilt if it belongs to another cluster or to re-created topics. Open workflows, and those that have needed an
-operator, keep copies of their events. Any other keeps a summary and its offsets, so its details need Kafka.
+The follower reads Kafka, the writers turn the records into rows, and the pages and the API query those rows through
+`Store`. Start with `store.py`, then read `writer.py` and `runs/tracker.py`.
+
+The database is rebuilt if it belongs to another cluster or to re-created topics. Open workflows, and those that have
+needed an operator, keep copies of their events. Any other keeps a summary and its offsets, so its details need Kafka.
 
 Every console both serves and ingests, so there is one kind of process to run. A consumer group assigns the ledger's
 partitions, and a partition of any other topic goes with the ledger partition of the same number. Correctness does not

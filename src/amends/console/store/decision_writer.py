@@ -1,4 +1,8 @@
-"""Checks the signatures of operator decisions, and writes the audit trail."""
+"""Checks the signatures of operator decisions, and writes the audit trail.
+
+An operator's decision arrives in the ledger. The console checks its signature as a processor would, applies it to the
+replayed run, and compares the run before and after. The audit entry then says whether the decision took effect.
+"""
 
 from __future__ import annotations
 
@@ -98,12 +102,20 @@ class DecisionWriter:
             return ""
         why = self._screen(self._keyring, record.partition).why_ignored(event, record)
         if not why:
-            partition = record.partition
-            at_ms = record.appended_at_ms
-            self.db.execute("DELETE FROM signed WHERE part = ? AND at_ms < ?", partition, at_ms - REMEMBERED_MS)
-            row = (partition, record.offset, at_ms, record.key, portable_value(record, event))
-            self.db.insert("signed", [row])
+            before_ms = record.appended_at_ms - REMEMBERED_MS
+            self.db.execute("DELETE FROM signed WHERE part = ? AND at_ms < ?", record.partition, before_ms)
+            self._keep_copy("signed", record, event)
         return why
+
+    def _keep_copy(self, table: str, record: Record, event: Fact) -> None:
+        self.db.insert_row(
+            table,
+            part=record.partition,
+            offset=record.offset,
+            at_ms=record.appended_at_ms,
+            key=record.key,
+            value=portable_value(record, event),
+        )
 
     def _screen(self, keyring: Keyring, partition: int) -> Screen:
         """Return a partition's screen, which has seen the recent decisions from before a restart."""
@@ -111,7 +123,7 @@ class DecisionWriter:
             screen = self._screens[partition] = keyring.screen(partition)
             sql = "SELECT offset, at_ms, key, value FROM signed WHERE part = ? ORDER BY offset"
             for row in self.db.each(sql, partition):
-                screen.why_ignored(decode(row[3]), StoredRecord(*row))
+                screen.why_ignored(decode(row.value), StoredRecord(*row))
         return self._screens[partition]
 
     def audit(self, record: Record, event: Fact, ignored: str, before: RunState | None, after: Workflow | None) -> None:
@@ -149,8 +161,7 @@ class DecisionWriter:
             return True
         self.db.lock(SHARED_ROWS)
         if not ignored:
-            row = (record.key, record.partition, record.offset, record.appended_at_ms, portable_value(record, event))
-            self.db.insert("controls", [row])
+            self._keep_copy("controls", record, event)
         action = action_of(event)
         target = target_of(event)
         subject = event.attributes.get(BREAKER_RESET_TOOL, "")

@@ -1,10 +1,15 @@
-"""Keeps copies of ledger records by workflow id, and replays them."""
+"""Keeps copies of ledger records by workflow id, and replays them.
+
+The ledger writer copies each record of an open run into `events`. When a page or a restarted writer needs the run's
+state, it reads the copies and applies them to the processor's state machine. Each copy therefore includes what the
+replay could not work out from this workflow alone, such as the result of the signature check.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Set
-from typing import Any
+from typing import Any, NamedTuple
 
 from amends.console.store.database import Reader
 from amends.console.views.replay import Gaps, StoredRecord, WorkflowReplay, parse_event
@@ -18,10 +23,20 @@ from amends.schemas.facts import Fact
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.registry_framing import framed_id
 
-EventRow = tuple[str, int, int, int, bool, str | None, bytes | None]
-"""A row of `events`: workflow id, offset, run, append time, whether it is a snapshot, context and value."""
 Visitor = Callable[[StoredRecord, Fact | None, Workflow | None], None]
 _MISPLACED = "misplaced"
+
+
+class EventRow(NamedTuple):
+    """A row of `events`: the copy of one ledger record."""
+
+    workflow_id: str
+    offset: int
+    run: int
+    at_ms: int  # when the broker appended it
+    is_snapshot: bool
+    context: str | None  # see `build_context`
+    value: bytes | None
 
 
 def build_context(record: LedgerRecord, gaps: Gaps, ignored: str, *, is_misplaced: bool = False) -> str | None:
@@ -53,9 +68,8 @@ def list_misplaced(db: Reader, workflow_id: str) -> set[int]:
 
 
 def parse_row(row: EventRow) -> StoredRecord:
-    workflow_id, offset, _, at_ms, _, context, value = row
-    key = workflow_id.encode(errors="replace")
-    return StoredRecord(offset, at_ms, key, value, *(() if context is None else _parse_context(context)))
+    key = row.workflow_id.encode(errors="replace")
+    return StoredRecord(row.offset, row.at_ms, key, row.value, *_parse_context(row.context) if row.context else ())
 
 
 def read_records(db: Reader, workflow_id: str, *, snapshots_only: bool = False) -> Iterator[StoredRecord]:

@@ -1,6 +1,8 @@
 """Queries for incidents, what is at stake in them, dead letters and the audit trail.
 
-A dead letter never changes. Its state is in the compacted topic `amends.incidents`, under the key `incident_id`.
+A processor abandons an undo, opens an incident and writes a dead letter. An operator later retries or closes the
+incident. A dead letter never changes. Its state is in the compacted topic `amends.incidents`, under the key
+`incident_id`.
 
 1. A letter can be written more than once, and an undo can be abandoned again after a retry. For each `incident_id`,
    keep the letter with the highest `folded_to`.
@@ -24,13 +26,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from decimal import Decimal
 from functools import partial
 from typing import Any, TypeVar
 
 from amends.console.store.audit.entries import ACTIVITY_PARTITION, parse_amounts
 from amends.console.store.audit.older_entries import OLDER_NOTE_NAMES_OPERATOR
 from amends.console.store.database import Reader, sort_key
+from amends.console.store.database.base import from_row
 from amends.console.store.filters import AuditQuery, DeadLetterQuery
 from amends.console.store.paging import (
     SortKey,
@@ -48,7 +50,7 @@ from amends.console.views.causes import CHILD_DECISIONS, find_cause
 from amends.console.views.incident_versions import combine_partition_records, is_open
 from amends.console.views.lists.order import NEWEST_FIRST, TIME, Order
 from amends.console.views.lists.shares import CallId, Stake
-from amends.console.views.money import Money, add_money
+from amends.console.views.money import Money, add_money, parse_money
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, with_current_incidents
 from amends.processors.transitions.parent_side import CHILD_WAITS
 from amends.schemas.commands import DeadLetter, Incident, IncidentState
@@ -61,8 +63,8 @@ T = TypeVar("T")
 DECISIONS_MAX = CURRENCIES_MAX = 200
 _SORT_KEYS = {"workflow": SortKey("m.workflow_id", str), "tool": SortKey("m.tool", str)}
 _AUDIT = (
-    "SELECT sort, part || ':' || offset, at_ms, by, action, reason, workflow_id, run, step_id, tool, lane, outcome, "
-    "note, key_id, accepted_risk, amounts, bulk_id, has_text FROM audit t"
+    "SELECT sort, part || ':' || offset AS id, at_ms, by, action, reason, workflow_id, run AS workflow_offset, "
+    "step_id, tool, lane, outcome, note, key_id, accepted_risk, amounts, bulk_id, has_text FROM audit t"
 )
 IS_UNSETTLED = (
     "(EXISTS (SELECT 1 FROM incidents i WHERE i.id = t.incident_id AND i.is_open) OR t.incident_id = '' AND EXISTS "
@@ -99,7 +101,8 @@ def select_stakes(where: str) -> str:
         f"WHERE {IS_CHILD}"
     )
     return f"""
-        SELECT max(amount) AS amount, max(currency) AS currency, min(closes_at_ms), workflow_id, run, step_id FROM (
+        SELECT max(amount) AS amount, max(currency) AS currency, min(closes_at_ms) AS closes_at_ms,
+            workflow_id, run, step_id FROM (
             SELECT t.workflow_id, t.run, t.step_id, coalesce(s.amount, t.amount) AS amount,
                 coalesce(s.currency, t.currency) AS currency, s.closes_at_ms
             FROM incidents t LEFT JOIN steps s USING (workflow_id, run, step_id) WHERE {where} AND t.step_id IS NOT NULL
@@ -115,17 +118,21 @@ def select_stakes(where: str) -> str:
 def sum_stakes(rows: Iterable[Any]) -> tuple[tuple[Money, ...], int | None]:
     """Return the total and the earliest end of an undo window, given the rows of `select_stakes`."""
     rows = list(rows)
-    return sum_amounts(rows), min((row[2] for row in rows if row[2] is not None), default=None)
+    return sum_amounts(rows), min((row.closes_at_ms for row in rows if row.closes_at_ms is not None), default=None)
 
 
 def sum_amounts(rows: Iterable[Any]) -> tuple[Money, ...]:
-    """Return the total of rows that start with an amount and a currency."""
-    return add_money(Money(Decimal(row[0]), row[1]) for row in rows if row[0] is not None)
+    """Return the total of rows that have an `amount` and a `currency`."""
+    return add_money(parse_money(row.amount, row.currency) for row in rows)
 
 
 def index_amounts(rows: Iterable[Any]) -> dict[CallId, Money]:
-    """Return the amounts of rows that start with an amount and a currency, and end with a `CallId`."""
-    return {tuple(row[-3:]): Money(Decimal(row[0]), row[1]) for row in rows if row[0] is not None}
+    """Return the amounts of such rows by the call that they name."""
+    return {
+        (row.workflow_id, row.run, row.step_id): money
+        for row in rows
+        if (money := parse_money(row.amount, row.currency))
+    }
 
 
 def read_stake(db: Reader, row: IncidentRow) -> Stake:
@@ -185,7 +192,7 @@ def list_incidents(
     table = _from_incidents(query)
     total = db.one(f"SELECT count(*) FROM {table} WHERE {where}", *where.parameters)
     matches = f"SELECT t.opened_at_ms AS at_ms, t.id, t.workflow_id, t.tool FROM {table} WHERE {where}"
-    return _read_page(db, matches, where, order, after, limit, lambda name: read_incident_row(db, name), total)
+    return _read_page(db, matches, where, order, after, limit, partial(read_incident_row, db), total)
 
 
 def _read_page(
@@ -205,7 +212,7 @@ def _read_page(
         key = choose_sort_key(order, _SORT_KEYS, select_stakes("t.id = m.id"))
         columns = {"sort_key": key.type, **columns}
         source = f"SELECT {key.sql} AS sort_key, at_ms, id FROM ({matches}) AS m", (*key.parameters, *where.parameters)
-    return read_sorted_page(db, source, columns, order, after, limit, lambda row: read(row[-1]), total)
+    return read_sorted_page(db, source, columns, order, after, limit, lambda row: read(row.id), total)
 
 
 def list_currencies(db: Reader) -> list[str]:
@@ -236,7 +243,7 @@ def list_incident_records(db: Reader, query: IncidentFilter) -> list[Incident]:
 
 def read_history(db: Reader, incident_id: str) -> tuple[IncidentChange, ...]:
     rows = db.all("SELECT at_ms, state, version, text FROM incident_changes WHERE id = ? ORDER BY number", incident_id)
-    return tuple(IncidentChange(at_ms, IncidentState(state), version, text) for at_ms, state, version, text in rows)
+    return tuple(from_row(IncidentChange, row, state=IncidentState(row.state)) for row in rows)
 
 
 def read_decisions(db: Reader, incident: Incident) -> tuple[AuditRow, ...]:
@@ -252,10 +259,9 @@ def read_decisions(db: Reader, incident: Incident) -> tuple[AuditRow, ...]:
     return tuple(map(_build_audit_row, rows))
 
 
-def _build_audit_row(row: Sequence[Any]) -> AuditRow:
-    *columns, amounts, bulk_id, has_text = row[1:]
-    has_text = has_text or columns[0].startswith(f"{ACTIVITY_PARTITION}:")  # it never had a reason
-    return replace(AuditRow(*columns), amounts=parse_amounts(amounts), bulk_id=bulk_id, text_expired=not has_text)
+def _build_audit_row(row: Any) -> AuditRow:
+    has_text = row.has_text or row.id.startswith(f"{ACTIVITY_PARTITION}:")  # it never had a reason
+    return from_row(AuditRow, row, amounts=parse_amounts(row.amounts), text_expired=not has_text)
 
 
 def list_audit(db: Reader, query: AuditQuery, after: str | None, limit: int | None) -> Page[AuditRow]:
@@ -271,7 +277,7 @@ def list_audit(db: Reader, query: AuditQuery, after: str | None, limit: int | No
     if after:
         where.add("sort < ?", parse_sort_cursor(after))
     rows = db.all(f"{_AUDIT} WHERE {where} ORDER BY sort DESC LIMIT ?", *where.parameters, rows_wanted(limit))
-    return build_page(rows, limit, _build_audit_row, lambda row: row[0].hex(), None)
+    return build_page(rows, limit, _build_audit_row, lambda row: row.sort.hex(), None)
 
 
 def list_dead_letters(
@@ -289,16 +295,22 @@ def list_dead_letters(
 
 def read_dead_letter(db: Reader, name: str, *, whole: bool) -> DeadLetterRow:
     """Return a dead letter that exists, with the current state of its incident."""
-    columns = f"topic, at_ms, workflow_id, incident_id, brief, errors, {'value' if whole else 'NULL'}"
-    ((topic, at_ms, key, incident_id, brief, errors, value),) = db.all(
-        f"SELECT {columns} FROM dead_letters WHERE id = ?", name
+    columns = "id, topic, at_ms AS dead_at_ms, workflow_id AS key, incident_id, brief, errors"
+    (stored,) = db.all(
+        f"SELECT {columns}, {'value' if whole else 'NULL'} AS value FROM dead_letters WHERE id = ?", name
     )
-    headers = tuple((header, text) for header, text in json.loads(errors))
-    letter = None if brief is None else decode_as(DeadLetter, value or brief)
-    reason, original = (letter.reason, letter.original) if letter else (dict(headers).get("message", ""), value or b"")
-    row = DeadLetterRow(name, topic, at_ms, reason, key, letter, original, headers, incident_id=incident_id)
+    errors = tuple(map(tuple, json.loads(stored.errors)))
+    letter = None if stored.brief is None else decode_as(DeadLetter, stored.value or stored.brief)
+    row = from_row(
+        DeadLetterRow,
+        stored,
+        letter=letter,
+        errors=errors,
+        reason=letter.reason if letter else dict(errors).get("message", ""),
+        original=letter.original if letter else stored.value or b"",
+    )
     sql = "SELECT id, value FROM incidents WHERE id = ? OR (workflow_id = ? AND +kind = 'unreadable')"
-    found = db.all(sql, incident_id, key or None)
+    found = db.all(sql, row.incident_id, row.key or None)
     incidents = [(find_incident(db, each) if whole else None) or decode_as(Incident, brief) for each, brief in found]
     superseded = db.one(f"SELECT 1 FROM dead_letters t WHERE id = ? AND {IS_SUPERSEDED}", name)
     return replace(with_current_incidents([row], incidents)[0], superseded=bool(superseded))

@@ -1,5 +1,8 @@
 """Turns ledger records into workflow rows, search terms, counters, and copies or summaries of the records.
 
+`Writer` passes on a batch of ledger records. This module loads their workflows, applies each record with the
+processor's state machine, and then writes the rows that have changed.
+
 A run has copies of its records while it is open, so that it can be replayed after a restart. When it closes, a summary
 with their offsets replaces them, unless it has needed an operator. A later event first fetches them from Kafka again.
 """
@@ -14,6 +17,7 @@ from dataclasses import dataclass, field
 from amends.console.store.database import SHARED_ROWS, Reader, StoreError, Transaction, replacing
 from amends.console.store.decision_writer import DecisionWriter
 from amends.console.store.events import (
+    EventRow,
     apply_rows,
     build_context,
     list_misplaced,
@@ -101,7 +105,7 @@ class LedgerWriter:
         sql = "SELECT DISTINCT workflow_id FROM runs WHERE workflow_id IN"
         stored: dict[str, list[ArchivedRun]] = {name: [] for (name,) in self._db.among(sql, list(missing))}
         for row in self._db.among(f"{SELECT_ARCHIVED} WHERE workflow_id IN", list(stored)):
-            stored[row[0]].append(ArchivedRun(*row))
+            stored[row.workflow_id].append(ArchivedRun(*row))
         newest = [run for runs in stored.values() for run in sorted(runs)[-NEIGHBOURS:]]
         restore_copies(self._db, self._archive, newest)
         for name, partition in missing.items():
@@ -175,7 +179,7 @@ class LedgerWriter:
         is_snapshot = type(event) is Carry
         is_misplaced = record.partition != tracker.partition
         context = build_context(record, gaps, ignored, is_misplaced=is_misplaced)
-        loaded.unwritten.append((replay.workflow_id, offset, run, at_ms, is_snapshot, context, value))
+        loaded.unwritten.append(EventRow(replay.workflow_id, offset, run, at_ms, is_snapshot, context, value))
         if is_misplaced:
             loaded.has_misplaced = True
             tracker.note_misplaced(offset, at_ms, None if workflow is None else event)

@@ -1,5 +1,8 @@
 """Finds the undos that take back another workflow's write. `views/effects/lasting_writes.py` says which writes count.
 
+Workflow A sets a field, workflow B sets it too, and then A rolls back. A's undo restores the old value, although B
+still relies on its own.
+
 No processor sees both workflows, which may be on different partitions. So the console stores both sides, in
 `lasting_writes` and `undone_values`. A row of the second names the last write that it takes back, and is updated
 whenever either side changes. Calls that ran at the same time count too, because the ledger does not show their order.
@@ -86,11 +89,12 @@ class EffectChanges:
             if writes or may_be_shared:
                 self._rolled_back.append(call)
         for each in writes:
+            record, *other_fields = each
             if isinstance(each, LastingWrite):
-                self._lasting.append((*call, step.tool_name, *each.record, *each[1:]))
+                self._lasting.append((*call, step.tool_name, *record, *other_fields))
                 self._lasting_filters.append((each.record.ids, each.from_ms, each.until_ms, each.names, each.names))
             else:
-                self._undone.append((*call, step.tool_name, step.first_at_ms, *each.record, *each[1:]))
+                self._undone.append((*call, step.tool_name, step.first_at_ms, *record, *other_fields))
 
     def write(self, db: Transaction) -> None:
         """Store the changes, and update the matches that they can affect."""

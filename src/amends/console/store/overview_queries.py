@@ -1,4 +1,8 @@
-"""Queries for the overview and the metrics. They read counters and what is open, never all workflows."""
+"""Queries for the overview and the metrics.
+
+Open pages and metrics scrapers repeat these queries every few seconds, however many workflows are stored. So the
+queries read only counters and what is open, never all workflows.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -8,10 +12,10 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
-from decimal import Decimal
 from itertools import accumulate
 
 from amends.console.store.database import Reader
+from amends.console.store.database.base import from_row
 from amends.console.store.incident_queries import (
     NEEDS_ATTENTION,
     list_incident_records,
@@ -25,7 +29,7 @@ from amends.console.store.lost_effects import list_lost_effects
 from amends.console.store.paging import NO_LIMIT, Where
 from amends.console.store.rows import CauseRow, LaneRow, Overview, PauseRow, RatePoint, Totals, WaitingUndo
 from amends.console.views.causes import WAITING_PARENTS, Cause
-from amends.console.views.money import Money
+from amends.console.views.money import Money, parse_money
 from amends.console.views.read_model import IncidentFilter
 from amends.kafka.admin.cluster_facts import GroupFacts
 from amends.processors.model.state import CLOSED_PHASES
@@ -38,8 +42,8 @@ CAUSES_MAX = 100
 WINDOWS_MAX = 20
 CLOSING_WITHIN_MS = 86_400_000
 _WAITING = (
-    "SELECT workflow_id, run, step_id, tool, lane, tenant, amount, currency, state, since_ms, retry_at_ms, "
-    "closes_at_ms FROM steps t"
+    "SELECT workflow_id, run AS workflow_offset, step_id, tool, lane, tenant, amount, currency, state, since_ms, "
+    "retry_at_ms AS next_retry_at_ms, closes_at_ms AS window_closes_at_ms FROM steps t"
 )
 _IS_STALLED_PARENT = f"t.is_open AND t.kind = ?1 AND {NEEDS_ATTENTION}"
 
@@ -54,20 +58,19 @@ class ClusterView:
 
 def read_overview(db: Reader, cluster: ClusterView, now_ms: int) -> Overview:
     counts = count_open_incidents(db, NEEDS_ATTENTION)
-    causes = sorted(counts, key=lambda cause: (-counts[cause][0], counts[cause][1], cause))
-    rows = [_build_cause_row(db, cause, *counts[cause]) for cause in causes[:CAUSES_MAX]]
+    ranked = sorted((-count, oldest_at_ms, cause) for cause, (count, oldest_at_ms) in counts.items())
+    rows = [_build_cause_row(db, cause, *counts[cause]) for *_, cause in ranked[:CAUSES_MAX]]
     closing = Where()
     closing.add("closes_at_ms BETWEEN ? AND ?", now_ms, now_ms + CLOSING_WITHIN_MS)
-    pauses = list_pauses(db)
     return Overview(
         causes=tuple(sorted(rows, key=lambda row: _rank(row, now_ms))),
-        incidents_open=sum(counts[cause][0] for cause in causes),
+        incidents_open=sum(count for count, _ in counts.values()),
         approvals_open=count_approvals(db),
         dead_letters_open=sum(count_open_dead_letters(db).values()),
         at_risk=_read_at_risk(db),
         closing_windows=list_waiting(db, closing, WINDOWS_MAX, order="closes_at_ms"),
         lanes=list_lanes(db, cluster),
-        pauses=pauses,
+        pauses=list_pauses(db),
         processors=cluster.processors.members,
         processor_lag=cluster.processors.lag,
         open_workflows=_count_open_workflows(db),
@@ -83,7 +86,7 @@ def _rank(row: CauseRow, now_ms: int) -> tuple[object, ...]:
 
 
 def read_totals(db: Reader, cluster: ClusterView) -> Totals:
-    counters: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    counters = defaultdict[str, Counter[str]](Counter)
     for name, label, value in db.each("SELECT name, label, value FROM counters"):
         counters[name][label] = value
     incidents = count_open_incidents(db)
@@ -111,7 +114,7 @@ def read_rates(db: Reader, now_ms: int, span_ms: int, points: int) -> tuple[Rate
     """Return `points` intervals of whole minutes, the last of which contains `now_ms`."""
     width = max(1, span_ms // max(points, 1) // 60_000)
     first = (now_ms // 60_000 // width - points + 1) * width
-    counts: defaultdict[int, dict[str, int]] = defaultdict(dict)
+    counts = defaultdict[int, dict[str, int]](dict)
     sql = "SELECT (minute - ?1) / ?2, name, sum(value) FROM minutes WHERE minute >= ?1 GROUP BY 1, 2"
     for point, name, value in db.each(sql, first, width):
         counts[point][name] = value
@@ -148,15 +151,8 @@ def count_open_dead_letters(db: Reader) -> dict[str, int]:
 
 def list_waiting(db: Reader, where: Where, limit: int | None, order: str = "since_ms") -> tuple[WaitingUndo, ...]:
     sql = f"{_WAITING} WHERE state != '' AND {where} ORDER BY {order}, workflow_id, run, step_id LIMIT ?"
-    return tuple(
-        WaitingUndo(
-            *(workflow_id, run, step_id, tool, lane, tenant),
-            *(None if amount is None else Money(Decimal(amount), currency), state, since_ms, retry_ms, closes_ms),
-        )
-        for workflow_id, run, step_id, tool, lane, tenant, amount, currency, state, since_ms, retry_ms, closes_ms in (
-            db.each(sql, *where.parameters, NO_LIMIT if limit is None else limit)
-        )
-    )
+    rows = db.each(sql, *where.parameters, NO_LIMIT if limit is None else limit)
+    return tuple(from_row(WaitingUndo, row, amount=parse_money(row.amount, row.currency)) for row in rows)
 
 
 def list_pauses(db: Reader) -> tuple[PauseRow, ...]:
@@ -173,18 +169,29 @@ def list_pauses(db: Reader) -> tuple[PauseRow, ...]:
 
 def list_lanes(db: Reader, cluster: ClusterView) -> tuple[LaneRow, ...]:
     sql = (
-        "SELECT lane, count(*) FILTER (WHERE state != 'dead'), count(*) FILTER (WHERE state = 'dead'), "
+        "SELECT lane, count(*) FILTER (WHERE state != 'dead') AS waiting, count(*) FILTER (WHERE state = 'dead'), "
         "min(since_ms) FILTER (WHERE state != 'dead') FROM steps WHERE state != '' GROUP BY lane"
     )
     # A step without an undo has a lane only in name, so abandoned steps alone do not make a lane.
-    waiting = {lane: rest for lane, *rest in db.each(sql) if lane and (rest[0] or lane in cluster.lanes)}
+    waiting = {row.lane: row for row in db.each(sql) if row.lane and (row.waiting or row.lane in cluster.lanes)}
     pauses = {pause.name: pause for pause in list_pauses(db) if pause.scope == "lane"}
     rows = []
     for lane in sorted({*cluster.lanes, *waiting, *pauses}):
         facts = cluster.lanes.get(lane, GroupFacts())
-        count, abandoned, oldest_ms = waiting.get(lane, (0, 0, None))
+        _, count, abandoned, oldest_ms = waiting.get(lane, (lane, 0, 0, None))
         checks = combine_reports(read_check_reports(db, lane), time.time_ns() // 1_000_000)
-        rows.append(LaneRow(lane, facts.members, facts.lag, count, abandoned, oldest_ms, pauses.get(lane), checks))
+        rows.append(
+            LaneRow(
+                lane,
+                consumers=facts.members,
+                lag=facts.lag,
+                waiting=count,
+                abandoned=abandoned,
+                oldest_waiting_at_ms=oldest_ms,
+                pause=pauses.get(lane),
+                undo_checks=checks,
+            )
+        )
     return tuple(rows)
 
 

@@ -1,4 +1,8 @@
-"""Builds the conditions and cursors of list queries."""
+"""Builds the conditions and cursors of list queries.
+
+A client reads one page, the console ingests more rows, and the client asks for the next page. A cursor therefore holds
+the sort values of the last row, because a row number would have shifted.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 

@@ -1,4 +1,8 @@
-"""Tracks how current the store is, and lets readers wait for the follower."""
+"""Tracks how current the store is, and lets readers wait for the follower.
+
+An operator writes a decision to Kafka, and expects the next page to show it. The follower reports its progress here, so
+that a request can wait for it or say how old its data is.
+"""
 
 from __future__ import annotations
 

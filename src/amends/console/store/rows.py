@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 from amends.console.views.causes import Cause
 from amends.console.views.changed_values import Comparison
 from amends.console.views.money import Money
-from amends.console.views.row_counts import RowCounts
+from amends.console.views.run_detail import CallSummary as CallSummary
 from amends.console.views.run_detail import StepDetail, WaitingStep
 from amends.console.views.timeline import ChildRow
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
@@ -235,20 +235,6 @@ class TimelineEvent:
     who: str
     what: str
     times: int = 1  # consecutive repeats
-
-
-@dataclass(frozen=True, slots=True)
-class CallSummary:
-    """What the database keeps of every call, also when its arguments and result are only in Kafka."""
-
-    step_id: str
-    tool: str
-    status: str  # present, open, unknown or absent
-    undo_state: str  # an `UndoState`, or "" if no undo was due
-    started_at_ms: int
-    amount: Money | None
-    resources: tuple[tuple[str, str], ...]
-    tables: tuple[RowCounts, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,9 +27,10 @@ import tempfile
 import threading
 import time
 import uuid
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
+from typing import Concatenate, ParamSpec, TypeVar
 
 from amends.console.decisions.model import Activity
 from amends.console.store import incident_queries, overview_queries, workflow_queries
@@ -96,6 +97,9 @@ from amends.schemas.serialization.codec import decode_as
 from amends.schemas.topics import Topics
 
 logger = logging.getLogger(__name__)
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 BATCH_MAX = 5_000
 BATCH_BYTES_MAX = 16_000_000
@@ -285,8 +289,7 @@ class Store:
         return False
 
     def read_note(self, name: str) -> str:
-        with self.database.reading() as db:
-            return _read_note(db, name)
+        return self._read(_read_note, name)
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[Writer]:
@@ -303,6 +306,11 @@ class Store:
                 raise
 
     # --- how current it is --------------------------------------------------------------------------------------------
+
+    def _read(self, query: Callable[Concatenate[Reader, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run a query on one consistent state of the database."""
+        with self.database.reading() as db:
+            return query(db, *args, **kwargs)
 
     def positions(self) -> dict[TopicPartition, int]:
         """Return the next offset to read in each partition that has had a record. Raises StoreResetError."""
@@ -337,8 +345,7 @@ class Store:
     # --- overview and metrics -----------------------------------------------------------------------------------------
 
     def overview(self, now_ms: int) -> Overview:
-        with self.database.reading() as db:
-            return overview_queries.read_overview(db, self.cluster, now_ms)
+        return self._read(overview_queries.read_overview, self.cluster, now_ms)
 
     def open_counts(self) -> tuple[int, int, int]:
         """Return the numbers of open incidents, approval requests and dead letters, without the overview's cost."""
@@ -348,37 +355,30 @@ class Store:
             return sum(count for count, _ in counts.values()), overview_queries.count_approvals(db), letters
 
     def totals(self) -> Totals:
-        with self.database.reading() as db:
-            return overview_queries.read_totals(db, self.cluster)
+        return self._read(overview_queries.read_totals, self.cluster)
 
     def lost_effects(self, now_ms: int) -> tuple[LostEffect, ...]:
         """Return the effects that a rollback has recently undone although another workflow relies on them."""
-        with self.database.reading() as db:
-            return list_lost_effects(db, now_ms)
+        return self._read(list_lost_effects, now_ms)
 
     def relying_runs(self, workflow_id: str, run: int, step_id: str) -> list[tuple[str, int]]:
         """Return the runs that have also set a value which a step's abandoned undo would take back."""
-        with self.database.reading() as db:
-            return list_relying_runs(db, (workflow_id, run), step_id)
+        return self._read(list_relying_runs, (workflow_id, run), step_id)
 
     def rates(self, now_ms: int, span_ms: int = 3_600_000, points: int = 60) -> tuple[RatePoint, ...]:
-        with self.database.reading() as db:
-            return overview_queries.read_rates(db, now_ms, span_ms, points)
+        return self._read(overview_queries.read_rates, now_ms, span_ms, points)
 
     def lanes(self) -> tuple[LaneRow, ...]:
-        with self.database.reading() as db:
-            return overview_queries.list_lanes(db, self.cluster)
+        return self._read(overview_queries.list_lanes, self.cluster)
 
     def pauses(self) -> tuple[PauseRow, ...]:
-        with self.database.reading() as db:
-            return overview_queries.list_pauses(db)
+        return self._read(overview_queries.list_pauses)
 
     def waiting_undos(
         self, tool: str | None = None, lane: str | None = None, limit: int | None = None
     ) -> tuple[WaitingUndo, ...]:
         """Return the steps that wait to be undone, oldest first."""
-        with self.database.reading() as db:
-            return overview_queries.list_waiting(db, Where(tool=tool, lane=lane), limit)
+        return self._read(overview_queries.list_waiting, Where(tool=tool, lane=lane), limit)
 
     def names(self, of: str) -> list[str]:
         """Return the known names of an "agent", "tool", "tenant", "release" or "lane"."""
@@ -389,8 +389,7 @@ class Store:
 
     def currencies(self) -> list[str]:
         """Return the currencies in which something is at stake now."""
-        with self.database.reading() as db:
-            return incident_queries.list_currencies(db)
+        return self._read(incident_queries.list_currencies)
 
     # --- workflows ----------------------------------------------------------------------------------------------------
 
@@ -401,8 +400,7 @@ class Store:
         limit: int = PAGE,
         order: Order = NEWEST_FIRST,
     ) -> Page[WorkflowRow]:
-        with self.database.reading() as db:
-            return workflow_queries.list_workflows(db, query or WorkflowQuery(), after, limit, order)
+        return self._read(workflow_queries.list_workflows, query or WorkflowQuery(), after, limit, order)
 
     def workflow_shares(self, rows: Iterable[WorkflowRow]) -> list[tuple[Money, ...]]:
         """Return the rows' amounts at risk, with each call in only one row, so that they can be added up."""
@@ -411,8 +409,7 @@ class Store:
 
     def workflow(self, workflow_id: str, workflow_offset: int | None = None) -> WorkflowDetail | None:
         """Return a run in full, by default the newest."""
-        with self.database.reading() as db:
-            return self._find_workflow(db, workflow_id, workflow_offset)
+        return self._read(self._find_workflow, workflow_id, workflow_offset)
 
     def _find_workflow(self, db: Reader, name: str, run: int | None, step: str | None = None) -> WorkflowDetail | None:
         found = workflow_queries.find_workflow(db, Archive(self.ledger), self._config, name, run, step)
@@ -454,8 +451,7 @@ class Store:
 
     def calls(self, workflow_id: str, workflow_offset: int) -> tuple[CallSummary, ...]:
         """Return the calls of a run with their amounts, resources and row counts. This never needs Kafka."""
-        with self.database.reading() as db:
-            return workflow_queries.list_calls(db, self._config, workflow_id, workflow_offset)
+        return self._read(workflow_queries.list_calls, self._config, workflow_id, workflow_offset)
 
     def ledger_entries(self, workflow_id: str) -> list[LedgerEntry]:
         """Return all events of a workflow id, except decisions without a valid signature.
@@ -474,11 +470,13 @@ class Store:
             partitions = db.all("SELECT DISTINCT part FROM runs WHERE workflow_id = ?", workflow_id)
             if len(partitions) != 1 or list_misplaced(db, workflow_id):
                 return None
-            tp = self._config.topics.ledger, partitions[0][0]
-            skipped = int(_read_note(db, skipped_note(tp[1])) or -1)
+            partition = partitions[0].part
+            skipped = int(_read_note(db, skipped_note(partition)) or -1)
             offsets = [offset for offset in list_offsets(db, workflow_id) if offset > skipped]
-            complete_to = db.one("SELECT next FROM positions WHERE topic = ? AND part = ?", *tp)
-        return LedgerOffsets(tp[1], tuple(offsets), complete_to)
+            complete_to = db.one(
+                "SELECT next FROM positions WHERE topic = ? AND part = ?", self._config.topics.ledger, partition
+            )
+        return LedgerOffsets(partition, tuple(offsets), complete_to)
 
     def control_entries(self, key: bytes, partition: int | None = None) -> list[LedgerEntry]:
         """Return the valid actions on a tool, lane or incident under `key` in one partition, by default the first."""
@@ -496,8 +494,7 @@ class Store:
 
     def statuses(self, wanted: WorkflowFilter | None = None, limit: int | None = None) -> Page[WorkflowEcho]:
         """Return the published status records, newest first, with current counts of open incidents."""
-        with self.database.reading() as db:
-            return workflow_queries.list_statuses(db, wanted or WorkflowFilter(), limit)
+        return self._read(workflow_queries.list_statuses, wanted or WorkflowFilter(), limit)
 
     # --- incidents, dead letters and decisions ------------------------------------------------------------------------
 
@@ -508,8 +505,7 @@ class Store:
         limit: int | None = PAGE,
         order: Order = NEWEST_FIRST,
     ) -> Page[IncidentRow]:
-        with self.database.reading() as db:
-            return incident_queries.list_incidents(db, query or IncidentFilter(), after, limit, order)
+        return self._read(incident_queries.list_incidents, query or IncidentFilter(), after, limit, order)
 
     def incident_shares(self, rows: Iterable[IncidentRow]) -> list[tuple[Money, ...]]:
         """Return the rows' amounts, with each call in only one row, so that they can be added up."""
@@ -523,8 +519,7 @@ class Store:
 
     def incident_records(self, query: IncidentFilter | None = None) -> list[Incident]:
         """Return the matching incidents whole, newest first."""
-        with self.database.reading() as db:
-            return incident_queries.list_incident_records(db, query or IncidentFilter())
+        return self._read(incident_queries.list_incident_records, query or IncidentFilter())
 
     def incident(self, incident_id: str) -> IncidentDetail | None:
         with self.database.reading() as db:
@@ -558,8 +553,7 @@ class Store:
         limit: int | None = PAGE,
         order: Order = NEWEST_FIRST,
     ) -> Page[DeadLetterRow]:
-        with self.database.reading() as db:
-            return incident_queries.list_dead_letters(db, query or DeadLetterQuery(), after, limit, order)
+        return self._read(incident_queries.list_dead_letters, query or DeadLetterQuery(), after, limit, order)
 
     def dead_letter(self, name: str) -> DeadLetterRow | None:
         with self.database.reading() as db:
@@ -569,8 +563,7 @@ class Store:
     def audit(
         self, query: AuditQuery | None = None, after: str | None = None, limit: int | None = PAGE
     ) -> Page[AuditRow]:
-        with self.database.reading() as db:
-            return incident_queries.list_audit(db, query or AuditQuery(), after, limit)
+        return self._read(incident_queries.list_audit, query or AuditQuery(), after, limit)
 
     def note_activity(self, action: Activity, by: str, at_ms: int, note: str = "", once: object = None) -> None:
         """Add an entry to the audit trail. See `store_activity`."""
@@ -579,8 +572,7 @@ class Store:
 
     def audit_coverage(self, now_ms: int) -> Coverage:
         """Return the times for which the audit trail and the reports are complete."""
-        with self.database.reading() as db:
-            return self._read_coverage(db, now_ms)
+        return self._read(self._read_coverage, now_ms)
 
     def audit_warnings(self) -> tuple[str, ...]:
         """Return why the audit topic is not in use, if it is not."""

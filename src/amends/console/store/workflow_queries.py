@@ -1,4 +1,8 @@
-"""Queries for the list of workflows and for one workflow."""
+"""Queries for the list of workflows and for one workflow.
+
+An operator searches the list, which is answered from the tables `runs` and `terms`. When the operator opens a run, the
+store replays its records to get the steps and the timeline. If the records are unavailable, it shows the run's summary.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -8,9 +12,11 @@ import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from amends.console.store.database import Reader, sort_key
+from amends.console.store.database.base import from_row
 from amends.console.store.database.schema import IS_PAUSED
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
@@ -59,8 +65,8 @@ INCIDENTS_MAX = 200
 HOLDERS_MAX = 1_000
 LINE_MAX = 1_000
 _COLUMNS = (
-    "t.sort, t.workflow_id, t.run, t.phase, t.agent, t.tenant, t.started_at_ms, t.updated_at_ms, t.steps, t.tools, "
-    "t.reason"
+    "t.sort, t.workflow_id, t.run AS workflow_offset, t.phase, t.agent, t.tenant, t.started_at_ms, t.updated_at_ms, "
+    "t.steps, t.tools, t.reason, t.is_vacant"
 )
 
 
@@ -128,7 +134,8 @@ def _choose_driver(db: Reader, conditions: Sequence[_Condition]) -> _Condition:
     """Return the condition with the fewest matches. SQLite cannot know that one tool is rare and another common."""
     counts = [db.one(f"SELECT count(*) FROM ({each.source} LIMIT {FEW}) d", *each.parameters) for each in conditions]
     usable = [(count, each) for count, each in zip(counts, conditions, strict=True) if each.is_ordered or count < FEW]
-    return min(usable, default=(0, _ALL))[1]
+    _, driver = min(usable, default=(0, _ALL))
+    return driver
 
 
 def list_workflows(
@@ -142,9 +149,9 @@ def list_workflows(
         if after:
             where.add(f"{sort} {'<' if order.is_descending else '>'} ?", parse_sort_cursor(after))
         sql = f"SELECT {_COLUMNS} FROM {table} WHERE {where} ORDER BY {sort}{' DESC' * order.is_descending} LIMIT ?"
-        found |= {row[0]: row for row in db.each(sql, *parameters, *where.parameters, rows_wanted(limit))}
+        found |= {row.sort: row for row in db.each(sql, *parameters, *where.parameters, rows_wanted(limit))}
     rows = [found[sort] for sort in sorted(found, reverse=order.is_descending)]
-    return build_page(rows, limit, lambda row: _build_row(db, row), lambda row: row[0].hex(), None)
+    return build_page(rows, limit, partial(_build_row, db), lambda row: row.sort.hex(), None)
 
 
 def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -> _Match:
@@ -154,8 +161,7 @@ def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -
     sort = "t.sort"
     if driver is not _ALL:
         table = f"({driver.source}) d CROSS JOIN runs t ON t.sort = d.sort"
-        sort = "d.sort"
-        sort = sort if driver.is_ordered else f"+{sort}"
+        sort = "d.sort" if driver.is_ordered else "+d.sort"
     where.add("+t.phase != ?", Phase.NONE.value)
     for condition in conditions:
         if condition is not driver:
@@ -180,7 +186,7 @@ def _list_sorted(
     parameters = [each for m in matches for each in (*key.parameters, *m.parameters, *m.where.parameters)]
 
     def read(row: Any) -> WorkflowRow:
-        return _build_row(db, db.all(f"SELECT {_COLUMNS} FROM runs t WHERE sort = ?", row[1])[0])
+        return _build_row(db, db.all(f"SELECT {_COLUMNS} FROM runs t WHERE sort = ?", row.sort)[0])
 
     return read_sorted_page(db, (sql, parameters), {"sort_key": key.type, "sort": bytes}, order, after, limit, read)
 
@@ -219,19 +225,18 @@ def list_names(db: Reader, kind: str) -> list[str]:
 
 
 def _build_row(db: Reader, row: Any) -> WorkflowRow:
-    sort, workflow_id, run, phase, agent, tenant, started_at_ms, updated_at_ms, steps, tools, reason = row
-    own = "WHERE workflow_id = ? AND run = ?"
-    is_vacant, is_paused = db.all(f"SELECT is_vacant, {IS_PAUSED} FROM runs WHERE sort = ?", sort)[0]
-    return WorkflowRow(
-        *(workflow_id, run, Phase(phase), agent, tenant, started_at_ms, updated_at_ms, steps),
-        tools=tuple(json.loads(tools)),
-        reason=reason,
-        release=db.one(_RELEASE, sort) or "",
-        incidents_open=db.one(f"SELECT count(*) FROM incidents {own} AND +is_open", workflow_id, run),
-        at_risk=sum_amounts(db.each(_CALLS_AT_RISK, workflow_id, run)),
-        is_vacant=bool(is_vacant),
-        is_paused=bool(is_paused),
-        is_superseded=db.one(_NEWER_RUN, workflow_id, run, Phase.NONE.value) is not None,
+    run = row.workflow_id, row.workflow_offset
+    return from_row(
+        WorkflowRow,
+        row,
+        phase=Phase(row.phase),
+        tools=tuple(json.loads(row.tools)),
+        release=db.one(_RELEASE, row.sort) or "",
+        incidents_open=db.one("SELECT count(*) FROM incidents WHERE workflow_id = ? AND run = ? AND +is_open", *run),
+        at_risk=sum_amounts(db.each(_CALLS_AT_RISK, *run)),
+        is_vacant=bool(row.is_vacant),
+        is_paused=bool(db.one(f"SELECT {IS_PAUSED} FROM runs WHERE sort = ?", row.sort)),
+        is_superseded=db.one(_NEWER_RUN, *run, Phase.NONE.value) is not None,
     )
 
 
@@ -314,8 +319,7 @@ def find_workflow(
         for step in sorted(by_importance[:STEPS_MAX], key=lambda step: step.first_offset)
     )
     if workflow.marked:
-        run_id = workflow_id, row.workflow_offset
-        warnings = warn_of_undos(db, run_id)
+        warnings = warn_of_undos(db, (workflow_id, row.workflow_offset))
         steps = tuple(replace(step, later_update=warnings.get(step.step_id, step.later_update)) for step in steps)
     waits = [describe_workflow_wait(workflow), *(f"{s.tool}: {s.waits_for}" for s in steps if s.waits_for)]
     deadlines = [step.window_closes_at_ms for step in steps if step.outstanding]
@@ -348,15 +352,24 @@ def find_workflow(
 def _describe_from_summary(
     db: Reader, config: PartitionConfig, row: WorkflowRow, runs: tuple[WorkflowRow, ...], why: str
 ) -> WorkflowDetail:
-    name = row.workflow_id
-    run = row.workflow_offset
-    calls = list_calls(db, config, name, run)
-    status = WorkflowEcho(name, run, 0, row.phase, -1, agent_id=row.agent, started_at_ms=row.started_at_ms)
+    run = row.workflow_id, row.workflow_offset
+    calls = list_calls(db, config, *run)
+    status = WorkflowEcho(*run, 0, row.phase, -1, agent_id=row.agent, started_at_ms=row.started_at_ms)
     return WorkflowDetail(
-        *(row, runs, status, (), (), (), (), None, None, "", ()),
+        row=row,
+        runs=runs,
+        status=status,
+        steps=(),
+        plan=(),
+        timeline=(),
+        waits_for=(),
+        deadline_at_ms=None,
+        next_retry_at_ms=None,
+        parent="",
+        children=(),
         incidents=_list_run_incidents(db, row),
         steps_omitted=max(0, len(calls) - STEPS_MAX),
-        lost_effects=list_lost_effects_of_run(db, name, run),
+        lost_effects=list_lost_effects_of_run(db, *run),
         unavailable=why,
         calls=calls[:STEPS_MAX],
     )

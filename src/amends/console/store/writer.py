@@ -1,4 +1,9 @@
-"""Writes the records of all topics to the database, together with their offsets, and prunes what has expired."""
+"""Writes the records of all topics to the database, together with their offsets, and prunes what has expired.
+
+The follower reads a batch from Kafka, and the store opens a transaction for it. The writer skips the records that are
+already stored, writes the others, and stores the next offsets in the same transaction. So each record counts once, even
+after a crash.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -8,7 +13,7 @@ import json
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from amends.console.store.audit.tables import expire_texts
 from amends.console.store.database import SHARED_ROWS, StoreError, Transaction, replacing
@@ -67,6 +72,20 @@ class StoreResetError(StoreError):
     """The database has lost rows that this process wrote, so the topics must be read from its offsets again."""
 
 
+class _Position(NamedTuple):
+    next_offset: int = 0
+    at_ms: int = 0  # when the record before that offset was appended, or 0 if it was not read
+
+
+class _Status(NamedTuple):
+    """A row of `statuses`."""
+
+    workflow_id: str
+    folded_to: int
+    started_at_ms: int
+    value: bytes | None
+
+
 class Writer:
     """Writes within the store's transactions. It caches state, so discard it if a transaction fails.
 
@@ -84,8 +103,8 @@ class Writer:
         self._seen = seen
         self._decisions = DecisionWriter(db, keyring)
         self._ledger = LedgerWriter(db, config, self._decisions)
-        self._positions: dict[tuple[str, int], tuple[int, int]] = {}  # the next offset, and the last record's time
-        self._statuses: dict[str, tuple[str, int, int, bytes | None]] = {}  # the rows that are not written yet
+        self._positions: dict[tuple[str, int], _Position] = {}
+        self._statuses: dict[str, _Status] = {}  # the rows that are not written yet
         self._evicted: set[str] = set()
 
     def begin(self, db: Transaction, source: LedgerSource | None) -> None:
@@ -97,13 +116,12 @@ class Writer:
         """Lock partitions and read their offsets. Raises StoreResetError."""
         self._db.lock(*(f"{topic} {partition}" for topic, partition in partitions))
         rows = self._db.among("SELECT * FROM positions WHERE topic IN", list({topic for topic, _ in partitions}))
-        stored = {(topic, partition): (offset, at_ms) for topic, partition, offset, at_ms in rows}
-        now = {tp: stored.get(tp, (0, 0)) for tp in partitions}
-        moved = [tp for tp in partitions if self._positions.get(tp, now[tp])[0] != now[tp][0]]
-        for tp in partitions:
-            if now[tp][0] < self._seen.get(tp, 0):
-                raise StoreResetError(f"the database has gone back to offset {now[tp][0]} of {tp[0]}[{tp[1]}]")
-        self.release(moved)
+        stored = {(row.topic, row.part): _Position(row.next, row.at_ms) for row in rows}
+        now = {tp: stored.get(tp, _Position()) for tp in partitions}
+        for (topic, partition), (offset, _) in now.items():
+            if offset < self._seen.get((topic, partition), 0):
+                raise StoreResetError(f"the database has gone back to offset {offset} of {topic}[{partition}]")
+        self.release(tp for tp, new in now.items() if self._positions.get(tp, new).next_offset != new.next_offset)
         self._positions |= now
 
     def offsets(self) -> Offsets:
@@ -124,7 +142,7 @@ class Writer:
         counts = Counts()
         topics = self._topics
         self._take({(record.topic, record.partition) for record in records})
-        records = [record for record in records if record.offset >= self._positions[record.topic, record.partition][0]]
+        records = [each for each in records if each.offset >= self._positions[each.topic, each.partition].next_offset]
         self._ledger.load(record for record in records if record.topic == topics.ledger and not skip)
         self._apply([record for record in records if record.topic != topics.incidents], counts, skip=skip)
         self._flush_statuses()
@@ -159,7 +177,7 @@ class Writer:
             except Exception:  # a bug that one record triggers must not stop the console
                 logger.exception("skipped %s[%d]@%d", *tp, record.offset)
                 self._note_skipped(record, counts)
-            positions[tp] = record.offset + 1, record.appended_at_ms
+            positions[tp] = _Position(record.offset + 1, record.appended_at_ms)
 
     def _note_skipped(self, record: Record, counts: Counts) -> None:
         counts.totals["unreadable", ""] += 1
@@ -169,7 +187,7 @@ class Writer:
     def advance(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Note that the partitions have no unwritten records before these offsets."""
         self._take(offsets.keys())
-        later = {tp: (offset, 0) for tp, offset in offsets.items() if offset > self._positions[tp][0]}
+        later = {tp: _Position(offset) for tp, offset in offsets.items() if offset > self._positions[tp].next_offset}
         self._positions.update(later.items())
         self._write_positions(later)
 
@@ -200,8 +218,8 @@ class Writer:
             self._evicted.add(name)
             return
         status = decode_as(WorkflowEcho, record.value, record)
-        if name not in self._statuses or status.folded_to >= self._statuses[name][1]:
-            self._statuses[name] = name, status.folded_to, status.started_at_ms, portable_value(record, status)
+        if name not in self._statuses or status.folded_to >= self._statuses[name].folded_to:
+            self._statuses[name] = _Status(name, status.folded_to, status.started_at_ms, portable_value(record, status))
 
     def _flush_statuses(self) -> None:
         self._db.many("DELETE FROM statuses WHERE workflow_id = ?", [(name,) for name in self._evicted])
@@ -230,14 +248,25 @@ class Writer:
         now = combine_partition_records(part for _, part in sorted(parts.items()))
         money = read_amount(now.attributes)
         brief = replace(now, summary=now.summary[:TEXT_MAX], detail=now.detail[: 2 * TEXT_MAX])
-        row = (
-            *(name, now.opened_at_ms, is_open(now), now.kind, now.tool_name, now.lane, now.agent_id),
-            *(now.workflow_id, now.workflow_offset, now.step_id, now.partition, now.folded_to),
-            *((None, None) if money is None else (str(money.amount), money.currency)),
-            encode(brief),
-        )
         self._db.execute("DELETE FROM incidents WHERE id = ?", name)
-        self._db.insert("incidents", [row])
+        self._db.insert_row(
+            "incidents",
+            id=name,
+            opened_at_ms=now.opened_at_ms,
+            is_open=is_open(now),
+            kind=now.kind,
+            tool=now.tool_name,
+            lane=now.lane,
+            agent=now.agent_id,
+            workflow_id=now.workflow_id,
+            run=now.workflow_offset,
+            step_id=now.step_id,
+            part=now.partition,
+            folded_to=now.folded_to,
+            amount=money and str(money.amount),
+            currency=money and money.currency,
+            value=encode(brief),
+        )
         self._add_history(now, record.appended_at_ms)
 
     def _add_history(self, incident: Incident, published_at_ms: int) -> None:
@@ -252,18 +281,26 @@ class Writer:
         else:
             at_ms = incident.opened_at_ms
             text = "opened: " + incident.detail.partition("\n")[0].removeprefix("Why: ")
-        change = (incident.state.value, incident.version, truncate_text(text))
+        state = incident.state.value
+        text = truncate_text(text)
         known = self._db.all(
-            "SELECT number, state, version, text, at_ms FROM incident_changes WHERE id = ? ORDER BY 1", name
+            "SELECT number, state, version, text, at_ms FROM incident_changes WHERE id = ? ORDER BY number", name
         )
-        if any(row[3:] == (change[2], at_ms) for row in known[-1:]):  # a probe's retry changes only the version
-            return
-        # Each partition reports a shared incident with its own version and text.
-        if known and (known[-1][1:4] == change or (not incident.workflow_id and known[-1][1] == change[0])):
-            return
-        self._db.insert("incident_changes", [(name, at_ms, *change, known[-1][0] + 1 if known else 0)])
+        number = 0
+        if known:
+            last = known[-1]
+            if last.text == text and last.at_ms == at_ms:  # a probe's retry changes only the version
+                return
+            # Each partition reports a shared incident with its own version and text.
+            is_repeated = not incident.workflow_id or (last.version, last.text) == (incident.version, text)
+            if last.state == state and is_repeated:
+                return
+            number = last.number + 1
+        self._db.insert_row(
+            "incident_changes", id=name, at_ms=at_ms, state=state, version=incident.version, text=text, number=number
+        )
         if len(known) >= HISTORY_MAX:
-            self._db.execute("DELETE FROM incident_changes WHERE id = ? AND number = ?", name, known[0][0])
+            self._db.execute("DELETE FROM incident_changes WHERE id = ? AND number = ?", name, known[0].number)
 
     def _delete_incident(self, name: str) -> None:
         for table in ("incidents", "incident_parts", "incident_changes"):
@@ -278,18 +315,24 @@ class Writer:
             arguments = letter.arguments if len(letter.arguments) <= 4 * TEXT_MAX else b"{}"
             brief = encode(replace(letter, original=b"", arguments=arguments, **texts))
         errors = json.dumps([(truncate_text(name), text[:TEXT_MAX]) for name, text in row.errors[:20]])
-        self._db.execute(
-            "INSERT INTO dead_letters VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
-            *(
-                *(row.id, row.dead_at_ms, lane, record.topic, record.partition, record.offset, row.key[: 2 * TEXT_MAX]),
-                *(row.tool, row.incident_id or self._command_incident(lane, letter is None), brief, errors),
-                row.original if letter is None else encode(letter),
-            ),
+        is_unreadable_command = letter is None and lane != LEDGER_LANE
+        self._db.insert_row(
+            "dead_letters",
+            "ON CONFLICT DO NOTHING",
+            id=row.id,
+            at_ms=row.dead_at_ms,
+            lane=lane,
+            topic=record.topic,
+            part=record.partition,
+            offset=record.offset,
+            workflow_id=row.key[: 2 * TEXT_MAX],
+            tool=row.tool,
+            incident_id=row.incident_id
+            or (incident_id("", -1, UNREADABLE_COMMAND, lane) if is_unreadable_command else ""),
+            brief=brief,
+            errors=errors,
+            value=row.original if letter is None else encode(letter),
         )
-
-    @staticmethod
-    def _command_incident(lane: str, is_unreadable: bool) -> str:
-        return incident_id("", -1, UNREADABLE_COMMAND, lane) if is_unreadable and lane != LEDGER_LANE else ""
 
     def prune(self, oldest: Mapping[TopicPartition, int]) -> int:
         """Delete some of the closed items that lie before each partition's oldest offset, and return how many."""
@@ -315,19 +358,20 @@ class Writer:
             "LIMIT ?",
             *(partition, oldest, PRUNED_AT_ONCE),
         )
-        for workflow_id, _, _ in runs:
-            self._ledger.forget(workflow_id)
+        ids = [(row.workflow_id, row.run) for row in runs]
+        for row in runs:
+            self._ledger.forget(row.workflow_id)
         for table in ("events", "summaries", "steps", "paused_runs", "runs"):
-            self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", [row[:2] for row in runs])
-        self._db.many("DELETE FROM terms WHERE sort = ?", [row[2:] for row in runs])
+            self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", ids)
+        self._db.many("DELETE FROM terms WHERE sort = ?", [(row.sort,) for row in runs])
         self._db.lock(SHARED_ROWS)
         history = self._prune_shared_history(max(expired_at_ms, default=0))
         for table in EFFECT_TABLES:
-            self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", [row[:2] for row in runs])
+            self._db.many(f"DELETE FROM {table} WHERE workflow_id = ? AND run = ?", ids)
         self._db.many(  # the tombstone of a status record may have been compacted away before it was read
             "DELETE FROM statuses WHERE workflow_id = ?1 AND NOT EXISTS (SELECT 1 FROM runs WHERE workflow_id = ?1) "
             "AND folded_to < ?2",
-            [(row[0], oldest) for row in runs],
+            [(row.workflow_id, oldest) for row in runs],
         )
         deleted = len(runs) + history
         deleted += self._db.execute("DELETE FROM signed WHERE part = ? AND offset < ?", partition, oldest)
@@ -362,7 +406,7 @@ class Writer:
 
     def _prune_timings(self, partition: int) -> None:
         # A gap can only extend a lease of less than twice its length, so one that ended this long ago cannot matter.
-        now_ms = self._positions.get((self._topics.ledger, partition), (0, 0))[1]
+        now_ms = self._positions.get((self._topics.ledger, partition), _Position()).at_ms
         self._db.execute("DELETE FROM gaps WHERE part = ? AND ended_ms + gap_ms * 256 < ?", partition, now_ms)
         self._db.execute("DELETE FROM minutes WHERE minute < ?", now_ms // 60_000 - MINUTES_KEPT)
 

@@ -7,7 +7,7 @@ from decimal import MAX_PREC, Context, Decimal
 
 from amends.schemas.rules.amounts import Money, money_of
 
-__all__ = ["EXACT", "Money", "add_money", "read_amount"]
+__all__ = ["EXACT", "Money", "add_money", "parse_money", "read_amount"]
 
 EXACT = Context(prec=MAX_PREC)
 
@@ -19,6 +19,11 @@ def add_money(amounts: Iterable[Money | None]) -> tuple[Money, ...]:
         if money is not None:
             totals[money.currency] = EXACT.add(totals.get(money.currency, 0), money.amount.copy_abs())
     return tuple(Money(total, currency) for currency, total in sorted(totals.items()))
+
+
+def parse_money(amount: str | None, currency: str) -> Money | None:
+    """Return the amount that the database stores as two texts, if there is one."""
+    return None if amount is None else Money(Decimal(amount), currency)
 
 
 def read_amount(attributes: Mapping[str, str]) -> Money | None:

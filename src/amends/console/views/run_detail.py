@@ -1,8 +1,14 @@
-"""Describes the steps of a replayed run: arguments, results, attempts, and what each one waits for. No I/O."""
+"""Describes the steps of a replayed run: arguments, results, attempts, and what each one waits for. No I/O.
+
+An operator opens a workflow, and the store replays its run. `CallSummary` is what the store can always say about a
+step. `StepDetail` extends it with what needs the step's events.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any, Self
 
 from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts, read_row_counts
@@ -49,24 +55,53 @@ class AttemptDetail:
 
 
 @dataclass(frozen=True, slots=True)
-class StepDetail:
-    """A call and its undo."""
+class CallSummary:
+    """What the database keeps of every call, also when its arguments and result are only in Kafka."""
 
     step_id: str
     tool: str
-    lane: str
-    effect: str
-    status: str  # of the call: present, open, unknown or absent
-    fate: str
+    status: str  # present, open, unknown or absent
+    undo_state: str  # an `UndoState`, or "" if no undo is due yet
     started_at_ms: int
     amount: Money | None
+    resources: tuple[tuple[str, str], ...]
+    tables: tuple[RowCounts, ...]
+
+    @classmethod
+    def from_step(
+        cls,
+        step: Step,
+        amount: Money | None,
+        resources: Mapping[str, str],
+        tables: tuple[RowCounts, ...],
+        **details: Any,
+    ) -> Self:
+        """Describe a step of the processor's state. `details` are the further fields of a subclass."""
+        return cls(
+            step_id=step.step_id,
+            tool=step.tool_name,
+            status=call_status(step).value,
+            undo_state="" if step.undo is None else step.undo.state.value,
+            started_at_ms=step.first_at_ms,
+            amount=amount,
+            resources=tuple(resources.items()),
+            tables=tables,
+            **details,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepDetail(CallSummary):
+    """A call and its undo."""
+
+    lane: str
+    effect: str
+    fate: str
     arguments: Value | None
     result: Value | None
-    resources: tuple[tuple[str, str], ...]
     attempts: tuple[AttemptDetail, ...]
     marked: bool
     outstanding: bool
-    undo_state: str  # an `UndoState`, or "" if no undo is due yet
     undo_arguments: Value | None
     undo_attempts: tuple[AttemptDetail, ...]  # the latest
     undo_attempts_max: int
@@ -83,7 +118,7 @@ class StepDetail:
     child_workflow_id: str
     origin: str = Origin.OWN.value  # which call made the effect: own, existed or unclear
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
-    tables: tuple[RowCounts, ...] = ()
+    tables: tuple[RowCounts, ...] = ()  # optional in the released OpenAPI document
     number: int = 0  # its position in the workflow, from 1
     later_update: str = ""  # a warning that its undo may have taken back another writer's value, or a kept one
     recount: str = ""  # its undo's report that another writer had written a row with a counter
@@ -152,22 +187,20 @@ def describe_step(
     contract = workflow.contract_of(step)
     undo = step.undo
     terms = None if contract is None else contract.undo
-    lane = "" if contract is None else lane_of(contract)
+    later_update, recount = find_undo_warnings(step)
     is_closed = undo is not None and undo.state in CLOSED_UNDO
     running = (undo.generation, undo.attempt) if undo is not None and undo.state is UNDO_OPEN else None
     later = find_awaited_step(workflow, step)
-    return StepDetail(
-        step_id=step.step_id,
-        tool=step.tool_name,
-        lane=lane,
+    return StepDetail.from_step(
+        step,
+        amount,
+        values.resources,
+        values.tables,
+        lane="" if contract is None else lane_of(contract),
         effect=step.effect.value,
-        status=call_status(step).value,
         fate=fate(workflow, step),
-        started_at_ms=step.first_at_ms,
-        amount=amount,
         arguments=values.arguments,
         result=values.result,
-        resources=tuple(values.resources.items()),
         attempts=tuple(
             AttemptDetail(
                 number,
@@ -180,7 +213,6 @@ def describe_step(
         )[-ATTEMPTS_MAX:],
         marked=step.number in workflow.marked,
         outstanding=step.number in workflow.outstanding,
-        undo_state="" if undo is None else undo.state.value,
         undo_arguments=shorten_value(undo_arguments_for(step)),
         undo_attempts=tuple(  # an attempt that never reported an outcome has lost its lease
             replace(each, status="unknown") if each.status == "started" and key != running else each
@@ -199,9 +231,8 @@ def describe_step(
         waits_for=describe_step_wait(workflow, step, obstacles, values.probe_error),
         child_workflow_id="" if step.child is None else step.child.workflow_id,
         origin=step.origin.value,
-        later_update=find_undo_warnings(step)[0],
-        recount=find_undo_warnings(step)[1],
-        tables=values.tables,
+        later_update=later_update,
+        recount=recount,
         number=step.number + 1,
         probe_error=values.probe_error,
         waits_behind="" if later is None else later.step_id,

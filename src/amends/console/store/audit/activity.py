@@ -1,6 +1,8 @@
-"""Adds to the audit trail what writes no ledger event: bulk rollbacks' controls, refused logins, tokens and downloads.
+"""Records in the audit trail the actions that write no ledger event.
 
-Such an entry has the form of a decision in a partition that no ledger has, so every release can read it from the topic.
+An operator controls a bulk rollback or downloads a file, a token changes, or the console rejects a login. The ledger
+shows none of this, so the console writes the entry itself. The entry has the form of a decision in a partition that no
+ledger has, so that every release can read it from the audit topic.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Adds up the amount that a decision concerns. No I/O."""
+"""Adds up the amount that a decision concerns. No I/O.
+
+An operator decides on a step or on a whole workflow, and the audit trail shows how much money that concerned. For a
+step, this is its own amount. For a workflow, it is the amounts of the calls that remain in effect.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
 """Replays stored runs to derive what could not be derived when their events were stored.
 
-That is the amount and the losses of a decision that concerns child workflows, which may be in any partition, and every
-amount and result in a database that an earlier release has written. Every function raises PayloadsUnavailableError
-while Kafka cannot supply a run's events.
+An operator decides on a parent workflow, and the console stores the decision. The children may be in partitions that it
+has not read yet, so it adds the amount and the losses later, by replaying the runs. It does the same for every amount
+and result in a database that an earlier release has written.
+
+Every function raises PayloadsUnavailableError while Kafka cannot supply a run's events.
 """
 
 from __future__ import annotations
@@ -50,7 +52,8 @@ class ReplayBatch:
 
 def derive_results(batch: ReplayBatch, workflow_id: str, run: int, tenant: str) -> list[ResultEntry]:
     """Return the results of a run, as the ledger writer would have derived them."""
-    return _track(batch, workflow_id, run, tenant)[1].results
+    _, tracker = _track(batch, workflow_id, run, tenant)
+    return tracker.results
 
 
 def derive_kept_calls(batch: ReplayBatch, workflow_id: str, run: int, offset: int) -> list[ResultEntry]:
@@ -124,8 +127,9 @@ def derive_amounts(
                 found := _find_child_stakes(batch, child_id, child_run, (parent_id, parent_run), at_ms)
             ):
                 seen.add((child_id, child_run))
-                amounts += found[0]
-                waiting += [(child_id, child_run, each) for each in found[1]]
+                child_amounts, grandchildren = found
+                amounts += child_amounts
+                waiting += [(child_id, child_run, each) for each in grandchildren]
     return add_money(amounts)
 
 

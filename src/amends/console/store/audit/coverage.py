@@ -1,4 +1,8 @@
-"""Says for which times the audit trail and the reports are complete. No I/O."""
+"""Says for which times the audit trail and the reports are complete. No I/O.
+
+The console derives entries from the ledger. If no console runs until Kafka has deleted some events, their entries are
+never made. The console therefore keeps the time spans that it has read completely, and a report names the gaps.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The records of the audit topic. They hold no arguments, results, errors or operators' notes. No I/O.
 
-Add fields only with a default, because the topic outlasts many releases.
+The console derives an entry from the ledger and publishes it. A later release may read it back after the ledger's
+events have expired, so add fields only with a default.
 """
 
 from __future__ import annotations

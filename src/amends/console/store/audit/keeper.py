@@ -1,8 +1,10 @@
-"""Keeps the console's entries and the audit topic equal, in a background thread.
+"""Copies audit entries between the database and the audit topic, in a background thread.
 
-The database is the outbox: an entry is marked as published once Kafka has acknowledged it. The keeper reads the topic
-to its end before it publishes, so neither a rebuild nor a crash makes it write an entry again. Without the topic or its
-ACLs, the console works as before, keeps the entries in its database, and reports the problem.
+The console stores an entry in its database, which is the outbox. This thread reads the topic to its end, publishes the
+entries that the topic lacks, and marks each as published once Kafka has acknowledged it. Because it reads first,
+neither a rebuild nor a crash makes it write an entry again.
+
+Without the topic or its ACLs, the console keeps the entries in its database and reports the problem.
 """
 
 from __future__ import annotations

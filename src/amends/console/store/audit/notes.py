@@ -1,4 +1,8 @@
-"""What the database knows about the extent of its entries, and about the audit topic."""
+"""Stores how far the audit entries reach, and how far the audit topic has been read.
+
+The thread in `keeper.py` updates these notes as it works. It continues from them after a restart, and the reports use
+them to say which times are complete.
+"""
 
 from __future__ import annotations
 

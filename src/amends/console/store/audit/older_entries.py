@@ -1,7 +1,8 @@
-"""Reads the facts that releases up to 0.5.0 recorded only in a decision's note or warning. No I/O.
+"""Reads the details that releases up to 0.5.0 recorded only in a decision's note or warning. No I/O.
 
-The phrases are copies of what those releases wrote, so they never change. A migration could not replace this module:
-old entries also arrive from the audit topic, and from an older console that still runs on the same PostgreSQL database.
+An older console wrote an entry as prose, and this release reads it and needs separate fields. A migration could not
+convert all such entries, because they also arrive from the audit topic, and from an older console that still runs on
+the same PostgreSQL database. The phrases here are copies of what those releases wrote, so they never change.
 """
 
 from __future__ import annotations

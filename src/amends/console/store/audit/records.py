@@ -1,6 +1,7 @@
 """Encodes entries as records of the audit topic, and checks who wrote them.
 
-A value is JSON. Where decisions are signed, entries are too, so write access to the topic is not enough to forge one.
+One console publishes an entry as JSON, and any console may later read it back and trust it. So where decisions are
+signed, entries are too, and write access to the topic is not enough to forge one.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Adds up what was recovered, what was lost and what is at risk. No I/O.
 
+An operator asks for a report on a period. `report_queries.py` reads the calls, and this module adds each to one column:
+
 - Recovered: Undone by amends, the agent or an operator. The time to undo runs from the start of the rollback.
 - Lost: An operator accepted that the effect remains. Keeping a failed workflow or shared work counts all its calls, and
   its children's.

@@ -1,4 +1,8 @@
-"""Reads the calls of a report."""
+"""Reads the calls of a report.
+
+An operator asks for a report on a period. Finished calls come from `results`, and calls at risk from `steps` and from
+the descendants of failed parents. `report.py` then adds them up.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -56,10 +60,11 @@ _AT_RISK = f"""
 def read_report(db: Reader, runs: RunReader, query: ReportQuery, coverage: Coverage, now_ms: int) -> Report:
     """Raises InvalidFilterError."""
     since_ms, until_ms = period = query.find_period(now_ms)
+    last_ms = until_ms - 1
     if query.until_ms is None or query.until_ms > now_ms:
         until_ms = now_ms + DAY_MS  # a broker's clock may be ahead
     where = Where(tenant=query.tenant, agent=query.agent, tool=query.tool)
-    day = f"CASE WHEN at_ms < {period[1]} THEN at_ms ELSE {period[1] - 1} END / {DAY_MS}"
+    day = f"CASE WHEN at_ms <= {last_ms} THEN at_ms ELSE {last_ms} END / {DAY_MS}"
     group = day if query.by.is_period else query.by.value
     within = f"at_ms >= {since_ms} AND at_ms < {until_ms}"
 
@@ -77,11 +82,11 @@ def read_report(db: Reader, runs: RunReader, query: ReportQuery, coverage: Cover
         if any(getattr(query, kind) not in (None, name) for kind, name in names.items()):
             continue
         if since_ms <= at_ms < until_ms:
-            name = names.get(query.by.value, min(at_ms, period[1] - 1) // DAY_MS)
+            name = names.get(query.by.value, min(at_ms, last_ms) // DAY_MS)
             amount, currency = call.amount or (None, None)
             inherited.append(Calls(name, AT_RISK, amount, currency, None, 1))
-        elif call.amount is not None:
-            outside.append(Money(Decimal(call.amount[0]), call.amount[1]))
+        elif money := call.money:
+            outside.append(money)
     sql = f"SELECT count(*) FROM results t WHERE t.tool = '' AND t.result = '{Result.LOST}' AND {within} AND {_COUNTS}"
     return build_report(query.by, period, chain(closed, at_risk, inherited), outside, coverage, db.one(sql))
 

@@ -1,5 +1,8 @@
 """Decides what became of each call's effect, for the reports. No I/O.
 
+A workflow rolls back, and an undo succeeds or an operator accepts a loss. The ledger writer applies that event, and
+then asks this module which calls have a new result.
+
 Results are taken after every event, so they do not depend on how the events were batched. Only calls count: a child
 workflow reports its own. A parent's step for it is a loss only if an operator keeps the parent's work, and then stands
 in for the child's calls until `completion` has listed them.

@@ -1,6 +1,8 @@
-"""Stores entries, whether they come from the ledger or from the audit topic. The higher version wins.
+"""Stores and reads the entries of the audit trail.
 
-Of equal versions, that of the topic wins, because it was derived when the ledger still held more of the workflow.
+The console derives an entry from the ledger, and may also read the same entry from the audit topic, for example after a
+rebuild. The copy with the higher version wins. Of equal versions, that of the topic wins, because it was derived when
+the ledger still held more of the workflow.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
@@ -15,6 +17,7 @@ from amends.console.store.audit.entries import ACTIVITY_PARTITION, JUDGED, SETTL
 from amends.console.store.audit.older_entries import with_older_facts
 from amends.console.store.audit.results import Settlement
 from amends.console.store.database import SHARED_ROWS, Reader, Transaction, replacing, sort_key
+from amends.console.store.database.base import from_row
 from amends.console.store.runs.parent_links import NEAREST_AGENT, match_run
 from amends.console.views.decision_outcomes import APPLIED, IGNORED
 
@@ -26,6 +29,7 @@ _DECISION = (
     "started_by, confirmed_by"
 )
 _INSERT_DECISION = f"INSERT INTO audit ({_DECISION}, sort, reason, has_text, is_published) VALUES ({'?, ' * 28}?)"
+_SAME_DECISION = "WHERE identity = ?1 OR sort = ?2"
 _RESULT = "version, at_ms, result, tenant, agent, tool, amount, currency, took_ms, shared_effect, kept_by, child"
 
 
@@ -37,31 +41,31 @@ def store_decision(db: Transaction, entry: DecisionEntry, reason: str | None = N
     db.lock(SHARED_ROWS)
     sort = sort_key(entry.at_ms, entry.partition, entry.offset)
     is_published = reason is None
-    same = "WHERE identity = ?1 OR sort = ?2", entry.identity, sort
-    known = db.all(f"SELECT version, -part, has_text, reason, accepted_risk FROM audit {same[0]}", *same[1:])
-    if known:
-        version, order, has_text, known_reason, warning = max(known)
-        if (entry.version, -entry.partition, is_published) <= (version, order, False):
-            if reason is not None and not has_text:
-                sql = f"UPDATE audit SET has_text = TRUE, reason = ?3, accepted_risk = ?4 {same[0]}"
-                db.execute(sql, *same[1:], reason, entry.accepted_risk)
+    same = entry.identity, sort
+    sql = f"SELECT version, -part AS preference, has_text, reason, accepted_risk FROM audit {_SAME_DECISION}"
+    if known := max(db.all(sql, *same), default=None):
+        if (entry.version, -entry.partition, is_published) <= (known.version, known.preference, False):
+            if reason is not None and not known.has_text:
+                sql = f"UPDATE audit SET has_text = TRUE, reason = ?3, accepted_risk = ?4 {_SAME_DECISION}"
+                db.execute(sql, *same, reason, entry.accepted_risk)
             return
-        if reason is None and has_text:
-            entry = replace(entry, accepted_risk=warning)
-            reason = known_reason
-        db.execute(f"DELETE FROM audit {same[0]}", *same[1:])
+        if reason is None and known.has_text:
+            entry = replace(entry, accepted_risk=known.accepted_risk)
+            reason = known.reason
+        db.execute(f"DELETE FROM audit {_SAME_DECISION}", *same)
     db.execute(_INSERT_DECISION, *astuple(entry), sort, reason or "", reason is not None, is_published)
 
 
 def list_decisions(db: Reader, condition: str, *parameters: object) -> list[DecisionEntry]:
     """Return the decisions `t` that meet a condition, which may end with an order and a limit."""
-    rows = db.all(f"SELECT {_DECISION} FROM audit t WHERE {condition}", *parameters)
-    return [with_older_facts(_with_booleans(DecisionEntry(*row))) for row in rows]
-
-
-def _with_booleans(entry: DecisionEntry) -> DecisionEntry:
-    """Convert SQLite's 0 and 1, which the readers of the topic would reject."""
-    return replace(entry, has_facts=bool(entry.has_facts), was_deferred=bool(entry.was_deferred))
+    sql = f"SELECT {_DECISION}, part AS partition, run AS workflow_offset FROM audit t WHERE {condition}"
+    # The readers of the topic would reject SQLite's 0 and 1.
+    return [
+        with_older_facts(
+            from_row(DecisionEntry, row, has_facts=bool(row.has_facts), was_deferred=bool(row.was_deferred))
+        )
+        for row in db.all(sql, *parameters)
+    ]
 
 
 def correct_decision(db: Transaction, partition: int, offset: int, outcome: str, note: str) -> None:
@@ -80,8 +84,8 @@ def store_results(db: Transaction, entries: Iterable[ResultEntry], *, is_publish
         db.lock(SHARED_ROWS)
         rule = replacing("identity", f"{_RESULT}, is_published")
         rule += f" WHERE excluded.version {'>=' if is_published else '>'} results.version"
-        rows = [(*astuple(e)[:3], e.result.value, *astuple(e)[4:-1], is_published, e.child) for e in latest.values()]
-        db.insert("results", rows, rule)
+        rows = [(*astuple(replace(each, result=each.result.value)), is_published) for each in latest.values()]
+        db.insert(f"results (identity, {_RESULT}, is_published)", rows, rule)
 
 
 def inherit_agents(db: Transaction, until_ms: int) -> None:
@@ -116,7 +120,7 @@ def list_unpublished(db: Reader, until_ms: int, limit: int) -> list[DecisionEntr
     results = db.all(f"SELECT identity, {_RESULT} FROM results WHERE child = '' AND {due}", until_ms, limit)
     return [
         *(replace(each, accepted_risk=each.risk_summary) for each in decisions),
-        *(replace(ResultEntry(*row), result=Result(row[3])) for row in results),
+        *(from_row(ResultEntry, row, result=Result(row.result)) for row in results),
     ]
 
 

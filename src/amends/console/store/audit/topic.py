@@ -1,4 +1,8 @@
-"""Reads and writes the audit topic. Only its first partition is used, because a coverage record relies on the order."""
+"""Reads and writes the audit topic.
+
+The console publishes entries, and then a coverage record which says that all entries of some times precede it. That
+relies on the order of the records, so only the topic's first partition is used.
+"""
 
 from __future__ import annotations
 

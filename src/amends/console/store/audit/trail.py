@@ -80,14 +80,14 @@ class Trail:
         with self._store.database.reading() as db:
             sql = "SELECT sort, workflow_id, run, step_id, offset, at_ms, action FROM audit WHERE amounts IS NULL"
             rows = db.all(f"{sql} AND at_ms <= ? ORDER BY at_ms LIMIT ?", self.as_of_ms, AT_ONCE)
-        batch = ReplayBatch(self._store, (row[1:3] for row in rows))
-        if found := [(pack_amounts(derive_amounts(batch, *row[1:6])), row[0]) for row in rows]:
-            losses = [
-                loss
-                for _, workflow_id, run, step_id, offset, _, action in rows
-                if action == Decision.ACCEPT_LOSS.value and not step_id
-                for loss in derive_kept_calls(batch, workflow_id, run, offset)
-            ]
+        batch = ReplayBatch(self._store, ((row.workflow_id, row.run) for row in rows))
+        found = []
+        losses = []
+        for sort, workflow_id, run, step_id, offset, at_ms, action in rows:
+            found.append((pack_amounts(derive_amounts(batch, workflow_id, run, step_id, offset, at_ms)), sort))
+            if action == Decision.ACCEPT_LOSS.value and not step_id:
+                losses += derive_kept_calls(batch, workflow_id, run, offset)
+        if found:
             with self.changing() as db:
                 tables.store_results(db, losses)
                 db.many("UPDATE audit SET amounts = ? WHERE sort = ? AND amounts IS NULL", found)
@@ -103,11 +103,11 @@ class Trail:
                 "ORDER BY sort LIMIT ?",
                 *(bytes.fromhex(after), AT_ONCE),
             )
-        batch = ReplayBatch(self._store, (row[1:3] for row in rows))
-        results = [result for row in rows for result in derive_results(batch, *row[1:])]
+        batch = ReplayBatch(self._store, ((row.workflow_id, row.run) for row in rows))
+        results = [result for row in rows for result in derive_results(batch, row.workflow_id, row.run, row.tenant)]
         with self.changing() as db:
             tables.store_results(db, results)
-            db.execute("UPDATE meta SET value = ? WHERE name = ?", rows[-1][0].hex() if rows else "", _BACKFILL)
+            db.execute("UPDATE meta SET value = ? WHERE name = ?", rows[-1].sort.hex() if rows else "", _BACKFILL)
         return True
 
     def _complete_agents(self) -> bool:

@@ -1,9 +1,12 @@
 """Records in the audit trail how the processors have judged each signature.
 
-Their trust file can differ from the console's, as after `amends keys init`, and what took effect is up to them. They
-report every decision that they ignore in an `unverified_decision` incident. So a decision that such an incident lists
-is `rejected`, and one that a processor has passed without reporting it is `applied`. Until one of these is known, which
-may be never, a decision whose signature the console does not accept stays `unverified`.
+An operator signs a decision. The console and a processor each check the signature, and their trust files can differ, as
+after `amends keys init`. Only the processor decides what takes effect, and it reports every decision that it ignores in
+an `unverified_decision` incident.
+
+So a decision that such an incident lists is `rejected`, and one that a processor has passed without reporting it is
+`applied`. Until one of these is known, which may be never, a decision whose signature the console does not accept stays
+`unverified`.
 
 Only such a correction raises a decision's version above `SETTLED`. With that version, `applied` therefore means that a
 processor accepted a signature which the console did not, and `unverified` that a processor later contradicted this.

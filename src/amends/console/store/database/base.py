@@ -1,6 +1,7 @@
-"""What both databases offer.
+"""The interface that SQLite and PostgreSQL both implement.
 
-Write each statement once, in the SQL that SQLite and PostgreSQL share:
+The store opens a transaction and sends it SQL, without knowing which database runs it. Write each statement once, in
+the SQL that SQLite and PostgreSQL share:
 
 - Parameters are `?` or `?1`. One whose type does not follow from its use needs a cast: `CAST(?1 AS TEXT) IS NULL`.
 - Column types are INT, TEXT, BLOB and BOOL. Bind a `bool` to a BOOL; SQLite returns it as 0 or 1.
@@ -12,11 +13,16 @@ Write each statement once, in the SQL that SQLite and PostgreSQL share:
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import namedtuple
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Any
+from functools import cache
+from operator import itemgetter
+from typing import Any, TypeVar
 
 from amends.console.store.database.schema import INTEGER_MAX, SCHEMA, TABLES
+
+T = TypeVar("T")
 
 
 class StoreError(Exception):
@@ -28,29 +34,32 @@ class RowRejectedError(StoreError):
 
 
 class Reader(ABC):
-    """Runs queries in a transaction. Parameters may be any text or integer that a user can type."""
+    """Runs queries in a transaction. Parameters may be any text or integer that a user can type.
+
+    Rows are named tuples whose fields are the query's columns, so name a computed column with `AS`.
+    """
 
     @abstractmethod
     def _run(self, sql: str, parameters: Sequence[object]) -> Any:
         """Run a statement and return its cursor."""
 
     def each(self, sql: str, *parameters: object) -> Iterator[Any]:
-        return iter(self._run(sql, [_bindable(each) for each in parameters]))
+        return _name_rows(self._run(sql, [*map(_bindable, parameters)]))
 
     def all(self, sql: str, *parameters: object) -> list[Any]:
         return list(self.each(sql, *parameters))
 
     def one(self, sql: str, *parameters: object) -> Any:
         """Return the first column of the first row, or None if there is no row."""
-        rows = self.all(sql, *parameters)
-        return rows[0][0] if rows else None
+        return next((first for first, *_ in self.all(sql, *parameters)), None)
 
     def among(self, sql: str, keys: Sequence[object]) -> Iterator[Any]:
         """Run a query that ends with `IN` for any number of keys, with few statements of few different sizes."""
         for first in range(0, len(keys), 256):
             some = keys[first : first + 256]
             size = next(size for size in (1, 8, 64, 256) if size >= len(some))
-            yield from self._run(f"{sql} ({', '.join('?' * size)})", [*some, *[some[0]] * (size - len(some))])
+            padded = [*some, *[some[0]] * (size - len(some))]
+            yield from _name_rows(self._run(f"{sql} ({', '.join('?' * size)})", padded))
 
 
 class Transaction(Reader):
@@ -61,7 +70,7 @@ class Transaction(Reader):
 
     def execute(self, sql: str, *parameters: object) -> int:
         """Run a statement and return how many rows it changed."""
-        return int(self._run(sql, [_bindable(each) for each in parameters]).rowcount)
+        return int(self._run(sql, [*map(_bindable, parameters)]).rowcount)
 
     @abstractmethod
     def many(self, sql: str, rows: Iterable[Sequence[object]]) -> None:
@@ -70,6 +79,10 @@ class Transaction(Reader):
     @abstractmethod
     def insert(self, table: str, rows: Sequence[Sequence[object]], on_conflict: str = "") -> None:
         """Insert whole rows, as fast as the database can. With `replacing`, no two of them may have the same key."""
+
+    def insert_row(self, table: str, on_conflict: str = "", **row: object) -> None:
+        """Insert one row, given its values by column."""
+        self.insert(f"{table} ({', '.join(row)})", [[*row.values()]], on_conflict)
 
     @abstractmethod
     def lock(self, *names: str) -> None:
@@ -115,6 +128,20 @@ def replacing(key: str, columns: str) -> str:
     """Return the ON CONFLICT clause that overwrites `columns` of the row with the same `key`. Both list columns."""
     changes = ", ".join(f"{name} = excluded.{name}" for name in columns.split(", "))
     return f"ON CONFLICT ({key}) DO UPDATE SET {changes}"
+
+
+def from_row(kind: type[T], row: Any, **converted: object) -> T:
+    """Build a record from the columns that are named like its fields. `converted` adds or replaces fields."""
+    return kind(**{name: getattr(row, name) for name in row._fields if name in kind.__match_args__} | converted)  # type: ignore[attr-defined]
+
+
+def _name_rows(cursor: Any) -> Iterator[Any]:
+    return map(_define_row(*map(itemgetter(0), cursor.description or ()))._make, cursor)
+
+
+@cache
+def _define_row(*columns: str) -> Any:
+    return namedtuple("Row", columns, rename=True)
 
 
 def _bindable(parameter: object) -> object:

@@ -1,4 +1,8 @@
-"""Small values that all replicas share and that outlive a restart or a rebuild, such as sessions and notices."""
+"""Stores small values with an expiry time, such as sessions and notices.
+
+An operator logs in at one console, and the next request reaches another replica or a restarted process. So these values
+are in the database, in a table that a rebuild keeps.
+"""
 
 from __future__ import annotations
 

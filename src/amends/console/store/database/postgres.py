@@ -1,7 +1,8 @@
 """A PostgreSQL schema that several consoles share. Each topic prefix has its own.
 
-Every transaction holds one advisory lock in shared mode, and one that changes tables holds it alone. Settings and locks
-last for one transaction only, so PgBouncer's transaction mode can be used.
+Several consoles read and write at the same time, and one of them may start a migration or a rebuild. Every transaction
+holds one advisory lock in shared mode, and one that changes tables holds it alone. Settings and locks last for one
+transaction only, so PgBouncer's transaction mode can be used.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The tables of the read model, and the migrations between their versions."""
+"""The tables of the read model, and the migrations between their versions.
+
+A console opens a database and reads its version. It creates an empty database from `SCHEMA`, and takes an older one
+through `MIGRATIONS`, one version at a time.
+"""
 
 from __future__ import annotations
 

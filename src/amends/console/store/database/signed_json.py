@@ -1,4 +1,8 @@
-"""Authenticates stored values with a secret that is not in the database, so that a row cannot be forged or moved."""
+"""Authenticates stored values with a secret that is not in the database.
+
+The console stores a value such as a session, and later acts on it. In between, another user of the database could forge
+the row or move it. So the console signs the value together with its place, and checks that when it reads.
+"""
 
 from __future__ import annotations
 

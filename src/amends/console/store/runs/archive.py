@@ -1,4 +1,9 @@
-"""Fetches the records of archived runs from the ledger."""
+"""Fetches the records of archived runs from the ledger.
+
+A run closes, and the store keeps only a summary with the offsets of its records. When an operator opens its page or a
+late event arrives, the store reads those offsets from Kafka. That fails if Kafka is unreachable or has deleted the
+records.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +128,15 @@ def _build_row(record: Record, run: ArchivedRun, context: str | None) -> EventRo
     event = parse_event(record)
     if event is None:  # runs with unreadable records are not archived, so its schema cannot be fetched now
         raise _unreachable(f"the record at offset {record.offset} cannot be decoded")
-    return run.workflow_id, record.offset, run.run, record.appended_at_ms, False, context, portable_value(record, event)
+    return EventRow(
+        workflow_id=run.workflow_id,
+        offset=record.offset,
+        run=run.run,
+        at_ms=record.appended_at_ms,
+        is_snapshot=False,
+        context=context,
+        value=portable_value(record, event),
+    )
 
 
 def _lost(why: object) -> RecordsLostError:

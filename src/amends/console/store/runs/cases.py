@@ -1,4 +1,8 @@
-"""Reads a run and its descendants as one case, without Kafka."""
+"""Reads a run and its descendants as one case, without Kafka.
+
+An operator opens a workflow that has started children, which may have children of their own. This module follows the
+links through the runs' footprints, and adds up their amounts and incidents.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -6,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from decimal import Decimal
 from typing import NamedTuple
 
 from amends.console.store.database import Reader
@@ -64,15 +67,15 @@ class CaseReader:
         ids = {run.id for run in tree}
         sql = f"SELECT opened_at_ms, id, workflow_id, run FROM incidents t WHERE +t.is_open AND {NEEDS_ATTENTION}"
         found = db.among(f"{sql} AND workflow_id IN", list({name for name, _ in ids}))
-        incidents = sorted(tuple(row) for row in found if tuple(row[2:]) in ids)
-        counts = Counter(row[2:] for row in incidents)
+        incidents = sorted(row for row in found if (row.workflow_id, row.run) in ids)
+        counts = Counter((row.workflow_id, row.run) for row in incidents)
         calls = {run: _list_calls(footprint) for run, footprint in tree.items()}
         members = (_build_member(run, depth, counts[run.id], calls[run]) for depth, run in _walk(root, children))
         return Case(
             ancestors=tuple(self._list_ancestors(db, tree[root]))[::-1],
             members=tuple(members),
             amounts=_add_amounts(call for each in calls.values() for call in each),
-            incidents=tuple(read_incident_row(db, row[1]) for row in incidents[:INCIDENTS_MAX]),
+            incidents=tuple(read_incident_row(db, row.id) for row in incidents[:INCIDENTS_MAX]),
             incidents_open=len(incidents),
             incomplete=" ".join(gaps),
         )
@@ -144,11 +147,7 @@ def _walk(root: _Run, children: Mapping[RunId, Sequence[_Run]]) -> Iterator[tupl
 
 def _list_calls(footprint: Footprint) -> list[CaseCall]:
     return [
-        CaseCall(
-            call.tool, _classify(call), None if call.amount is None else Money(Decimal(call.amount[0]), call.amount[1])
-        )
-        for call in footprint.calls
-        if call.fate is not Fate.NOTHING
+        CaseCall(call.tool, _classify(call), call.money) for call in footprint.calls if call.fate is not Fate.NOTHING
     ]
 
 
@@ -160,9 +159,19 @@ def _classify(call: Call) -> str:
 
 def _build_member(run: _Run, depth: int, incidents_open: int, calls: Sequence[CaseCall]) -> CaseMember:
     first = tuple(sorted(calls, key=lambda call: _STATES.index(call.state))[:CALLS_LISTED])
-    state = Phase(run.phase), run.reason, bool(run.is_vacant), incidents_open
-    listed = _add_amounts(calls), first, len(calls) - len(first)
-    return CaseMember(run.workflow_id, run.offset, depth, *state, *listed, is_paused=bool(run.is_paused))
+    return CaseMember(
+        workflow_id=run.workflow_id,
+        workflow_offset=run.offset,
+        depth=depth,
+        phase=Phase(run.phase),
+        reason=run.reason,
+        is_vacant=bool(run.is_vacant),
+        incidents_open=incidents_open,
+        amounts=_add_amounts(calls),
+        calls=first,
+        calls_omitted=len(calls) - len(first),
+        is_paused=bool(run.is_paused),
+    )
 
 
 def _add_amounts(calls: Iterable[CaseCall]) -> CaseAmounts:

@@ -1,4 +1,8 @@
-"""Selects runs and reads their footprints in batches, without reading the ledger."""
+"""Selects runs and reads their footprints in batches, without reading the ledger.
+
+An operator previews a bulk rollback, which may concern thousands of runs. Fetching their events would be slow, so a
+closed run's footprint comes from its summary, and any other from the copies of its records.
+"""
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters
 
@@ -64,8 +68,10 @@ class RunReader:
         where.add(f"{_IS_LISTED} AND t.updated_at_ms >= ?", changed_since_ms)
         if before_ms is not None:
             where.add(f"{sort} < ?", sort_key(before_ms))
-        sql = f"SELECT {_COLUMNS} FROM {table} WHERE {where} ORDER BY {sort} DESC LIMIT ?"
-        return [RunRow(*row) for row in self._db.each(sql, *where.parameters, limit)]
+        return self._read_rows(f"{table} WHERE {where} ORDER BY {sort} DESC LIMIT ?", *where.parameters, limit)
+
+    def _read_rows(self, source: str, *parameters: object) -> list[RunRow]:
+        return [RunRow(*row) for row in self._db.each(f"SELECT {_COLUMNS} FROM {source}", *parameters)]
 
     def count_evicted(self, terms: Mapping[str, str], since_ms: int) -> int:
         """Return how many successful runs have all the terms, started since a time, and have no status record."""
@@ -91,23 +97,23 @@ class RunReader:
             f"SELECT {_COLUMNS}, t.updated_at_ms FROM terms d CROSS JOIN runs t ON t.sort = d.sort "
             "WHERE d.kind = 'touches' AND d.value IN"
         )
-        return ((RunRow(*row[:-1]), row[-1]) for row in self._db.among(sql, sorted(set(digests))))
+        return ((RunRow(*row), updated_at_ms) for *row, updated_at_ms in self._db.among(sql, sorted(set(digests))))
 
     def open_and_quiet(self, since_ms: int, limit: int) -> list[RunRow]:
         """Return the open runs that have had no record since a time."""
-        sql = f"SELECT {_COLUMNS} FROM runs t INDEXED BY runs_open WHERE is_open AND updated_at_ms < ? LIMIT ?"
-        return [RunRow(*row) for row in self._db.all(sql, since_ms, limit)]
+        return self._read_rows(
+            "runs t INDEXED BY runs_open WHERE is_open AND updated_at_ms < ? LIMIT ?", since_ms, limit
+        )
 
     def changed_after(self, offsets: Mapping[int, int]) -> list[RunRow]:
         """Return the runs that have a record at or after an offset, given by partition."""
-        sql = f"SELECT {_COLUMNS} FROM runs t"
         rows = []
         for partition, end in self.ledger_ends().items():
             if (offset := offsets.get(partition, 0)) < end:
                 for index, is_open in (("runs_by_position", "NOT is_open"), ("runs_open", "is_open")):
                     where = f"WHERE {is_open} AND part = ? AND last_offset >= ?"
-                    rows += self._db.all(f"{sql} INDEXED BY {index} {where}", partition, offset)
-        return [RunRow(*row) for row in rows]
+                    rows += self._read_rows(f"runs t INDEXED BY {index} {where}", partition, offset)
+        return rows
 
     def footprints(self, runs: Collection[RunId]) -> dict[RunId, Footprint]:
         """Return the footprints of those runs that have one, from summaries, or else from the copies of records."""
@@ -143,11 +149,9 @@ class RunReader:
     def open_incidents(self, workflow_ids: Iterable[str]) -> Mapping[RunId, list[tuple[str, str, bool]]]:
         """Return the id and kind of each open incident, and whether it concerns a step."""
         found: defaultdict[RunId, list[tuple[str, str, bool]]] = defaultdict(list)
-        sql = "SELECT workflow_id, run, id, kind, step_id FROM incidents WHERE +is_open AND workflow_id IN"
-        for workflow_id, offset, name, kind, step_id in sorted(
-            self._db.among(sql, sorted(set(workflow_ids))), key=lambda row: row[2]
-        ):
-            found[workflow_id, offset].append((name, kind, step_id is not None))
+        sql = "SELECT id, workflow_id, run, kind, step_id FROM incidents WHERE +is_open AND workflow_id IN"
+        for row in sorted(self._db.among(sql, sorted(set(workflow_ids)))):
+            found[row.workflow_id, row.run].append((row.id, row.kind, row.step_id is not None))
         return found
 
     def ledger_ends(self) -> dict[int, int]:

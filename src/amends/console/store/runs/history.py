@@ -1,4 +1,8 @@
-"""Reads the records of a workflow id for a query, from their copies and from Kafka."""
+"""Reads the records of a workflow id for a query, from their copies and from Kafka.
+
+An agent has used one workflow id for several runs. Some have copies of their records in the database, and others only a
+summary. A query that replays the id gets the records from both places, in ledger order.
+"""
 
 from __future__ import annotations
 

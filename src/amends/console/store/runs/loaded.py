@@ -1,4 +1,8 @@
-"""A workflow id in the writer's memory, and how it gets there from the database."""
+"""Holds a workflow id in the ledger writer's memory.
+
+A record arrives for an id that is not in memory. The writer fetches its latest archived runs from Kafka, replays the
+copies, and keeps the result while a run is open. Once none is, it replaces the copies with summaries.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,7 @@ class LoadedWorkflow:
                 batch.summaries.append(tracker.build_summary(replay, workflow))
                 batch.without_copies += [(replay.workflow_id, run)] * self.has_copies
                 done.add(run)
-        self.unwritten = [] if len(done) == len(self.trackers) else [e for e in self.unwritten if e[2] not in done]
+        self.unwritten = [] if len(done) == len(self.trackers) else [e for e in self.unwritten if e.run not in done]
 
 
 def restore_copies(db: Transaction, archive: Archive, runs: Sequence[ArchivedRun]) -> list[ArchivedRun]:
@@ -98,7 +102,7 @@ def restore_copies(db: Transaction, archive: Archive, runs: Sequence[ArchivedRun
             return restore_copies(db, archive, whole[:middle]) + restore_copies(db, archive, whole[middle:])
         logger.warning("workflow %r keeps its last known state. %s", whole[0].workflow_id, error)
         return []
-    db.many("DELETE FROM summaries WHERE workflow_id = ? AND run = ?", [run[:2] for run in whole])
+    db.many("DELETE FROM summaries WHERE workflow_id = ? AND run = ?", [(run.workflow_id, run.run) for run in whole])
     return whole
 
 

@@ -1,4 +1,8 @@
-"""Adds parent links to a database of release 0.3.0, whose parents would otherwise lack their children's amounts."""
+"""Adds parent links to a database of release 0.3.0.
+
+That release stored runs without links to their parents. After an upgrade, the parents would lack their children's
+amounts, so the console goes through the stored runs once and adds the links.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def link_old_runs(database: Database, config: PartitionConfig) -> None:
         with database.writing() as db:
             terms = [(PARENT, format_parent_term(*parent), sort) for sort, parent in parents if parent]
             db.insert("terms", terms, "ON CONFLICT DO NOTHING")
-            db.execute("UPDATE meta SET value = ? WHERE name = ?", runs[-1][0].hex() if runs else "", _PROGRESS)
+            db.execute("UPDATE meta SET value = ? WHERE name = ?", runs[-1].sort.hex() if runs else "", _PROGRESS)
 
 
 def _find_parent(db: Reader, config: PartitionConfig, run: RunId) -> RunId | None:

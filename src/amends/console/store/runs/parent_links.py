@@ -1,7 +1,7 @@
 """Links each run to its parent, as a search term of the child, so that lists can add up a workflow tree in SQL.
 
-The child's own start names the parent. The parent's announcement would not do, because it may name an id that belongs
-to an unrelated workflow.
+A parent announces a child's id, and the child then starts and names its parent. The link comes from the child's start,
+because the announced id may belong to an unrelated workflow.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters

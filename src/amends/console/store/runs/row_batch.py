@@ -1,8 +1,13 @@
-"""Collects the rows that one transaction changes, so that each table is written with few statements."""
+"""Collects the rows that one transaction changes.
+
+After a batch of ledger records, each changed run's tracker adds its rows here. The ledger writer then writes each table
+with a few statements, instead of a few for each run.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from amends.console.store.audit.entries import ResultEntry
 from amends.console.store.audit.results import Settlement
@@ -10,6 +15,9 @@ from amends.console.store.audit.tables import store_results, store_settlements
 from amends.console.store.database import Transaction, replacing
 from amends.console.store.events import EventRow
 from amends.console.store.lost_effects import EffectChanges
+from amends.console.store.runs.step_rows import StoredStep
+from amends.console.store.runs.summaries import StoredSummary
+from amends.schemas.commands import Phase
 
 Row = tuple[object, ...]
 _PROGRESS = "last_offset, updated_at_ms, steps, tools, reason"
@@ -25,22 +33,42 @@ _REPLACE_STEP = replacing(
 _OF_RUN = "WHERE workflow_id = ? AND run = ?"
 
 
+class StoredRun(NamedTuple):
+    """A row of `runs`. The defaults describe a run whose start the console has not seen."""
+
+    sort: bytes
+    workflow_id: str
+    run: int
+    partition: int
+    last_offset: int = 0
+    phase: str = Phase.NONE.value
+    is_open: bool = False
+    is_vacant: bool = False
+    agent: str = ""
+    tenant: str = ""
+    started_at_ms: int = 0
+    updated_at_ms: int = 0
+    steps: int = 0
+    tools: str = "[]"  # the first few, as JSON
+    reason: str = ""
+
+
 @dataclass(slots=True)
 class RowBatch:
     """The changes to the tables of workflow runs."""
 
     events: list[EventRow] = field(default_factory=list)
-    new_runs: list[Row] = field(default_factory=list)
-    changed_runs: list[Row] = field(default_factory=list)
-    moved_runs: list[Row] = field(default_factory=list)  # only their progress has changed, which spares most indexes
+    new_runs: list[StoredRun] = field(default_factory=list)
+    changed_runs: list[StoredRun] = field(default_factory=list)
+    moved_runs: list[StoredRun] = field(default_factory=list)  # only their progress has changed
     paused_runs: list[Row] = field(default_factory=list)
     new_terms: list[Row] = field(default_factory=list)  # certainly not stored yet
     terms: list[Row] = field(default_factory=list)
     without_steps: list[tuple[str, int]] = field(default_factory=list)
     deleted_steps: list[tuple[str, int, str]] = field(default_factory=list)
-    steps: list[Row] = field(default_factory=list)
+    steps: list[StoredStep] = field(default_factory=list)
     without_copies: list[tuple[str, int]] = field(default_factory=list)
-    summaries: list[Row] = field(default_factory=list)
+    summaries: list[StoredSummary] = field(default_factory=list)
     effects: EffectChanges = field(default_factory=EffectChanges)
     results: list[ResultEntry] = field(default_factory=list)
     settlements: list[Settlement] = field(default_factory=list)
@@ -51,7 +79,7 @@ class RowBatch:
         db.insert("summaries", self.summaries)
         db.insert("runs", self.new_runs)
         db.insert("runs", self.changed_runs, _REPLACE_RUN)
-        db.insert("runs", self.moved_runs, _MOVE_RUN)
+        db.insert("runs", self.moved_runs, _MOVE_RUN)  # this spares most indexes
         db.insert("paused_runs", self.paused_runs, _MOVE_PAUSE)
         db.insert("terms", self.new_terms)
         db.insert("terms", self.terms, "ON CONFLICT DO NOTHING")

@@ -1,6 +1,12 @@
-"""Builds the rows of `steps`, from which the console adds up what is at risk. No I/O."""
+"""Builds the rows of `steps`, from which the console adds up what is at risk. No I/O.
+
+A workflow starts rolling back or opens an incident, and its tracker passes each changed step here. A step has a row
+only if it is at risk or has had an incident, so ordinary successful runs add none.
+"""
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from amends.console.views.effects.footprint import is_at_risk
 from amends.console.views.replay import WorkflowReplay
@@ -12,12 +18,31 @@ from amends.processors.output.summaries import find_awaited_step
 from amends.schemas.contract import lane_of
 
 
+class StoredStep(NamedTuple):
+    """A row of `steps`."""
+
+    workflow_id: str
+    run: int
+    step_id: str
+    tool: str
+    lane: str
+    tenant: str
+    amount: str | None
+    currency: str | None
+    at_risk: bool
+    state: str  # as in `WaitingUndo`, or "" if no undo is outstanding
+    since_ms: int
+    retry_at_ms: int | None
+    closes_at_ms: int | None  # the end of its undo window
+    error: str
+
+
 def find_marked_at_ms(header: Header, step: Step) -> int:
     """Return when the first rollback after a step's call began, or else the time of the call."""
     return next((each.at_ms for each in header.rollbacks if each.at_ms >= step.first_at_ms), step.first_at_ms)
 
 
-def build_step_row(replay: WorkflowReplay, workflow: Workflow, step: Step) -> tuple[object, ...] | None:
+def build_step_row(replay: WorkflowReplay, workflow: Workflow, step: Step) -> StoredStep | None:
     """Return a row if the step has had an incident or is at risk."""
     header = workflow.header
     at_risk = is_at_risk(workflow, step)
@@ -29,13 +54,21 @@ def build_step_row(replay: WorkflowReplay, workflow: Workflow, step: Step) -> tu
     money = replay.amount(workflow, step)
     state = "reconciling" if undo is None or undo.state in CLOSED_UNDO else undo.state.value
     state = "dead" if find_awaited_step(workflow, step) else state  # it waits for an operator, not for its lane
-    return (
-        *(header.workflow_id, header.started_offset, step.step_id, step.tool_name),
-        *("" if contract is None else lane_of(contract), replay.tenant(workflow)),
-        *((None, None) if money is None else (str(money.amount), money.currency)),
-        *(at_risk, state if is_waiting and step.child is None else "", find_marked_at_ms(header, step)),
-        *(_storable(find_next_retry_ms(step)), _storable(closes_at_ms(step, contract)) if at_risk else None),
-        "" if undo is None else undo.last_error,
+    return StoredStep(
+        workflow_id=header.workflow_id,
+        run=header.started_offset,
+        step_id=step.step_id,
+        tool=step.tool_name,
+        lane="" if contract is None else lane_of(contract),
+        tenant=replay.tenant(workflow),
+        amount=str(money.amount) if money else None,
+        currency=money.currency if money else None,
+        at_risk=at_risk,
+        state=state if is_waiting and step.child is None else "",
+        since_ms=find_marked_at_ms(header, step),
+        retry_at_ms=_storable(find_next_retry_ms(step)),
+        closes_at_ms=_storable(closes_at_ms(step, contract)) if at_risk else None,
+        error="" if undo is None else undo.last_error,
     )
 
 

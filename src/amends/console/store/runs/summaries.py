@@ -1,22 +1,36 @@
-"""The summary that replaces the copies of a run's records once the run is closed and needs no operator."""
+"""Packs and reads the summary of a closed run.
+
+A run closes without having needed an operator, and the ledger writer replaces the copies of its records with a summary.
+The summary has the records' offsets, so that they can be fetched again, and enough about each call for a page to work
+without Kafka.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from decimal import Decimal
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import astuple
 from itertools import accumulate, pairwise
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import json
 
 from amends.console.store.database import Reader
 from amends.console.store.rows import CallSummary
-from amends.console.views.money import Money
+from amends.console.views.money import parse_money
 from amends.console.views.row_counts import RowCounts
-from amends.processors.model.state import Step
-from amends.processors.model.step_queries import call_status
 
 SELECT_ARCHIVED = "SELECT workflow_id, run, part, offsets FROM summaries"
+
+
+class StoredSummary(NamedTuple):
+    """A row of `summaries`. The last three fields are JSON."""
+
+    workflow_id: str
+    run: int
+    partition: int
+    offsets: str
+    calls: str
+    footprint: str
 
 
 class ArchivedRun(NamedTuple):
@@ -43,31 +57,34 @@ def pack_offsets(offsets: Sequence[int], contexts: Mapping[int, str]) -> str:
     return json.encode([distances, list(contexts.items())]).decode()
 
 
-def summarize_call(
-    step: Step, amount: Money | None, resources: Mapping[str, str] | None, tables: Sequence[RowCounts]
-) -> list[Any]:
-    """Return a call in the form in which `summaries.calls` lists it, as JSON."""
-    return [
-        step.step_id,
-        step.tool_name,
-        call_status(step),
-        "" if step.undo is None else step.undo.state,
-        step.first_at_ms,
-        amount and (str(amount.amount), amount.currency),
-        resources or {},
-        tables and [(each.table, each.inserted, each.updated, each.deleted) for each in tables],
-    ]
-
-
-def pack_calls(calls: Sequence[list[Any]]) -> str:
-    return json.encode(calls).decode()
+def pack_calls(calls: Iterable[CallSummary]) -> str:
+    """Return the value of `summaries.calls`. Releases read each call by position, so keep this order."""
+    return json.encode(
+        [
+            [
+                call.step_id,
+                call.tool,
+                call.status,
+                call.undo_state,
+                call.started_at_ms,
+                call.amount and (str(call.amount.amount), call.amount.currency),
+                dict(call.resources),
+                [*map(astuple, call.tables)],
+            ]
+            for call in calls
+        ]
+    ).decode()
 
 
 def parse_calls(packed: str) -> tuple[CallSummary, ...]:
     return tuple(
         CallSummary(
-            *(step_id, tool, status, undo_state, at_ms),
-            amount=amount and Money(Decimal(amount[0]), amount[1]),
+            step_id=step_id,
+            tool=tool,
+            status=status,
+            undo_state=undo_state,
+            started_at_ms=at_ms,
+            amount=amount and parse_money(*amount),
             resources=tuple(resources.items()),
             tables=tuple(RowCounts(*each) for each in tables),
         )

@@ -1,4 +1,9 @@
-"""Works out which rows of a run have changed, at a cost that follows the change and not the run's size. No I/O."""
+"""Works out which rows of a run have changed. No I/O.
+
+The ledger writer applies a record to a run and passes it to the run's tracker. At the end of the transaction, it asks
+the tracker for the rows to write. A run can have thousands of steps, so the tracker remembers what was written and
+looks only at the steps that have changed.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +18,15 @@ from msgspec import json
 from amends.console.store.audit.results import Moment, ResultTracker, may_have_results
 from amends.console.store.database import sort_key
 from amends.console.store.runs.parent_links import PARENT, format_parent_term
-from amends.console.store.runs.row_batch import Row, RowBatch
+from amends.console.store.runs.row_batch import Row, RowBatch, StoredRun
 from amends.console.store.runs.step_rows import build_step_row
-from amends.console.store.runs.summaries import pack_calls, pack_offsets, summarize_call
+from amends.console.store.runs.summaries import StoredSummary, pack_calls, pack_offsets
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
 from amends.console.views.effects.lasting_writes import StepFacts
 from amends.console.views.effects.written_values import WrittenValues, read_written_values
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
-from amends.console.views.run_detail import RESOURCES_MAX
+from amends.console.views.run_detail import RESOURCES_MAX, CallSummary
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncate_text
 from amends.schemas.commands import Phase
@@ -139,12 +144,12 @@ class RunTracker:
         workflow = replay.find_run(self.run)
         offset = self._offsets[-1]
         at_ms = self._times[-1]
-        position = (replay.workflow_id, self.run, self.partition, offset)
+        build_row = partial(StoredRun, workflow_id=replay.workflow_id, run=self.run, partition=self.partition)
         was_stored, self.is_stored = self.is_stored, True
         if workflow is None or workflow.header.phase is Phase.NONE:  # not listed, but pruned like any run
-            sort = sort_key(at_ms, self.partition, offset)
             self._state = ()
-            batch.changed_runs.append((sort, *position, Phase.NONE.value, False, False, "", "", 0, at_ms, 0, "[]", ""))
+            sort = sort_key(at_ms, self.partition, offset)
+            batch.changed_runs.append(build_row(sort, last_offset=offset, updated_at_ms=at_ms))
             return
         header = workflow.header
         tenant = replay.tenant(workflow)
@@ -156,18 +161,33 @@ class RunTracker:
                 self._tools[step.tool_name] = None
                 self._terms.append(("tool", step.tool_name))
         sort = sort_key(header.started_at_ms, self.partition, self.run)
-        state = (header.phase.value, is_open(workflow), header.is_vacant, header.agent_id, tenant, header.started_at_ms)
-        tools = json.encode(list(self._tools)[:TOOLS_LISTED]).decode()
+        state = build_row(
+            sort,
+            phase=header.phase.value,
+            is_open=is_open(workflow),
+            is_vacant=header.is_vacant,
+            agent=header.agent_id,
+            tenant=tenant,
+            started_at_ms=header.started_at_ms,
+        )
         releases = replay.releases(workflow)
-        rows = batch.moved_runs if (state, header.resumptions, releases) == self._state else batch.changed_runs
-        if rows is batch.changed_runs:
+        indexed = state, header.resumptions, releases
+        rows = batch.moved_runs
+        if indexed != self._state:
+            self._state = indexed
+            rows = batch.changed_runs
             self._terms += [("tenant", tenant), ("agent", header.agent_id)]
             self._terms += (("release", release) for release in releases)
             self._terms += (("agent", agent) for agent, _ in header.resumptions)
             if (link := header.parent_link) is not None:
                 self._terms.append((PARENT, format_parent_term(link.parent_id, link.parent_offset)))
-        self._state = (state, header.resumptions, releases)
-        row = (sort, *position, *state, at_ms, len(workflow.steps), tools, header.latest_reason)
+        row = state._replace(
+            last_offset=offset,
+            updated_at_ms=at_ms,
+            steps=len(workflow.steps),
+            tools=json.encode(list(self._tools)[:TOOLS_LISTED]).decode(),
+            reason=header.latest_reason,
+        )
         (rows if was_stored else batch.new_runs).append(row)
         if header.stop is not None and header.stop.kind is StopKind.PAUSE:
             batch.paused_runs.append((replay.workflow_id, self.run, offset))
@@ -235,20 +255,29 @@ class RunTracker:
         return bool(header.incidents or header.unread or header.is_reviewing or workflow.with_incidents)
 
     def pack_calls(self, replay: WorkflowReplay, workflow: Workflow) -> str:
-        resources = self._resources
-        tables = self._tables
-        return pack_calls([
-            summarize_call(s, replay.amount(workflow, s), resources.get(s.step_id), tables.get(s.step_id, ()))
-            for s in workflow.steps
-        ])  # fmt: skip
+        return pack_calls(
+            CallSummary.from_step(
+                step,
+                replay.amount(workflow, step),
+                self._resources.get(step.step_id, {}),
+                self._tables.get(step.step_id, ()),
+            )
+            for step in workflow.steps
+        )
 
     def build_footprint(self, replay: WorkflowReplay, workflow: Workflow) -> Footprint:
         find_amount = partial(replay.amount, workflow)
         paths = {step_id: values.path for step_id, values in self._values.items() if values.path}
-        by_step = self._resources, self._tables, self._row_claims
-        return build_footprint(workflow, find_amount, *by_step, self._find_time, paths)
+        return build_footprint(
+            workflow, find_amount, self._resources, self._tables, self._row_claims, self._find_time, paths
+        )
 
-    def build_summary(self, replay: WorkflowReplay, workflow: Workflow) -> Row:
-        offsets = pack_offsets(self._offsets, self._contexts)
-        footprint = json.encode(self.build_footprint(replay, workflow)).decode()
-        return replay.workflow_id, self.run, self.partition, offsets, self.pack_calls(replay, workflow), footprint
+    def build_summary(self, replay: WorkflowReplay, workflow: Workflow) -> StoredSummary:
+        return StoredSummary(
+            workflow_id=replay.workflow_id,
+            run=self.run,
+            partition=self.partition,
+            offsets=pack_offsets(self._offsets, self._contexts),
+            calls=self.pack_calls(replay, workflow),
+            footprint=json.encode(self.build_footprint(replay, workflow)).decode(),
+        )

@@ -1,5 +1,8 @@
 """Names the resources that a call has written or read, so that calls of different workflows can be compared. No I/O.
 
+Two workflows update the same customer, and an operator then rolls back both, or only the first. To order or skip those
+rollbacks, the console must know from the ledger alone that the calls used the same record.
+
 Workflows share a resource if their calls claim the same name. A claim is a role, such as reading or writing, followed
 by a name. The name is a table, a row, or the digest of a value as in `schemas.rules.data_flow`. A false match only
 delays or skips a rollback, while a missed one can restore a wrong value, so a value counts as written unless the
@@ -49,6 +52,14 @@ _SEPARATOR = re.compile(r"(?<=.)[/.]")
 _PARENTS_MAX = 8
 
 
+def role_of(claim: str) -> str:
+    return claim[0]
+
+
+def claimed_name(claim: str) -> str:
+    return claim[1:]
+
+
 def list_claims(
     step: Step,
     contract: Contract | None,
@@ -70,9 +81,9 @@ def list_claims(
     if named_records(step):  # a tool that writes the same object knows it only by its id
         written |= as_resources(path) | set(map(id_digest, path))
     if rows:
-        written = {claim[1:] for claim in rows if claim[0] == WRITES}
+        written = {claimed_name(claim) for claim in rows if role_of(claim) == WRITES}
     read = (
-        {claim[1:] for claim in rows}
+        {claimed_name(claim) for claim in rows}
         | inputs
         | values
         | set(flow.touches)
@@ -103,7 +114,7 @@ def list_claims(
 
 
 def list_written(claims: Iterable[str]) -> set[str]:
-    return {claim[1:] for claim in claims if claim[0] in (WRITES, OVERWRITES)}
+    return {claimed_name(claim) for claim in claims if role_of(claim) in (WRITES, OVERWRITES)}
 
 
 def is_unchecked(contract: Contract | None) -> bool:
@@ -120,7 +131,9 @@ def list_compared_names(step: Step, contract: Contract | None, claims: Iterable[
     if contract is None or contract.restores == PLAIN or any(each.kind == "changed_since" for each in step.incidents):
         return []
     written = {
-        claim[1:] for claim in claims if claim[0] == WRITES and not claim[1:].startswith((TABLE, ROW, ANY_RECORD))
+        claimed_name(claim)
+        for claim in claims
+        if role_of(claim) == WRITES and not claimed_name(claim).startswith((TABLE, ROW, ANY_RECORD))
     }
     return sorted(written & record_keys(step, contract) or written)
 

@@ -1,4 +1,8 @@
-"""What a run has done to external systems, in a form that needs none of its events. No I/O."""
+"""Describes what a run has done to external systems, as the run's footprint. No I/O.
+
+When a run closes, the store builds its footprint and saves it with the summary. Previews of bulk rollbacks and reports
+later read many footprints, so a footprint holds all that they need without the run's events.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,15 @@ from itertools import islice
 
 from msgspec import Struct, structs
 
-from amends.console.views.effects.claims import OVERWRITES, is_unchecked, list_claims, list_compared_names
+from amends.console.views.effects.claims import (
+    OVERWRITES,
+    is_unchecked,
+    list_claims,
+    list_compared_names,
+    role_of,
+)
 from amends.console.views.effects.impact import GONE, Fate, ToolTotals, Totals, group_by_tool
-from amends.console.views.money import Money
+from amends.console.views.money import Money, parse_money
 from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
@@ -62,9 +72,13 @@ class Call(Struct, array_like=True, frozen=True, gc=False):
     is_manual: bool = False  # An operator has marked it as undone.
 
     @property
+    def money(self) -> Money | None:
+        return self.amount and parse_money(*self.amount)
+
+    @property
     def overwrites(self) -> bool:
         """Whether its undo restores an earlier value without comparing."""
-        return any(claim[0] == OVERWRITES for claim in self.claims)
+        return any(role_of(claim) == OVERWRITES for claim in self.claims)
 
     def fate_at(self, now_ms: int) -> Fate:
         is_late = self.fate is Fate.TO_UNDO and self.closes_at_ms is not None and now_ms >= self.closes_at_ms
@@ -127,7 +141,17 @@ def build_footprint(
         if step.origin is Origin.EXISTED:
             used = list_claims(step, workflow.contract_of(step), resources.get(step.step_id, {}).values(), ())
             found.append(
-                Call(step.number, step.tool_name, Fate.NOTHING, True, step.first_at_ms, None, None, (), (*used,))
+                Call(
+                    number=step.number,
+                    tool=step.tool_name,
+                    fate=Fate.NOTHING,
+                    is_settled=True,
+                    at_ms=step.first_at_ms,
+                    closes_at_ms=None,
+                    amount=None,
+                    tables=(),
+                    claims=(*used,),
+                )
             )
             continue
         if step.undo is None and call_status(step) is ABSENT:
@@ -150,7 +174,11 @@ def build_footprint(
             reversals.append(Reversal(step.first_at_ms, find_time(step.undo.over_offset), (), claims))
         later_update, recount = find_undo_warnings(step)
         call = Call(
-            *(step.number, step.tool_name, fate, is_settled, step.first_at_ms),
+            number=step.number,
+            tool=step.tool_name,
+            fate=fate,
+            is_settled=is_settled,
+            at_ms=step.first_at_ms,
             closes_at_ms=undo_window.closes_at_ms(step, contract),
             amount=None if money is None else (f"{money.amount.copy_abs():f}", money.currency),
             tables=tuple((each.table, each.inserted, each.updated, each.deleted) for each in rows),
@@ -307,5 +335,8 @@ def sum_calls(calls: Iterable[Call], now_ms: int) -> tuple[ToolTotals, ...]:
 
 
 def _to_totals(call: Call) -> Totals:
-    amounts = {} if call.amount is None else {call.amount[1]: call.amount[0]}
+    amounts = {}
+    if call.amount:
+        size, currency = call.amount
+        amounts[currency] = size
     return Totals(1, 1, amounts, tuple(RowCounts(*each) for each in call.tables), dict.fromkeys(amounts, 1))

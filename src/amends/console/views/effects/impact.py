@@ -1,4 +1,8 @@
-"""Adds up calls by tool, currency and table. No I/O."""
+"""Adds up calls by tool, currency and table. No I/O.
+
+Before an operator confirms a bulk rollback, the preview shows what it would undo and what it cannot. Each call has a
+`Fate` that says which applies, and this module adds up the calls of each fate.
+"""
 
 from __future__ import annotations
 
@@ -76,18 +80,17 @@ def add_totals(parts: Sequence[Totals], workflows: int | None = None) -> Totals:
     if len(parts) == 1 and workflows in (None, parts[0].workflows):
         return parts[0]
     amounts = add_money(Money(Decimal(text), currency) for part in parts for currency, text in part.amounts.items())
-    tables: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])
+    tables = defaultdict[str, Counter[str]](Counter)
     calls = Counter[str]()
     for part in parts:
         calls.update(part.calls_by_currency)
         for each in part.tables:
-            rows = tables[each.table]
-            rows[:] = rows[0] + each.inserted, rows[1] + each.updated, rows[2] + each.deleted
+            tables[each.table].update(inserted=each.inserted, updated=each.updated, deleted=each.deleted)
     return Totals(
         sum(part.workflows for part in parts) if workflows is None else workflows,
         sum(part.calls for part in parts),
         {money.currency: f"{money.amount:f}" for money in amounts},
-        tuple(RowCounts(name, *rows) for name, rows in sorted(tables.items())),
+        tuple(RowCounts(name, **rows) for name, rows in sorted(tables.items())),
         dict(calls),
     )
 
@@ -97,7 +100,9 @@ def group_by_tool(parts: Iterable[ToolTotals], workflows: int | None = None) -> 
     groups: defaultdict[tuple[bool, str, Fate], list[Totals]] = defaultdict(list)
     for part in parts:
         groups[part.fate in CANNOT_UNDO, part.tool, part.fate].append(part.totals)
-    return tuple(ToolTotals(key[1], key[2], add_totals(groups[key], workflows)) for key in sorted(groups))
+    return tuple(
+        ToolTotals(tool, fate, add_totals(totals, workflows)) for (_, tool, fate), totals in sorted(groups.items())
+    )
 
 
 def total_with_fate(workflows: Iterable[Sequence[ToolTotals]], fates: Container[Fate]) -> Totals:

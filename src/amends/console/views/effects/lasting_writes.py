@@ -1,7 +1,7 @@
 """Lists what a step leaves in its record, and what its undo takes back. No I/O.
 
-An undo returns its record to the time before its call. An effect is lost if it thereby takes back a *lasting write*
-that another workflow has made meanwhile. These writes last:
+Workflow A makes a call, workflow B writes the same record, and A's undo then returns the record to the time before A's
+call. B's effect is lost if its write was meant to last. These are the *lasting writes*:
 
 - A call that stays in effect. A job sets a plan to pro and fails, its retry sets pro again, and the undo resets it.
 - A call that received an existing effect, such as the service's replay of a payment that is then refunded.
@@ -96,12 +96,14 @@ def list_undone(step: Step, undo: Undo, contract: Contract, facts: StepFacts) ->
     """Yield what a step's undo has taken back, or would if an operator ran it, and the undo as a write."""
     until_ms = facts.find_time(undo.over_offset) if undo.state in CLOSED_UNDO else NEVER
     if undo.state is UNDONE:
-        yield UndoneValue(_name_effect(step)[0], EFFECT, until_ms, NEVER)
+        effect, _ = _name_effect(step)
+        yield UndoneValue(effect, EFFECT, until_ms, NEVER)
     takes_back = undo.state in (UNDONE, UNDO_DEAD) and undo.closed_by is not ClosedBy.OPERATOR
     if takes_back and (values := facts.values) and is_restorable(contract):
         record = name_record(step, contract, values.path)
         image = values.before if contract.restores == PLAIN else ""
-        for name in sorted(list_values(step, contract, values)[1]):
+        _, taken_back = list_values(step, contract, values)
+        for name in sorted(taken_back):
             yield UndoneValue(record, name, until_ms, until_ms + LANDS_WITHIN_MS, image)
     if undo.state in CLOSED_UNDO:
         for record in _list_restored(step, contract, facts):

@@ -1,5 +1,8 @@
 """Orders the rollbacks of several workflows: newest first wherever they claim the same name. No I/O.
 
+Workflow A changes a plan from basic to pro, and workflow B then changes it to trial. An operator rolls back both. B's
+undo restores pro and A's restores basic, so B must go first.
+
 For each name, a workflow has the position of its first call that claims it, because the workflow that wrote a record
 first has the original value and must be undone last. A writer waits for all later claims, and a reader for later
 writers. Only the nearest claims are linked, so n workflows have about n links.
@@ -19,7 +22,18 @@ from itertools import pairwise
 from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
-from amends.console.views.effects.claims import ANY_RECORD, MAKES, OVERWRITES, READS, ROW, TABLE, WRITES, list_written
+from amends.console.views.effects.claims import (
+    ANY_RECORD,
+    MAKES,
+    OVERWRITES,
+    READS,
+    ROW,
+    TABLE,
+    WRITES,
+    claimed_name,
+    list_written,
+    role_of,
+)
 from amends.console.views.effects.footprint import Call, Reversal
 
 K = TypeVar("K")
@@ -30,6 +44,11 @@ A_RESOURCE = "a resource of "  # Old data is read by these words, so keep them.
 class SharedResource(NamedTuple):
     description: str
     tool: str = ""  # the tool that named it, unless it is a table or a row
+
+
+class _LaterUse(NamedTuple, Generic[K]):
+    at_ms: int
+    workflow: K
 
 
 class _Use(NamedTuple):
@@ -92,8 +111,8 @@ def _index_uses(workflows: Sequence[Sequence[Call]]) -> dict[str, list[_Use]]:
     for index, calls in enumerate(workflows):
         for call in sorted(calls, key=lambda call: call.at_ms):
             for claim in call.claims:
-                role = claim[0]
-                name = claim[1:]
+                role = role_of(claim)
+                name = claimed_name(claim)
                 if role == MAKES:
                     role = WRITES if len(makers[name]) == 1 else READS
                 found[name].setdefault((index, role == READS), _Use(call.at_ms, index, role))
@@ -105,8 +124,8 @@ def _find_makers(workflows: Iterable[Sequence[Call]]) -> Mapping[str, set[int]]:
     for index, calls in enumerate(workflows):
         for call in calls:
             for claim in call.claims:
-                if claim[0] == MAKES:
-                    makers[claim[1:]].add(index)
+                if role_of(claim) == MAKES:
+                    makers[claimed_name(claim)].add(index)
     return makers
 
 
@@ -140,20 +159,22 @@ class LaterUses(Generic[K]):
     def __init__(self, workflows: Sequence[Sequence[Call]]) -> None:
         self._workflows = workflows
         self._makers = _find_makers(workflows)
-        self._names = Counter(name for calls in workflows for name in {c[1:] for call in calls for c in call.claims})
-        self._latest: defaultdict[tuple[str, bool], list[tuple[int, K]]] = defaultdict(list)  # by name and "it writes"
+        self._names = Counter(
+            name for calls in workflows for name in {claimed_name(c) for call in calls for c in call.claims}
+        )
+        self._latest: defaultdict[tuple[str, bool], list[_LaterUse[K]]] = defaultdict(list)  # by name and "it writes"
         self._made_elsewhere = set[str]()
 
     def add(self, key: K, calls: Iterable[Call]) -> None:
         """Take the calls of a workflow that stays in effect."""
-        uses = {claim: call.at_ms for call in calls for claim in call.claims if claim[1:] in self._names}
+        uses = {claim: call.at_ms for call in calls for claim in call.claims if claimed_name(claim) in self._names}
         for claim, at_ms in uses.items():
-            if claim[0] == MAKES:
-                self._made_elsewhere.add(claim[1:])
+            if role_of(claim) == MAKES:
+                self._made_elsewhere.add(claimed_name(claim))
             else:
-                latest = self._latest[claim[1:], claim[0] != READS]
-                latest.append((at_ms, key))
-                latest.sort(key=lambda use: -use[0])
+                latest = self._latest[claimed_name(claim), role_of(claim) != READS]
+                latest.append(_LaterUse(at_ms, key))
+                latest.sort(key=lambda use: -use.at_ms)
                 del latest[LATER_MAX:]
 
     def find(self, index: int) -> dict[K, SharedResource]:
@@ -161,8 +182,8 @@ class LaterUses(Generic[K]):
         found: dict[K, SharedResource] = {}
         for call in self._workflows[index] if self._latest else ():
             for claim in call.claims:
-                role = claim[0]
-                name = claim[1:]
+                role = role_of(claim)
+                name = claimed_name(claim)
                 if role == MAKES and (name in self._made_elsewhere or len(self._makers[name]) > 1):
                     continue
                 if role == READS and not name.startswith(ANY_RECORD):
@@ -183,14 +204,14 @@ class LaterUses(Generic[K]):
         needed = set[str]()
         for call in self._workflows[index]:
             if call.is_unchecked and not call.overwrites:
-                written = {claim[1:] for claim in call.claims if claim[0] == WRITES}
+                written = {claimed_name(claim) for claim in call.claims if role_of(claim) == WRITES}
                 shared = {name for name in written if self._names[name] > 1 and self._has_traffic(name, call.at_ms)}
                 (busy if shared < written else needed).update(shared)
         return busy - needed
 
     def _has_traffic(self, name: str, since_ms: int) -> bool:
         uses = (self._latest.get((name, writes), []) for writes in (True, False))
-        return any(len(latest) == LATER_MAX and latest[-1][0] >= since_ms for latest in uses)
+        return any(len(latest) == LATER_MAX and latest[-1].at_ms >= since_ms for latest in uses)
 
 
 def _describe(name: str, call: Call) -> SharedResource:
@@ -223,8 +244,8 @@ class OtherRollbacks:
                 if call.overwrites:
                     self._uses[claim].append((call.at_ms, index))
                 is_restore = call.overwrites or call.compared or call.tables
-                if is_restore and claim[0] != READS:
-                    self._restores[claim[1:]].append((call, index))
+                if is_restore and role_of(claim) != READS:
+                    self._restores[claimed_name(claim)].append((call, index))
         for uses in self._uses.values():
             uses.sort()
         self.is_needed = bool(self._uses)
@@ -245,20 +266,22 @@ class OtherRollbacks:
                 is_between = each.called_at_ms <= call.at_ms <= until_ms
                 if is_between and index != owner and names.issuperset(call.compared):
                     self.found[index] = workflow_id
-            overwrites = any(claim[0] == OVERWRITES for claim in each.claims)
+            overwrites = any(role_of(claim) == OVERWRITES for claim in each.claims)
             for claim in each.claims:
                 # Between two overwrites a read counts too, because it may name the parent of the record.
                 roles = {OVERWRITES: OVERWRITES + READS, WRITES: OVERWRITES, READS: OVERWRITES * overwrites}
-                for uses in (self._uses.get(role + claim[1:], []) for role in roles.get(claim[0], "")):
+                for uses in (self._uses.get(role + claimed_name(claim), []) for role in roles.get(role_of(claim), "")):
                     between = slice(bisect(uses, (after_ms, inf)), bisect(uses, (until_ms, inf)))
                     self.found |= {index: workflow_id for _, index in uses[between] if index != owner}
-                    uses[between] = [use for use in uses[between] if use[1] == owner]
+                    uses[between] = [(at_ms, index) for at_ms, index in uses[between] if index == owner]
 
 
 def share_overwritten(some: Iterable[Call], others: Iterable[Call]) -> bool:
     """Return whether one side claims a name that an undo on the other side restores without comparing."""
     ours, theirs = ({claim for call in calls for claim in call.claims} for calls in (some, others))
     return any(
-        not {claim[1:] for claim in one if claim[0] == OVERWRITES}.isdisjoint(claim[1:] for claim in other)
+        not {claimed_name(claim) for claim in one if role_of(claim) == OVERWRITES}.isdisjoint(
+            claimed_name(claim) for claim in other
+        )
         for one, other in ((ours, theirs), (theirs, ours))
     )

@@ -1,5 +1,8 @@
 """Finds the calls and undos of other workflows that came between a call and its finished undo. No I/O.
 
+Workflow A overwrites a value, and workflow B overwrites it again. If A's undo runs first, it restores the original, and
+B's undo then brings back A's value.
+
 Undos that restore without comparing give the right value only if they nest: the later call must be undone first. The
 ledger times decide, so the answer does not depend on when the question is asked.
 """
@@ -10,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from math import inf
 
-from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES
+from amends.console.views.effects.claims import ANY_RECORD, OVERWRITES, READS, WRITES, claimed_name, role_of
 from amends.console.views.effects.footprint import Call, Reversal, RunId
 
 
@@ -26,20 +29,20 @@ class Overlaps:
         """Take a run's calls that stay in effect, oldest first, and its undos."""
         for call in calls:
             for claim in call.claims:
-                if claim[1:] in self._names:
+                if claimed_name(claim) in self._names:
                     self._uses[claim].setdefault(run, call.at_ms)
         for each in reversals:
             for claim in each.claims:
-                if claim[0] != READS and claim[1:] in self._names:
+                if role_of(claim) != READS and claimed_name(claim) in self._names:
                     self._undos[claim][run, each.called_at_ms] = each.undone_at_ms or inf
 
     def find_users(self, own: Sequence[Reversal], watched: Container[str]) -> Iterator[RunId]:
         """Yield the runs that used the name of a `watched` claim before its undo had finished."""
         for each in own:
             for claim in each.claims:
-                if claim in watched and (claim[0] != READS or claim[1:].startswith(ANY_RECORD)):
-                    for role in OVERWRITES + WRITES + READS * (claim[0] != READS):
-                        uses = self._uses.get(role + claim[1:], {})
+                if claim in watched and (role_of(claim) != READS or claimed_name(claim).startswith(ANY_RECORD)):
+                    for role in OVERWRITES + WRITES + READS * (role_of(claim) != READS):
+                        uses = self._uses.get(role + claimed_name(claim), {})
                         yield from (run for run, at_ms in uses.items() if at_ms <= (each.undone_at_ms or inf))
 
     def find_rewriters(self, own: Iterable[Reversal], calls: Sequence[Call]) -> Iterator[RunId]:
@@ -65,7 +68,7 @@ class Overlaps:
         for claim, each in first.items():
             start = each.called_at_ms
             end = each.undone_at_ms or inf
-            for role in (OVERWRITES + WRITES) * (claim[0] == OVERWRITES):
-                for (run, called), undone in self._undos.get(role + claim[1:], {}).items():
+            for role in (OVERWRITES + WRITES) * (role_of(claim) == OVERWRITES):
+                for (run, called), undone in self._undos.get(role + claimed_name(claim), {}).items():
                     if run not in runs and (called < start < undone <= end or start < called <= end <= undone):
                         yield run

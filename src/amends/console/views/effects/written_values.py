@@ -1,5 +1,8 @@
 """Names the values that a call relies on and those that its undo takes back, so that workflows can be compared. No I/O.
 
+Workflow A sets plan = pro and fails. Workflow B sets the same value, and A's undo then resets it. To notice that, the
+console gives the value the same name in both workflows, although they may use different tools.
+
 A value is usually an assignment in the call's input, such as plan = pro. A call relies on all of its assignments, and
 its undo takes back those that changed the record. A field is known by its own name alone, because a tool, a request and
 a read may each wrap it differently. Where the input does not show the change, as for POST /close, the tool names it.
@@ -61,15 +64,15 @@ def read_written_values(started: StepEvent, outcome: StepEvent) -> WrittenValues
 
     # The input may have more than the record's fields, such as a reason. A bare array has the name "".
     fields = {"", *(name for name, _ in before + after)}
-    explicit = [each for each in sent if each[0] in fields]
+    explicit = [(name, value) for name, value in sent if name in fields]
     if explicit:
         changed = [each for each in explicit if each not in before or after[each] > before[each]]
     elif isinstance(captured, dict):
         old_fields = {name for name, _ in before}
-        changed = [each for each in after - before if each[0] in old_fields]
+        changed = [(name, value) for name, value in after - before if name in old_fields]
     else:  # The image is one value, so its argument names it. Unrelated flags would often look alike.
         new_values = {value for _, value in after - before} - {"true", "false", "None"}
-        changed = [each for each in sent if each[1] in new_values]
+        changed = [(name, value) for name, value in sent if value in new_values]
     return WrittenValues(
         before=digest(started.captured or b"")[:16],
         after=digest(written)[:16] if written else "",
