@@ -360,8 +360,7 @@ def test_a_rest_incident_names_its_own_records_fields_and_writers(bench, crm, cl
         bench.run("unrelated", (patch, "bob", {"plan": "trial"}))
         undo(bench, "a")
     summary = text_of(bench, bench.open_incidents()[0]).partition("The full report")[0]
-    assert "The call's value is still in city" in summary
-    assert ADA["city"] in summary
+    assert f'It changed city from "{ADA["city"]}" to "Bonn". That value is still there.' in summary
     assert "the workflow newer" in summary
     assert "unrelated" not in summary
 
