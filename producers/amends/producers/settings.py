@@ -32,7 +32,7 @@ class ProducerSettings(Section):
             undoes a call. `off` runs tools without recording them.
         agent_id: The agent name for workflows that do not specify one.
         overlay_file: A YAML or JSON file of contracts that override those from code and MCP servers. See
-            `amends docs guide/contracts`.
+            `amends docs reference/contract-files`.
         lease_ms: How long an agent may go without a heartbeat before its workflow counts as failed.
         call_max_ms: How long a call may run before it counts as hung, unless its own `timeout` or lease is longer.
             Heartbeats for the call and its agent then stop, so the outcome becomes unknown and the workflow fails.

@@ -373,7 +373,7 @@ def test_a_space_in_a_tools_name_is_written_as_an_underscore():
 
 
 def test_the_file_in_the_guide_is_valid(write, desk, monkeypatch):
-    guide = (Path(__file__).parents[4] / "docs" / "guide" / "contracts.md").read_text("utf-8")
+    guide = (Path(__file__).parents[4] / "docs" / "reference" / "contract-files.md").read_text("utf-8")
     for name in ("travel.undos", "files"):
         monkeypatch.setitem(sys.modules, name, desk)
     catalog = Catalog(write("c.yaml", re.findall(r"^```yaml\n(.*?)^```", guide, re.M | re.S)[0]))

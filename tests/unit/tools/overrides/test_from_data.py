@@ -157,9 +157,8 @@ def test_any_value_in_any_field_gives_a_serializable_contract_or_a_contract_erro
 
 
 def test_the_override_files_in_the_documents_are_valid() -> None:
-    blocks = re.findall(
-        r"^```yaml\n(.*?)^```", (ROOT / "docs" / "guide" / "contracts.md").read_text("utf-8"), re.M | re.S
-    )
+    pages = [(ROOT / "docs" / name).read_text("utf-8") for name in ("guide/tools.md", "reference/contract-files.md")]
+    blocks = re.findall(r"^```yaml\n(.*?)^```", "".join(pages), re.M | re.S)
     assert [ContractSources(yaml.safe_load(block)) for block in blocks if "python:" not in block]
 
 
