@@ -43,6 +43,10 @@ markdown_extensions:
 nav:
   - Start:
       - Overview: index.md
+      - guide/jobs.md
+      - guide/chat.md
+      - operations/production.md
+      - operations/on-call.md
       - tutorial.md
       - concepts.md
       - troubleshooting.md
@@ -62,12 +66,10 @@ nav:
           - guide/other-languages.md
           - guide/mcp.md
           - guide/workflows.md
-          - guide/jobs.md
+          - guide/pauses.md
           - guide/preflight.md
       - Undos:
           - guide/tools.md
-          - guide/contracts.md
-          - guide/shared-services.md
           - guide/discover.md
           - guide/testing.md
       - Services:
@@ -85,13 +87,10 @@ nav:
           - operations/rewind.md
           - operations/alerts.md
           - operations/dead-letters.md
-          - operations/reports.md
-          - operations/advisor.md
       - Deploying:
           - operations/deployment.md
           - operations/sizing.md
           - operations/security.md
-          - operations/console-login.md
           - operations/telemetry.md
           - operations/upgrades.md
           - operations/disaster-recovery.md
@@ -101,6 +100,7 @@ nav:
       - reference/api.md
       - reference/cli.md
       - reference/settings.md
+      - reference/timers.md
       - reference/contract-files.md
       - reference/frameworks.md
       - reference/tool-calls.md
