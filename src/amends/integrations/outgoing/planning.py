@@ -12,6 +12,7 @@ In observe mode and off mode, every request is sent.
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import uuid
 from collections.abc import Callable, Mapping
@@ -61,6 +62,7 @@ _OWN_CALLERS = (
     "amends.inspection.doctor.",
     "opentelemetry.exporter.",
 )
+_OAUTH_GRANT = re.compile(r"\w*(code|token|credentials?|password)|(urn|https?):.+")  # an extension is named by a URI
 _WARNED_MAX = 100
 
 _warned: set[str] = set()
@@ -117,7 +119,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False, is_login: bool 
         exchange = Exchange(transfer, target, route, request.key_header, redactor)
         call = exchange.call(route.tool, build_input(route, target, headers, body), asynchronous)
         return call if is_recorded else replace(call, own_key=key)
-    is_oauth = any(isinstance(each, dict) and "grant_type" in each for each in (body, target.query))
+    grants = [str(each.get("grant_type")) for each in (body, target.query) if isinstance(each, dict)]
+    is_oauth = method == "POST" and any(map(_OAUTH_GRANT.fullmatch, grants))
     if method in READS or is_login or is_oauth or find_propagator(transfer.url) is not None:
         return None
     return plan_unclassified(naming[0].unclassified)

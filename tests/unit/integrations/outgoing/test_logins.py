@@ -39,6 +39,8 @@ OPTIONS = {"transport": httpx.MockTransport(answer), "base_url": URL, "auth": Re
         lambda: httpx.Client(**OPTIONS).post("/token", data={"grant_type": "refresh_token"}),
         lambda: httpx.Client(**OPTIONS).post("/token", json={"grant_type": "refresh_token"}),
         lambda: httpx.Client(**OPTIONS).post("/token?grant_type=refresh_token"),
+        lambda: httpx.Client(**OPTIONS).post("/token", data={"grant_type": "client_credentials"}),
+        lambda: httpx.Client(**OPTIONS).post("/token?grant_type=urn:ietf:params:oauth:grant-type:jwt-bearer"),
     ],
 )
 def test_a_login_passes_inside_and_outside_a_workflow(send):
@@ -57,3 +59,12 @@ def test_another_write_is_named_with_the_remedy(policy, url):
         httpx.Client(**OPTIONS).post(url)
     assert "POST '/refunds' only reads or logs in, give it a `read_only` contract" in str(raised.value)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("method", "grant_type"),
+    [("POST", "research"), ("POST", "RSU"), ("POST", 2), ("POST", ["password"]), ("PATCH", "client_credentials")],
+)
+def test_a_write_with_a_field_named_grant_type_is_no_login(method, grant_type):
+    with intercept(contracts=[ORDER]), pytest.raises(OutsideWorkflow):
+        httpx.Client(**OPTIONS).request(method, "/grants", json={"grant_type": grant_type, "amount": 5000})
