@@ -19,6 +19,7 @@ from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.entries import Result, ResultEntry
 from amends.console.store.audit.report import Calls, Grouping, ReportQuery, UndoTime, build_report
 from amends.console.store.audit.tables import store_results
+from amends.console.store.database.base import _define_row
 from amends.console.views.lists.period import InvalidFilterError
 from amends.producers import workflow
 from amends.schemas.contract import Idempotency
@@ -209,3 +210,11 @@ def test_the_page_and_the_download_show_a_loss_and_keep_a_name_as_text(ledger, r
     (row,) = csv.DictReader(io.StringIO(read_page(store, f"/reports.csv{query}").lstrip("\ufeff")))
     assert (row["tenant"], row["lost"], row["currency"]) == ("'=<b>x", "50000", "EUR")
     assert "is not a time" in read_page(store, "/reports?since=yesterday")
+
+
+def test_a_later_report_defines_no_new_row_class(read):
+    store = read()
+    store.report(ReportQuery(by=Grouping.DAY), 2_000_000)
+    defined = _define_row.cache_info().misses
+    store.report(ReportQuery(by=Grouping.DAY), 2_000_001)
+    assert _define_row.cache_info().misses == defined

@@ -69,7 +69,11 @@ def read_report(db: Reader, runs: RunReader, query: ReportQuery, coverage: Cover
     within = f"at_ms >= {since_ms} AND at_ms < {until_ms}"
 
     def read(columns: str, source: str, condition: str) -> Iterator[Calls]:
-        sql = f"SELECT {group}, {columns}, count(*) FROM {source} WHERE {where} AND {condition} GROUP BY 1, 2, 3, 4, 5"
+        # Without the alias, SQLite names the column after its expression, which changes with the time.
+        sql = (
+            f"SELECT {group} AS label, {columns}, count(*) FROM {source} WHERE {where} AND {condition} "
+            "GROUP BY 1, 2, 3, 4, 5"
+        )
         yield from (Calls(*row) for row in db.each(sql, *where.parameters))
 
     sql = f"SELECT amount, currency FROM ({_AT_RISK}) AS t WHERE {where} AND amount IS NOT NULL AND NOT ({within})"
