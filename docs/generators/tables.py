@@ -3,9 +3,7 @@
 import re
 from functools import partial
 
-import yaml
 from docs.generators.markdown import code, table
-from tests.compatibility.modules import ROOT
 
 from amends.console.decisions.runbook import RUNBOOK
 from amends.integrations.catalog import aws, github, slack, stripe
@@ -19,30 +17,7 @@ MARKED = re.compile(r"(<!-- table: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 def list_kinds() -> str:
     """The pages and alert rules of released versions link to these anchors, so they must stay in the runbook."""
-    rows = (
-        (f'<a id="{kind}"></a>`{kind}`', f"[{section.title}](../reference/incidents.md#{kind})")
-        for kind, section in RUNBOOK.items()
-    )
-    return table(("Kind", "What to check and press"), rows)
-
-
-def list_alerts() -> str:
-    groups = yaml.safe_load((ROOT / "deploy/monitoring/alerts.yml").read_text("utf-8"))["groups"]
-    return table(("Alert", "Severity", "Pending for", "Summary"), [_row(r) for group in groups for r in group["rules"]])
-
-
-def _row(rule: dict) -> tuple[str, ...]:
-    target = rule["annotations"]["runbook_url"].partition("}}docs/")[2]
-    target = target.replace("{{ $labels.kind }}", "kinds-of-incident")
-    summary = _with_placeholders(rule["annotations"]["summary"])
-    return f"[{code(rule['alert'])}](../{target})", rule["labels"]["severity"], rule.get("for", ""), summary
-
-
-def _with_placeholders(template: str) -> str:
-    """Drop the optional parts of a Prometheus template, and write its variables in capitals."""
-    text = re.sub(r"{{ with .*?{{ end }}", "", template).replace("}}{{", "}} or {{")
-    text = text.replace("{{ $value }}", "N").replace("{{ $value | humanizeDuration }}", "DURATION")
-    return re.sub(r"{{ \$labels\.(\w+) }}", lambda found: found[1].upper(), text)
+    return "\n".join(f'- <a id="{kind}"></a>[`{kind}`](../reference/incidents.md#{kind})' for kind in RUNBOOK)
 
 
 def list_contracts(contracts: ContractSet) -> str:
@@ -74,7 +49,7 @@ def list_keys() -> str:
     return table(("Place", "Keys"), ((place, ", ".join(map(code, keys))) for place, keys in places.items()))
 
 
-TABLES = {"incident-kinds": list_kinds, "alerts": list_alerts, "contract-keys": list_keys} | {
+TABLES = {"incident-kinds": list_kinds, "contract-keys": list_keys} | {
     vendor.CONTRACTS.name: partial(list_contracts, vendor.CONTRACTS) for vendor in (aws, github, slack, stripe)
 }
 

@@ -51,7 +51,6 @@ nav:
       - concepts.md
       - troubleshooting.md
   - Recipes:
-      - recipes/refund.md
       - recipes/chat-approval.md
       - recipes/rest-service.md
       - recipes/sql.md

@@ -106,10 +106,9 @@ def test_every_recipe_has_a_test():
     assert [page.name for page in (ROOT / "docs" / "recipes").glob("*.md") if f'"{page.name}"' not in source] == []
 
 
-@pytest.mark.parametrize(("page", "program"), [("refund.md", "refund.py"), ("chat-approval.md", "chat.py")])
-def test_a_program_that_checks_its_own_service_prints_what_its_page_shows(page, program, tmp_path):
-    reader = Reader(page, tmp_path)
-    assert [reader.run(f"python {program}")] == reader.blocks("text")
+def test_the_approval_recipe_prints_what_its_page_shows(tmp_path):
+    reader = Reader("chat-approval.md", tmp_path)
+    assert [reader.run("python chat.py")] == reader.blocks("text")
 
 
 def test_the_rest_recipe_restores_the_tickets(tmp_path):

@@ -20,7 +20,7 @@ SEARCHES = {
     "refund twice": "guide/tools.html",
     "migration": "guide/postgres.html",
     "approval": "recipes/chat-approval.html",
-    "human in the loop": "guide/agents.html#a-streaming-chat-with-a-human-in-the-loop",
+    "human in the loop": "guide/pauses.html#a-human-in-the-loop",
     "tool returns error string": "guide/agents.html#when-a-tool-returns-an-error-string",
 }
 
@@ -73,7 +73,7 @@ def test_the_copy_button_copies_commands_without_their_prompts_and_output(site, 
     tab.goto((site / "index.html").as_uri())
     tab.evaluate("document.addEventListener('copy', event => { window.copied = event.target.value })")
     tab.locator(".highlight", has_text="python hotel.py --sandbox").get_by_title("Copy to clipboard").click()
-    assert tab.evaluate("window.copied") == "pip install /path/to/amends\npython hotel.py --sandbox"
+    assert tab.evaluate("window.copied") == "python hotel.py --sandbox"
 
 
 def find_pointers():

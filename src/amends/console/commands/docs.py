@@ -24,6 +24,7 @@ MERGED = {
     "operations/advisor": "operations/console",
     "operations/console-login": "operations/console",
     "operations/reports": "operations/console",
+    "recipes/refund": "guide/jobs",
 }
 """The pages of earlier releases, each with the page that has absorbed it."""
 _ROUTES = """\
