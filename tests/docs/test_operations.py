@@ -106,8 +106,9 @@ def test_the_installation_undoes_a_call_and_its_operator_decides_the_drill(tmp_p
         try:
             agent.run(typed(PRODUCTION, "curl").replace("8471", str(health_port)))
             assert re.search(r"^ok +signing", agent.run(typed(PRODUCTION, "amends doctor")), re.MULTILINE)
-            agent.run("python shop.py")
+            Terminal(tmp_path, *agent.setup, typed(PRODUCTION, "export AMENDS_PRODUCER")).run("python shop.py")
             eventually((tmp_path / "refunded").exists, DEADLINE_S)
+            eventually(lambda: "shopper" in operator.run("amends workflows list"), DEADLINE_S)
 
             agent.run("python drill.py")
             listing = typed(ON_CALL, "amends incidents list")

@@ -75,6 +75,11 @@ def test_the_copy_button_copies_commands_without_their_prompts_and_output(site, 
     tab.locator(".highlight", has_text="python hotel.py --sandbox").get_by_title("Copy to clipboard").click()
     assert tab.evaluate("window.copied") == "python hotel.py --sandbox"
 
+    tab.goto((site / "guide" / "jobs.html").as_uri())
+    tab.evaluate("document.addEventListener('copy', event => { window.copied = event.target.value })")
+    tab.locator(".highlight", has_text="python provider.py").get_by_title("Copy to clipboard").click()
+    assert tab.evaluate("window.copied") == 'celery -A shop call shop.fulfil --args "[7]"\npython provider.py'
+
 
 def find_pointers():
     """Return what the source and the alert rules tell a user to open."""

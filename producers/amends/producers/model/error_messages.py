@@ -37,15 +37,15 @@ ENDED = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 def no_processor(workflow_id: str, waited_ms: int) -> AmendsError:
     return still_waiting(
         f"workflow {workflow_id!r}: no processor confirmed its start within {waited_ms} ms. Nothing was called. "
-        "Check that `amends processor` is running against the same ledger and topics, and that this process is not "
-        "too busy to read its answer."
+        "Check that `amends serve` or `amends processor` runs on the same ledger and topics, and that this process is "
+        "not too busy to read its answer."
     )
 
 
 def no_answer(workflow_id: str, waited_ms: int) -> AmendsError:
     return still_waiting(
         f"workflow {workflow_id!r}: no processor answered a lookup within {waited_ms} ms. Nothing was called. "
-        "Check that `amends processor` is running and keeps up, and that its log has no warning about status shards."
+        "Check that `amends serve` or `amends processor` keeps up, and logs no warning about status shards."
     )
 
 
