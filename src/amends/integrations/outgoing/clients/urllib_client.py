@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import io
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from http.client import HTTPResponse
 from http.client import responses as reasons
 from types import SimpleNamespace
@@ -19,7 +18,7 @@ from amends.integrations._patching import patch
 from amends.integrations.outgoing.bodies import FORM, PARSED_BYTES_MAX, decompress, is_worth_buffering
 from amends.integrations.outgoing.clients.layers import handled_above
 from amends.integrations.outgoing.planning import plan_call
-from amends.integrations.outgoing.responses import Response, without_encoding
+from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
 from amends.tools.http_errors import is_unsent
@@ -37,6 +36,7 @@ class _Transfer:
         self._request = request
         self._send = send
         self._content: bytes | None = None
+        self._raised_status: int | None = None  # of the last read, if the opener has raised for it
 
     def headers(self) -> Mapping[str, str]:
         default = {} if self._request.data is None else {"content-type": FORM}
@@ -73,11 +73,8 @@ class _Transfer:
             response = error
         with response:
             body = decompress(lowercase(response.headers), response.read(PARSED_BYTES_MAX + 1))
-        read = Response(response.status, lowercase(response.headers), body)
-        if not isinstance(response, HTTPError):
-            return read
-        unread = self.rebuild(without_encoding(read))
-        return replace(read, error=HTTPError(self.url, unread.status, unread.reason, unread.headers, unread))
+        self._raised_status = response.status if isinstance(response, HTTPError) else None
+        return Response(response.status, lowercase(response.headers), body)
 
     def describe(self, result: Any, trace: Trace) -> Response | None:
         response = result.fp if isinstance(result, HTTPError) else result
@@ -92,13 +89,16 @@ class _Transfer:
     def is_unsent(self, error: Exception) -> bool:
         return is_unsent(error)
 
-    def rebuild(self, response: Response) -> HTTPResponse:
+    def rebuild(self, response: Response) -> HTTPResponse | HTTPError:
+        """Build a read's error only when it is needed, because Python 3.14 warns of one that is never closed."""
         lines = [f"HTTP/1.1 {response.status} {reasons.get(response.status, '')}"]
         lines += [f"{name}: {value}" for name, value in response.headers.items()]
         message = "\r\n".join([*lines, "", ""]).encode("latin-1", "replace") + (response.body or b"")
         rebuilt = HTTPResponse(cast("Any", SimpleNamespace(makefile=lambda _: io.BytesIO(message))))
         rebuilt.begin()
         rebuilt.url = self.url
+        if response.status == self._raised_status:
+            return HTTPError(self.url, rebuilt.status, rebuilt.reason, rebuilt.headers, rebuilt)
         return rebuilt
 
 
