@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.docs.test_recipes import DEADLINE_S, WAITS, Reader
+from tests.docs.reader import DEADLINE_S, WAITS, Reader
 from tests.support.kafka_helpers import eventually
 
 from amends.kafka.admin.cleanup import delete_topics
