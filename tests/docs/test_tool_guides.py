@@ -1,0 +1,116 @@
+"""Runs the examples of the guides to tools and to testing, and judges them by the services that they call."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from types import ModuleType, SimpleNamespace
+
+import httpx
+import pytest
+from tests.architecture.source_roots import ROOT
+
+
+@pytest.fixture
+def load(monkeypatch):
+    """A function that imports the one Python block of a page that contains a phrase."""
+
+    def load_block(page, phrase):
+        blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text("utf-8"), re.DOTALL | re.MULTILINE)
+        (block,) = [each for each in blocks if phrase in each]
+        module = ModuleType("manual_example")
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        exec(compile(block, page, "exec"), vars(module))
+        return module
+
+    return load_block
+
+
+class Hotel:
+    """A booking service in which another guest already has room 1."""
+
+    def __init__(self):
+        self.bookings = [{"id": "0", "room": "1", "reference": "another guest", "state": "booked"}]
+        self.cancellations = []
+
+    def answer(self, request):
+        match request.method, request.url.path.split("/")[2:]:
+            case "POST", []:
+                wanted = json.loads(request.content)
+                if any(each["room"] == wanted["room"] for each in self.bookings):
+                    return httpx.Response(422, json={"error": "the room is taken"})
+                self.bookings.append({**wanted, "id": str(len(self.bookings)), "state": "booked"})
+                return httpx.Response(201, json=self.bookings[-1])
+            case "POST", [booking, "cancel"]:
+                self.cancellations.append(booking)
+                self.bookings[int(booking)]["state"] = "cancelled"
+                return httpx.Response(204)
+            case "GET", []:
+                reference = request.url.params["reference"]
+                return httpx.Response(200, json=[each for each in self.bookings if each["reference"] == reference])
+            case "GET", [booking]:
+                return httpx.Response(200, json=self.bookings[int(booking)])
+        return httpx.Response(404)
+
+
+@pytest.fixture
+def hotel():
+    return Hotel()
+
+
+@pytest.fixture
+def book(load, hotel):
+    example = load("docs/guide/tools.md", "def was_booked")
+    example.hotel.close()
+    with httpx.Client(base_url=example.hotel.base_url, transport=httpx.MockTransport(hotel.answer)) as example.hotel:
+        yield example.book
+
+
+def test_a_booking_is_cancelled_once_although_both_answers_are_lost(book, hotel, amends_sandbox):
+    amends_sandbox.lose_answer("hotel.book")
+    amends_sandbox.lose_undo_answer("hotel.book")
+    with amends_sandbox.failing_workflow(), pytest.raises(TimeoutError):
+        book("2")
+    assert hotel.cancellations == ["1"]
+    assert not amends_sandbox.incidents()
+
+
+def test_a_refused_booking_leaves_the_other_guests_room(book, hotel, amends_sandbox):
+    with amends_sandbox.failing_workflow(), pytest.raises(httpx.HTTPStatusError):
+        book("1")
+    assert hotel.cancellations == []
+    assert not amends_sandbox.incidents()
+
+
+def test_an_email_needs_no_operator(load, book, hotel, amends_sandbox):
+    mail = load("docs/guide/tools.md", "def leave_email")
+    with amends_sandbox.failing_workflow():
+        book("2")
+        mail.send_email("guest@example.com")
+    assert hotel.cancellations == ["1"]
+    assert not amends_sandbox.incidents()
+
+
+@pytest.mark.parametrize(
+    ("before", "colleagues_edit", "after", "incidents"),
+    [("Rome", {}, "Rome", []), (None, {}, None, []), ("Rome", {7: "Oslo"}, "Oslo", ["changed_since"])],
+)
+def test_a_city_is_restored_unless_it_has_changed(load, amends_sandbox, before, colleagues_edit, after, incidents):
+    cities = {7: before}
+    example = load("docs/guide/tools.md", "def move_back")
+    example.crm = SimpleNamespace(get_city=cities.get, set_city=cities.__setitem__)
+    with amends_sandbox.failing_workflow():
+        example.move(7, "Paris")
+        assert cities == {7: "Paris"}
+        cities.update(colleagues_edit)
+    assert cities == {7: after}
+    assert [each.kind for each in amends_sandbox.incidents()] == incidents
+
+
+def test_the_example_of_a_test_passes_on_the_readmes_module(load, amends_sandbox, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    example = load("docs/guide/testing.md", "def test_a_booking_is_cancelled")
+    example.hotel = load("README.md", "def cancel")
+    example.test_a_booking_is_cancelled(amends_sandbox)
+    assert not list(tmp_path.glob("*.booking"))
