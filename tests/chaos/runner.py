@@ -20,7 +20,7 @@ from tests.chaos.external_services import ExternalServices
 from tests.chaos.faults import Faults
 from tests.chaos.handover import FOLDER, parent_of
 from tests.chaos.invariants import Case, check_guarantees
-from tests.chaos.memory import ONE_ARENA, SAMPLE_EVERY_S, Memory, growth_max
+from tests.chaos.memory import ONE_ARENA, SAMPLE_EVERY_S, STEP_MB, Memory, growth_max
 from tests.chaos.proxy import Link, network
 from tests.chaos.schedule import EVERY_S, schedule
 from tests.chaos.tools import LANES, PORT
@@ -78,7 +78,9 @@ class RunResult:
             "phases: " + ", ".join(f"{phase} {count}" for phase, count in self.phases.most_common()),
         ]
         grew = ", ".join(f"{name} {mb:+.1f}" for name, mb in self.growth.items())
-        words.append(f"memory growth in MB/min (limit {self.growth_max:.1f}): {grew or 'no process lived long enough'}")
+        words.append(f"memory growth in MB/min: {grew or 'no process lived long enough'}")
+        steps = ", ".join(f"{name} {mb:.0f} MB" for name, mb in STEP_MB.items())
+        words.append(f"allowed: {self.growth_max:.1f} MB/min" + (f", plus one step of: {steps}" if self.faults else ""))
         return "\n".join(words)
 
 
