@@ -27,6 +27,11 @@ from amends.schemas.keys import record_key
 log = logging.getLogger(__name__)
 
 CLOSED = frozenset({"UNDONE", "NOTHING_TO_UNDO"})
+# These outcomes are labels of a metric. Alone in a log, they would read as if the undo had failed.
+_EXPLANATIONS = {
+    "lost": ": this delivery could not confirm that it owns the attempt, so it ran nothing",
+    "busy": ": another delivery holds the attempt's claim, so this one ran nothing",
+}
 _UNTRACED = contextlib.nullcontext()
 
 
@@ -74,5 +79,5 @@ async def carry_out(parts: CommandContext, delivery: Delivery) -> None:
             # Closed undos are already in the ledger and the metrics, so only other outcomes are logged at INFO.
             level = logging.DEBUG if end in CLOSED else logging.INFO
             if log.isEnabledFor(level):
-                reason = driver.take_reason(tool_name, end)
+                reason = driver.take_reason(tool_name, end) or _EXPLANATIONS.get(end, "")
                 log.log(level, "%s: %s: %s%s", command.workflow_id, tool_name, end, reason)
