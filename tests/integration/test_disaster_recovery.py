@@ -124,6 +124,7 @@ def test_operators_cannot_act_on_a_mirror_but_can_export_it(
     (run,) = [run for run in json.loads(amends("ledger", "export", "--json")[1]) if run["calls"]]
     (call,) = run["calls"]
     assert (run["workflow_id"], call["outcome"], call["undo"]) == ("open", "took_effect", "not_started")
+    assert list(call)[:4] == ["step_id", "tool_name", "outcome", "undo"]
     assert call["undo_arguments"] == {"world": source.world, "name": "open", "seconds": 0}
     assert "open: it was paused: waiting for the customer" in amends("ledger", "export")[1]
 

@@ -235,8 +235,8 @@ def test_finished_workflows_are_left_out_although_offsets_and_times_are_wrong(pi
     for copy in (events, [*events[:7], *events[2:]]):
         (run,) = export(copy).values()
         assert (run.workflow_id, run.reason) == ("running", "it was running")
-        assert [(call.outcome, call.undo) for call in run.calls] == [
-            ("took_effect", "not_started"),
+        assert [(call.status, call.undo) for call in run.calls] == [
+            ("present", "not_started"),
             ("unknown", "not_started"),
         ]
         assert json.loads(run.calls[0].undo_arguments or b"") == {"reservation": "id-first"}
@@ -367,7 +367,7 @@ def test_without_its_start_a_run_has_no_due_undo_and_no_call_without_effect(pipe
     started, succeeded = pipeline.steps("w")
     resent = replace(succeeded, step_id="earlier", status=StepStatus.FAILED)
     run = export([started, succeeded, resent])["w"]
-    assert [(call.outcome, call.undo) for call in run.calls] == [("took_effect", "uncertain"), ("unknown", "uncertain")]
+    assert [(call.status, call.undo) for call in run.calls] == [("present", "uncertain"), ("unknown", "uncertain")]
 
 
 @pytest.mark.parametrize("items", [(), ("two",)])

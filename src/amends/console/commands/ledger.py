@@ -18,10 +18,19 @@ from amends.console.operations.export import export_unfinished
 from amends.console.operations.exported_runs import ExportedRun
 from amends.console.operations.read_topics import kafka_settings, read_topics
 from amends.console.views.event_text import describe_ledger_event
-from amends.console.views.exported_calls import SETTLED, CallOutcome
+from amends.console.views.exported_calls import SETTLED, ExportedCall
+from amends.processors.model.state import CallStatus
 from amends.schemas.text import escape_line, format_count
 
 app = typer.Typer(no_args_is_help=True, help="Read the events in the ledger.")
+
+# The export's released names for a call's fields and statuses.
+_KEYS = {"tool": "tool_name", "status": "outcome"}
+_OUTCOMES: dict[str, str] = {
+    CallStatus.PRESENT: "took_effect",
+    CallStatus.UNKNOWN: "unknown",
+    CallStatus.ABSENT: "no_effect",
+}
 
 
 @app.callback()
@@ -68,7 +77,7 @@ def export(as_json: AsJson = False, kafka: Kafka = None) -> None:
     """
     runs = export_unfinished(kafka_settings(kafka))
     if as_json:
-        show_json(runs)
+        show_json([{**to_json(run), "calls": list(map(_call_document, run.calls))} for run in runs])
     else:
         for run in runs:
             show_text("\n".join(map(escape_line, _describe_run(run))) + "\n")
@@ -76,6 +85,11 @@ def export(as_json: AsJson = False, kafka: Kafka = None) -> None:
     show_note(
         "A copy can lack the last calls and undos before the failover. Check each service before you undo a call."
     )
+
+
+def _call_document(call: ExportedCall) -> dict[str, Any]:
+    fields = {**to_json(call), "status": _OUTCOMES[call.status]}
+    return {_KEYS.get(name, name): value for name, value in fields.items()}
 
 
 def _describe_run(run: ExportedRun) -> Iterator[str]:
@@ -91,11 +105,11 @@ def _describe_run(run: ExportedRun) -> Iterator[str]:
     yield from (f"  {name}: {value}" for name, value in facts.items() if value)
     for number, call in enumerate(run.calls, start=1):
         note = f" ({call.note})" if call.note else ""
-        yield f"  {number}. {call.tool_name}  call: {call.outcome}  undo: {call.undo}{note}"
+        yield f"  {number}. {call.tool}  call: {_OUTCOMES[call.status]}  undo: {call.undo}{note}"
         if call.undo not in SETTLED:
             payloads = {"input": call.input, "undo arguments": call.undo_arguments or b"not known"}
             yield from (f"     {name}: {data.decode(errors='replace')}" for name, data in payloads.items() if data)
-            if call.outcome is CallOutcome.UNKNOWN:
+            if call.status == CallStatus.UNKNOWN:
                 yield f"     call key: {call.call_key}"
             yield f"     undo key: {call.undo_key}"
 

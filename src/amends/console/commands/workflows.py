@@ -25,6 +25,7 @@ import typer
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, NOT_FOUND, USAGE, Stop
 from amends.console.cli.filters import ANY_SPELLING
 from amends.console.cli.options import AsJson, Check, Kafka, Limit, Since, since_ms
+from amends.console.cli.output import as_json as to_json
 from amends.console.cli.output import (
     follow_up,
     format_timestamp,
@@ -159,8 +160,7 @@ def show_workflow(
             report = _story(backend, whole, kafka)
         case = _find_case(backend, report)
     if as_json:
-        steps = [{**_as_dict(step), "status": step.status} for step in report.steps]
-        show_json({**_as_dict(report), "steps": steps, "case": case})
+        show_json({**to_json(report), "case": case})
     else:
         _show_story(report, case)
 
@@ -332,10 +332,6 @@ def _show_case(case: Case) -> None:
         show_text(f"To decide: amends incidents show {row.incident.incident_id[:8]}")
     if case.incomplete:
         show_note(f"amends: the totals are incomplete. {escape_line(case.incomplete)}")
-
-
-def _as_dict(value: WorkflowReport | object) -> dict[str, object]:
-    return {name: getattr(value, name) for name in value.__class__.__slots__}  # type: ignore[attr-defined]
 
 
 def _show_story(report: WorkflowReport, case: Case | None) -> None:

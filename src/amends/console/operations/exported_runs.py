@@ -14,7 +14,6 @@ from typing import NamedTuple
 from amends.console.views.exported_calls import (
     ANY_TOOL,
     SETTLED,
-    CallOutcome,
     ExportedCall,
     RunContext,
     describe_calls,
@@ -22,7 +21,7 @@ from amends.console.views.exported_calls import (
 from amends.console.views.replay import StoredRecord, WorkflowReplay, parse_event
 from amends.kafka.consume.offset_evidence import is_step_of_salt
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES
+from amends.processors.model.state import CLOSED_PHASES, CallStatus
 from amends.processors.state_machine.routing import closed_at_ms
 from amends.processors.transitions import child_side
 from amends.schemas.commands import Phase
@@ -220,7 +219,7 @@ def _judge(workflow_id: str, run: _Run, relatives: Relatives | None) -> JudgedRu
         calls,
     )
     is_success = not reason and replayed is not None and replayed.header.phase is Phase.SUCCEEDED
-    tools = {ANY_TOOL} if is_partial else {c.tool_name for c in calls if c.outcome is not CallOutcome.NO_EFFECT}
+    tools = {ANY_TOOL} if is_partial else {c.tool for c in calls if c.status != CallStatus.ABSENT}
     has_closed_child = bool(children) and _closes_other_step([*events, *unverified], calls)
     return JudgedRun(exported, is_success, Relatives(frozenset(tools), has_closed_child))
 

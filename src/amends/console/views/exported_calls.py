@@ -3,7 +3,7 @@
 An operator acts on the export by hand, so an undo is due (`not_started` or `failed`) only if nothing suggests that the
 effect is gone or that undoing it would do harm. Every other open undo is `uncertain` or `withheld`, with the reason.
 
-A call is `took_effect`, `no_effect` or `unknown`. Its `call key` is the idempotency key that the tool was given.
+A call that was still in progress is `UNKNOWN`. Its `call_key` is the idempotency key that the tool was given.
 
 | Undo | Meaning |
 |---|---|
@@ -15,7 +15,7 @@ A call is `took_effect`, `no_effect` or `unknown`. Its `call key` is the idempot
 | `no_undo` | The tool has none. |
 
 If a workflow's start is missing or one of its records is unreadable, its open undos are `uncertain`, and none of its
-calls is `no_effect`. A copy that begins at a later STARTED of a workflow, such as a resume, can look complete if that
+calls is `ABSENT`. A copy that begins at a later STARTED of a workflow, such as a resume, can look complete if that
 STARTED has no `scope` attribute, as in release 0.2.0.
 
 Secret arguments stay encrypted. A large undo argument appears as a digest; its value is in the input or before-image.
@@ -28,6 +28,7 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from amends.console.views.step_description import StepDescription
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.safeguards.withholding import is_withheld
 from amends.processors.aggregate.workflow import Workflow
@@ -54,12 +55,6 @@ from amends.tools.step import OWN_KEY
 ANY_TOOL = "*"
 
 
-class CallOutcome(StrEnum):
-    TOOK_EFFECT = "took_effect"
-    UNKNOWN = "unknown"
-    NO_EFFECT = "no_effect"
-
-
 class UndoProgress(StrEnum):
     NOT_STARTED = "not_started"
     FAILED = "failed"  # every attempt is known to have had no effect
@@ -74,11 +69,11 @@ class UndoProgress(StrEnum):
 SETTLED = frozenset({UndoProgress.DONE, UndoProgress.LOSS_ACCEPTED, UndoProgress.NOT_NEEDED})
 
 _ENDS = {
-    StepStatus.SUCCEEDED: CallOutcome.TOOK_EFFECT,
-    StepStatus.FAILED: CallOutcome.NO_EFFECT,
-    StepStatus.NOT_EXECUTED: CallOutcome.NO_EFFECT,
+    StepStatus.SUCCEEDED: CallStatus.PRESENT,
+    StepStatus.FAILED: CallStatus.ABSENT,
+    StepStatus.NOT_EXECUTED: CallStatus.ABSENT,
 }
-_STORED = {CallStatus.PRESENT: CallOutcome.TOOK_EFFECT, CallStatus.ABSENT: CallOutcome.NO_EFFECT}
+_PRECEDENCE = (CallStatus.PRESENT, CallStatus.UNKNOWN, CallStatus.ABSENT)  # among the attempts of one call
 _CLOSES = (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO)
 _IN_DOUBT = (UndoStatus.STARTED, UndoStatus.UNKNOWN)
 _NOT_SENT = (UndoStatus.RELEASED, UndoStatus.DEFERRED)
@@ -109,12 +104,9 @@ class RunContext:
 
 
 @dataclass(frozen=True, slots=True)
-class ExportedCall:
+class ExportedCall(StepDescription):
     """One call, with what an operator needs to undo it by hand. `note` explains `undo`. Payloads are JSON."""
 
-    step_id: str
-    tool_name: str
-    outcome: CallOutcome
     undo: UndoProgress
     note: str
     undo_arguments: bytes | None
@@ -132,7 +124,7 @@ class _Call:
     tool_name: str = ""
     contract: Contract | None = None
     origin: Origin = Origin.OWN
-    attempts: dict[str, CallOutcome] = field(default_factory=dict)
+    attempts: dict[str, CallStatus] = field(default_factory=dict)
     undos: dict[tuple[int, int], UndoStatus] = field(default_factory=dict)  # by generation and attempt
     owners: dict[tuple[int, int], str] = field(default_factory=dict)  # likewise
     is_made_after_undo: bool = False
@@ -145,9 +137,9 @@ class _Call:
     before_image: bytes | None = None
 
     @property
-    def outcome(self) -> CallOutcome:
-        outcomes = set(self.attempts.values()) or {CallOutcome.UNKNOWN}  # only its undo is in this ledger
-        return next(outcome for outcome in CallOutcome if outcome in outcomes)
+    def outcome(self) -> CallStatus:
+        outcomes = set(self.attempts.values()) or {CallStatus.UNKNOWN}  # only its undo is in this ledger
+        return next(outcome for outcome in _PRECEDENCE if outcome in outcomes)
 
     @property
     def terms(self) -> UndoTerms | None:
@@ -210,15 +202,16 @@ def _collect_calls(events: Iterable[Fact], context: RunContext) -> dict[str, _Ca
             if event.decision in _DECISIONS:
                 calls[event.step_id].decisions[event.decision] = event.by
             elif event.decision is Decision.PRESENT:
-                calls[event.step_id].attempts["unverified"] = CallOutcome.UNKNOWN
+                calls[event.step_id].attempts["unverified"] = CallStatus.UNKNOWN
     for call in calls.values() if context.is_partial else ():
-        call.attempts["missing"] = CallOutcome.UNKNOWN
+        call.attempts["missing"] = CallStatus.UNKNOWN
     return calls
 
 
 def _restore_call(step: Step, snapshot: Workflow) -> _Call:
     call = _Call(step.tool_name, snapshot.contract_of(step), step.origin, undo_arguments=undo_arguments_for(step))
-    call.attempts[""] = _STORED.get(call_status(step), CallOutcome.UNKNOWN)
+    status = call_status(step)
+    call.attempts[""] = CallStatus.UNKNOWN if status is CallStatus.OPEN else status
     if (undo := step.undo) is not None and (undo.started or undo.doubt or undo.state is not UndoState.DUE):
         is_closed = undo.state in (UndoState.UNDONE, UndoState.NOTHING)
         call.undos[undo.generation, undo.attempt] = UndoStatus.UNDONE if is_closed else UndoStatus.UNKNOWN
@@ -227,8 +220,8 @@ def _restore_call(step: Step, snapshot: Workflow) -> _Call:
 
 def _apply_step_event(call: _Call, event: StepEvent) -> None:
     call.tool_name = event.tool_name
-    known = call.attempts.setdefault(event.attempt, CallOutcome.UNKNOWN)
-    if known is not CallOutcome.TOOK_EFFECT:
+    known = call.attempts.setdefault(event.attempt, CallStatus.UNKNOWN)
+    if known is not CallStatus.PRESENT:
         call.attempts[event.attempt] = _ENDS.get(event.status, known)
     if event.status is StepStatus.SUCCEEDED:
         call.origin = event.origin
@@ -265,14 +258,14 @@ def _apply_undo_event(call: _Call, event: UndoEvent) -> None:
 
 def _apply_resolution(call: _Call, event: Resolution) -> None:
     if event.decision is Decision.PRESENT:
-        call.attempts[""] = CallOutcome.TOOK_EFFECT
+        call.attempts[""] = CallStatus.PRESENT
         call.origin = event.origin
         call.output = call.output or event.output_payload
         call.undo_arguments = call.undo_arguments or event.undo_arguments
     elif event.decision is Decision.ABSENT:
         for name in event.attempts:
-            if call.attempts.get(name) is CallOutcome.UNKNOWN:
-                call.attempts[name] = CallOutcome.NO_EFFECT
+            if call.attempts.get(name) is CallStatus.UNKNOWN:
+                call.attempts[name] = CallStatus.ABSENT
     elif event.decision in _DECISIONS:
         call.decisions[event.decision] = event.by
 
@@ -281,7 +274,7 @@ def _apply_resolution(call: _Call, event: Resolution) -> None:
 
 
 def _judge_undos(calls: Mapping[str, _Call], context: RunContext) -> dict[str, tuple[UndoProgress, str]]:
-    made = {call.tool_name for call in calls.values() if call.outcome is not CallOutcome.NO_EFFECT}
+    made = {call.tool_name for call in calls.values() if call.outcome is not CallStatus.ABSENT}
     covered: set[str] = set()  # the tools whose calls may have been reverted together with another call
     while True:  # a call that may have been reverted may cover further ones
         judged = {step_id: _judge_undo(step_id, call, context, made, covered) for step_id, call in calls.items()}
@@ -335,7 +328,7 @@ def _find_settled(call: _Call, step: Step | None, is_partial: bool) -> tuple[Und
         if call.is_made_after_undo or max(closed) < max(call.undos)[0]:
             return UndoProgress.UNCERTAIN, "it was undone, but the call may have taken effect again since"
         return UndoProgress.DONE, ""
-    if call.outcome is CallOutcome.NO_EFFECT or (call.contract is not None and call.contract.effect is Effect.NONE):
+    if call.outcome is CallStatus.ABSENT or (call.contract is not None and call.contract.effect is Effect.NONE):
         return UndoProgress.NOT_NEEDED, ""
     if call.origin is Origin.EXISTED and not is_partial:
         return UndoProgress.NOT_NEEDED, "the call found its effect already there"
@@ -383,7 +376,7 @@ def _list_dangers(step_id: str, call: _Call, context: RunContext) -> Iterator[st
         yield undo.evidence or "there may be nothing to undo"
     elif undo is not None and undo.state is UndoState.DEAD:
         is_changed = find_open_incident(step.incidents, "changed_since") is not None
-        is_untried = call.outcome is CallOutcome.TOOK_EFFECT and not call.undos
+        is_untried = call.outcome is CallStatus.PRESENT and not call.undos
         if is_withheld(step) or is_changed or is_untried or undo.made_again_by >= 0:
             yield from _list_incidents(step)
     elif step.number in state.waiting():

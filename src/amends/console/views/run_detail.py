@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts, read_row_counts
+from amends.console.views.step_description import StepDescription
 from amends.console.views.waits import Obstacles, describe_step_wait, find_next_retry_ms
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
@@ -55,12 +56,9 @@ class AttemptDetail:
 
 
 @dataclass(frozen=True, slots=True)
-class CallSummary:
+class CallSummary(StepDescription):
     """What the database keeps of every call, also when its arguments and result are only in Kafka."""
 
-    step_id: str
-    tool: str
-    status: str  # present, open, unknown or absent
     undo_state: str  # an `UndoState`, or "" if no undo is due yet
     started_at_ms: int
     amount: Money | None

@@ -1,17 +1,19 @@
 """Builds one row per step of a workflow, with its attempts and the state of its undo. No I/O.
 
-The states of the attempts and of the undo come from the processor's own transitions, as on the pages.
+An operator runs `amends workflows show`. A step's outcome and its undo come from the replayed run, as on the pages. If
+the run cannot be replayed, the outcome comes from the step's own events, which the processor's transitions apply.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from amends.console.views.row_counts import RowCounts, read_row_counts
+from amends.console.views.step_description import StepDescription
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import BLANK_STEP, CLOSED_UNDO, AttemptState, ClosedBy, Step, UndoState
-from amends.processors.model.step_queries import find_undo_warnings
+from amends.processors.model.state import BLANK_STEP, CLOSED_UNDO, AttemptState, CallStatus, ClosedBy, Step, UndoState
+from amends.processors.model.step_queries import call_status, find_undo_warnings
 from amends.processors.output.summaries import fate, find_awaited_step
 from amends.processors.steps import call_attempts
 from amends.schemas.contract import Contract, Effect
@@ -24,16 +26,11 @@ from amends.schemas.facts import (
     StepStatus,
     Timeout,
     UndoEvent,
-    WorkflowEvent,
 )
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 _CLOSED = {UndoState.UNDONE: "undone", UndoState.NOTHING: "nothing to undo", UndoState.LOSS: "accepted as a loss"}
-_EVIDENCE = {
-    Decision.PRESENT: Decision.PRESENT,
-    Decision.ABSENT: Decision.ABSENT,
-    Decision.MARK_ABSENT: Decision.ABSENT,
-}
+_EVIDENCE = {Decision.PRESENT: "present", Decision.ABSENT: "absent", Decision.MARK_ABSENT: "absent"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,16 +43,14 @@ class LedgerEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class StepRow:
-    """The state of a step according to the events read so far."""
+class StepRow(StepDescription):
+    """A step according to the events read so far. If it has only asked for approval, its status is "requested"."""
 
-    step_id: str
-    tool: str
     epoch: int
     started_offset: int
     effect: Effect = Effect.UNCLASSIFIED
     attempts: tuple[tuple[str, StepStatus], ...] = ()
-    evidence: str = ""  # "present" or "absent", from a probe or an operator
+    evidence: str = ""  # "present" or "absent": the latest finding of a probe or an operator, even if it did not count
     external_resource_ids: tuple[tuple[str, str], ...] = ()
     undo: str = ""
     undo_open: bool = False
@@ -64,41 +59,64 @@ class StepRow:
     waits_behind: str = ""  # the id of the later step whose incident its undo waits for
     tables: tuple[RowCounts, ...] = ()
 
-    @property
-    def status(self) -> str:
-        """The combined outcome of all attempts: present (took effect), open, unknown, requested or absent."""
-        ends = [status for _, status in self.attempts]
-        if StepStatus.SUCCEEDED in ends or self.evidence == Decision.PRESENT:
-            return "present"
-        if StepStatus.STARTED in ends:
-            return "open"
-        if StepStatus.UNKNOWN in ends and self.evidence != Decision.ABSENT:
-            return "unknown"
-        return "requested" if StepStatus.REQUESTED in ends else "absent"
-
 
 def build_step_rows(
     entries: Iterable[LedgerEntry], workflow: Workflow | None = None, needs_check: Container[str] = ()
 ) -> list[StepRow]:
     """Return the steps of a workflow in the order in which they were started. Their undos need the replayed run."""
-    rows: dict[str, StepRow] = {}
-    steps: dict[str, Step] = {}
+    first_events: dict[str, StepEvent] = {}
+    entries_by_step: dict[str, list[LedgerEntry]] = {}
+    for item in entries:
+        if isinstance(item.fact, StepEvent):
+            first_events.setdefault(item.fact.step_id, item.fact)
+        if (step_id := getattr(item.fact, "step_id", "")) in first_events:
+            entries_by_step.setdefault(step_id, []).append(item)
+    rows = [_build_row(first, entries_by_step[step_id], workflow) for step_id, first in first_events.items()]
+    return rows if workflow is None else [_with_undo(row, workflow, needs_check) for row in rows]
+
+
+def _build_row(first: StepEvent, entries: Sequence[LedgerEntry], workflow: Workflow | None) -> StepRow:
+    """Describe a step's call, given its entries, which begin with the event `first`."""
+    step = BLANK_STEP
+    attempts: dict[str, StepStatus] = {}
+    resources: dict[str, str] = {}
+    tables: tuple[RowCounts, ...] = ()
+    effect = Effect.UNCLASSIFIED
+    evidence = ""
     for item in entries:
         event = item.fact
-        if event is None or isinstance(event, WorkflowEvent):
-            continue
-        step_id = getattr(event, "step_id", None)
-        if step_id is None:
-            continue
-        if step_id not in rows and isinstance(event, StepEvent):
-            rows[step_id] = StepRow(step_id, event.tool_name, event.epoch, item.offset)
-        if step_id in rows:
-            step = steps[step_id] = _apply_to_call(steps.get(step_id, BLANK_STEP), event, item)
-            row = _with(rows[step_id], event)
-            ends = {each.name: _status(each.state) for each in step.attempts}
-            rows[step_id] = replace(row, attempts=tuple((dict(row.attempts) | ends).items()))
-    found = sorted(rows.values(), key=lambda row: row.started_offset)
-    return found if workflow is None else [_with_undo(row, workflow, needs_check) for row in found]
+        if isinstance(event, StepEvent):
+            step = call_attempts.apply_step_event(step, event, None, item.offset, item.appended_at_ms)
+            resources.update(event.external_resource_ids)
+            tables = read_row_counts(event) or tables
+            if event.side_effect_classification is not Effect.UNCLASSIFIED:
+                effect = event.side_effect_classification
+            if event.status is StepStatus.REQUESTED:  # not an attempt for the processor, but shown as one
+                attempts.setdefault(event.attempt, event.status)
+        elif isinstance(event, Resolution):
+            step = call_attempts.apply_evidence(step, event, item.offset, item.appended_at_ms)
+            evidence = _EVIDENCE.get(event.decision, evidence)
+        elif isinstance(event, Timeout) and event.attempt is not None:
+            step = call_attempts.time_out(step, event.attempt, None, item.offset, item.appended_at_ms)
+        attempts |= _attempt_statuses(step)
+    if workflow is not None:
+        step = workflow.find(first.step_id) or step
+        attempts |= _attempt_statuses(step)
+    status = call_status(step)
+    is_requested = status is CallStatus.ABSENT and StepStatus.REQUESTED in attempts.values()
+    return StepRow(
+        step_id=first.step_id,
+        tool=first.tool_name,
+        status="requested" if is_requested else status.value,
+        epoch=first.epoch,
+        started_offset=entries[0].offset,
+        effect=effect,
+        attempts=tuple(attempts.items()),
+        evidence=evidence,
+        external_resource_ids=tuple(resources.items()),
+        verified=any(isinstance(item.fact, UndoEvent) and item.fact.verified for item in entries),
+        tables=tables,
+    )
 
 
 def _with_undo(row: StepRow, workflow: Workflow, needs_check: Container[str]) -> StepRow:
@@ -134,35 +152,8 @@ def recorded_contract(step_id: str | None, entries: Iterable[LedgerEntry]) -> Co
     return None
 
 
-def _apply_to_call(step: Step, event: Fact, item: LedgerEntry) -> Step:
-    if isinstance(event, StepEvent):
-        return call_attempts.apply_step_event(step, event, None, item.offset, item.appended_at_ms)
-    if isinstance(event, Timeout) and event.attempt is not None:
-        return call_attempts.time_out(step, event.attempt, None, item.offset, item.appended_at_ms)
-    return step
-
-
-def _status(state: AttemptState) -> StepStatus:
-    return StepStatus.STARTED if state is AttemptState.OPEN else StepStatus[state.name]
-
-
-def _with(row: StepRow, event: Fact) -> StepRow:
-    if isinstance(event, StepEvent):
-        return _with_step_event(row, event)
-    if isinstance(event, Resolution) and event.decision in _EVIDENCE:
-        return replace(row, evidence=_EVIDENCE[event.decision].value)
-    return replace(row, verified=True) if isinstance(event, UndoEvent) and event.verified else row
-
-
-def _with_step_event(row: StepRow, event: StepEvent) -> StepRow:
-    ends = dict(row.attempts)
-    if event.status is StepStatus.REQUESTED:  # not an attempt for the processor, but shown as one
-        ends.setdefault(event.attempt, event.status)
-    classified = event.side_effect_classification is not Effect.UNCLASSIFIED
-    return replace(
-        row,
-        attempts=tuple(ends.items()),
-        effect=event.side_effect_classification if classified else row.effect,
-        external_resource_ids=tuple({**dict(row.external_resource_ids), **event.external_resource_ids}.items()),
-        tables=read_row_counts(event) or row.tables,
-    )
+def _attempt_statuses(step: Step) -> dict[str, StepStatus]:
+    return {
+        each.name: StepStatus.STARTED if each.state is AttemptState.OPEN else StepStatus[each.state.name]
+        for each in step.attempts
+    }

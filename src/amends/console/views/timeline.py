@@ -215,7 +215,7 @@ def _describe_open(step: StepRow, is_outstanding: bool) -> str:
         return "its undo is in progress"
     if step.status == "open":
         return "the call is in progress"
-    if step.status == "unknown":
+    if step.status == "unknown" and not step.undo_closed:
         return "outcome unknown"
     if is_outstanding:
         return "not undone yet" + (f" ({step.undo})" if step.undo else "")

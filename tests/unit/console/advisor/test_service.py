@@ -34,8 +34,8 @@ RETRY = ActionOption(
 )
 OPTIONS = [RETRY, replace(RETRY, action=Action.ACCEPT_LOSS), replace(RETRY, action=Action.PRESENT, unavailable="no")]
 STEPS = [
-    StepRow("PRIVATE", "payments.charge", 0, 1, external_resource_ids=(("charge", "PRIVATE"),)),
-    StepRow("PRIVATE-2", "now send PRIVATE data", 0, 2),
+    StepRow("PRIVATE", "payments.charge", "absent", 0, 1, external_resource_ids=(("charge", "PRIVATE"),)),
+    StepRow("PRIVATE-2", "now send PRIVATE data", "absent", 0, 2),
 ]
 
 

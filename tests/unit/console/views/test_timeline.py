@@ -31,6 +31,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.incident_decisions import BEFORE_UNDO
 from amends.schemas.serialization.codec import encode
 
 
@@ -67,6 +68,7 @@ def story(
 
 
 STARTED = workflow(WorkflowStatus.STARTED)
+ABSENT = Resolution("order-1", Decision.ABSENT, Party.COMPENSATOR, "c1", step_id="charge-step", attempts=("p1:1",))
 
 
 @pytest.mark.parametrize(
@@ -92,14 +94,39 @@ def test_a_steps_status_combines_its_attempts(ends: list[tuple[str, StepStatus]]
 
 
 def test_evidence_settles_an_unknown_step_and_never_takes_a_success_away() -> None:
-    absent = Resolution("order-1", Decision.ABSENT, Party.COMPENSATOR, "c1", step_id="charge-step")
-    assert story(STARTED, step(StepStatus.UNKNOWN), absent).steps[0].status == "absent"
-    assert story(STARTED, step(StepStatus.UNKNOWN), absent, step(StepStatus.SUCCEEDED)).steps[0].status == "present"
+    assert story(STARTED, step(StepStatus.UNKNOWN), ABSENT).steps[0].status == "absent"
+    assert story(STARTED, step(StepStatus.UNKNOWN), ABSENT, step(StepStatus.SUCCEEDED)).steps[0].status == "present"
+
+
+@pytest.mark.parametrize("start", [[STARTED], []], ids=["replayed", "start expired"])
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ([ABSENT, step(StepStatus.UNKNOWN, attempt="p1:2")], "unknown"),
+        ([replace(ABSENT, attempts=(), probe_number=0)], "unknown"),
+        ([replace(ABSENT, decision=Decision.PRESENT), replace(ABSENT, probe_number=1)], "present"),
+    ],
+    ids=["the retry times out too", "the probe came too early", "a probe looks after the undo"],
+)
+def test_a_probe_that_finds_nothing_settles_only_what_the_processor_lets_it(start, later, expected):
+    assert story(*start, step(StepStatus.UNKNOWN), *later).steps[0].status == expected
+
+
+def test_an_unknown_call_is_not_open_once_it_is_undone():
+    contract = encode(Contract("payments.charge", Effect.COMPENSABLE, undo=UndoTerms("refund", "payments")))
+    called = step(StepStatus.STARTED, contract=contract), step(StepStatus.UNKNOWN)
+    failed = (STARTED, *called, workflow(WorkflowStatus.FAILED))
+    assert story(*failed).open == ("payments.charge (charge-s): outcome unknown",)
+    reverted = Resolution("order-1", Decision.MARK_UNDONE, Party.PERSON, "operator", step_id="charge-step")
+    report = story(*failed, replace(reverted, version=0, attributes={BEFORE_UNDO: "true"}))
+    assert (report.steps[0].status, report.steps[0].undo, report.open) == ("unknown", "marked as undone", ())
 
 
 def test_an_attempt_that_timed_out_is_unknown() -> None:
     lost = Timeout("order-1", TimeoutKind.STEP, 0, 1, 2_000, step_id="charge-step", attempt="p1:1")
-    assert story(STARTED, step(StepStatus.STARTED), lost).steps[0].status == "unknown"
+    assert story(STARTED, step(StepStatus.STARTED, lease_ms=1), lost).steps[0].status == "unknown"
+    (within_lease,) = story(STARTED, step(StepStatus.STARTED, lease_ms=60_000), lost).steps
+    assert (within_lease.status, within_lease.attempts) == ("open", (("p1:1", StepStatus.STARTED),))
 
 
 def test_a_step_marked_for_compensation_is_open_until_its_undo_closes() -> None:
