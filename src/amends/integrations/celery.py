@@ -1,23 +1,18 @@
 """Runs each Celery task as a child of the workflow that sent it.
 
+docs/guide/services.md has the usage and the limits. These are the details that it leaves out:
+
 - If a task returns or raises `Ignore`, the child succeeds before Celery stores the result.
-- After `retry`, `autoretry_for`, or `Reject` with `requeue`, the child stays open, and the retry resumes it. If the
-  retry starts more than ten minutes late, the child is undone first.
-- After any other exception, the child is rolled back. The caller fails only if it waits for the result and raises too.
+- After `retry`, `autoretry_for`, or `Reject` with `requeue`, the child stays open, and the retry resumes it. After any
+  other exception, the child is rolled back.
 - If a task is delivered twice at once and one delivery raises, that delivery is sent again later, without using the
   task's own retries, and then gets the recorded results.
-- If the worker is killed, the child is undone after its lease. With `acks_late`, an earlier redelivery resumes it, and
-  a later one starts again.
-- If the caller has been rolled back, the task fails with `WorkflowTurned`, and its body does not run.
-- If the caller has succeeded, even if it has been evicted, the task runs, and is undone if an operator or a parent
-  rolls the caller back. If a newer workflow has reused the caller's id, the task fails with `Rejected`.
+- If a newer workflow has reused the caller's id, the task fails with `Rejected`.
 - If the ledger is unreachable, the task is sent again for about an hour, without using its own retries, and then fails.
-- In chains, groups, chords and callbacks, every task is a child of the workflow that sent the canvas, so one that fails
-  does not undo the others. With `root=True`, a chain's first task is the parent of the rest.
-- An eager task, or a task called as a function, is part of the current workflow.
-
-Tasks must be registered when the worker starts. Retries that arrive more than ten minutes late read the caller's
-history from the ledger, so keep the processor's `grace_ms` above that.
+- Every task of a canvas is a child of the workflow that sent it. With `root=True`, a chain's first task is the parent
+  of the rest. An eager task, or a task called as a function, is part of the current workflow.
+- Retries that arrive more than ten minutes late read the caller's history from the ledger, so keep the processor's
+  `grace_ms` above that.
 """
 
 # Celery logs and ignores the exceptions of signal handlers, so a handler can neither refuse a task nor stop a message

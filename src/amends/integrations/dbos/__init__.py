@@ -1,49 +1,25 @@
 """Records the steps of DBOS workflows, and undoes them if the workflow fails, is cancelled or times out.
 
-`protect` makes each DBOS workflow in the process an amends workflow, and records each `@DBOS.step` and `DBOS.run_step`,
-synchronous or async. A step's name, by default its function's qualified name, selects its contract.
+docs/guide/durable-engines.md has the usage and the limits. These are the details that it leaves out:
 
-Call `protect` before `DBOS.launch()`. The returned watcher reads the system database, renews leases and ends workflows,
-so at least one must run. To keep one running while the application is down, start `protect(name=...,
-client=DBOSClient(...))` in another process. A workflow's id is `dbos/NAME/WORKFLOW_ID`.
-
-- If the workflow sleeps, waits for a message or in a queue, or its process restarts, nothing is rolled back.
-- If its status is `SUCCESS`, the workflow succeeds. A step that took effect but gave the workflow only an error is
-  undone.
-- If its status is `ERROR`, `CANCELLED` (which includes a timeout) or `MAX_RECOVERY_ATTEMPTS_EXCEEDED`, the workflow is
-  rolled back.
-- If it starts or enqueues a child workflow, the child is undone if the parent fails. It continues alone if the parent
-  succeeds first.
-- If it starts a child with an id or deduplication id that exists, or gets another workflow's child's result, the child
-  is shared. If code outside a workflow gets the result, an operator decides on the child's rollback.
-- If it is deleted before the watcher has seen its outcome, the effects stay, and an `agent_silent` incident asks an
-  operator to decide.
-
-Give steps `retries_allowed=True`. Otherwise a Kafka outage, or an outcome that is still being probed after a crash,
-fails the step. Errors that a retry cannot fix, such as `WorkflowTurned`, are never retried.
-
-The watcher adds `amends_rolled_back` to the DBOS attributes of each workflow that is rolled back. Leave that in place.
-
-- If you resume, recover or rewind a workflow that was rolled back, it raises `WorkflowTurned` at its next step, or at
-  its end if no step is left. Cancelling is therefore not a way to pause.
-- If you start it again with the same id, DBOS returns the stored outcome. If that is a success that has been rolled
-  back since, the call raises `WorkflowTurned`.
+- Each `@DBOS.step` and `DBOS.run_step` is recorded. DBOS has no interceptors, so `protect` wraps three of its private
+  functions, and raises `NotProtected` if a release has changed their parameters.
+- The watcher reads the system database. To keep one running while the application is down, start `protect(name=...,
+  client=DBOSClient(...))` in another process.
+- The statuses `ERROR`, `CANCELLED` and `MAX_RECOVERY_ATTEMPTS_EXCEEDED` start a rollback. If a workflow is deleted
+  before the watcher has seen its outcome, the effects stay, and an `agent_silent` incident opens.
+- A child is shared if a workflow starts it with an id or deduplication id that exists, or gets the result of another
+  workflow's child. Its callers are found by a scan of DBOS's table of steps. If code outside a workflow gets the
+  result, an operator decides on the child's rollback, but such a caller goes unseen in a process without `protect`.
+- Without `retries_allowed=True`, a step also fails while its outcome is being probed after a crash. Errors that a retry
+  cannot fix, such as `WorkflowTurned`, are never retried.
+- If you resume, recover or rewind a workflow that was rolled back, it raises `WorkflowTurned` at its next step or its
+  end. So does a start with the same id, if its stored success has been rolled back since.
 - If you rewind a workflow that has succeeded, or delete it and reuse its id, its steps raise `Rejected`. Until the
   watcher has seen that success, they return their earlier results instead.
-- If you fork from step 1, the fork is a new workflow, with new keys, which first waits for the original's undos. Use
-  this to try again.
-- If you fork from a later step, the fork raises `WorkflowTurned` in the same way, unless the original has succeeded. A
-  rollback of the fork undoes only its own steps.
-
-The adapter has these limits:
-
-- Datasource transactions are not recorded or undone, and amends logs a warning if the application has a datasource. To
-  have a database write undone, make it in a step with a contract.
-- A step that is called outside a workflow is a plain function call to DBOS, and is not recorded.
-- DBOS keeps no trace of a caller outside workflows, so one in a process without `protect` goes unseen.
-- The callers of a shared child are found by a scan of DBOS's table of steps, when the child's parent is rolled back.
-- DBOS has no interceptors, so `protect` wraps three of its private functions. It raises `NotProtected` if a release has
-  changed their parameters.
+- A fork from step 1 has new keys, and first waits for the original's undos. A fork from a later step raises
+  `WorkflowTurned`, unless the original has succeeded.
+- amends warns if the application has a datasource. To have a database write undone, make it in a step with a contract.
 """
 
 from __future__ import annotations

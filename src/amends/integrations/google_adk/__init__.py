@@ -14,9 +14,8 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - An operator's approval has its requests under `amends` in the confirmation's payload. Its answer does not reach the
   tool's `tool_confirmation`.
 - A run fails if any agent's last response is malformed, has an error code, or is a text from an
-  `on_model_error_callback` without `usage_metadata` or `model_version`. An `abort_signal`, or a last event that holds
-  only an error code, raises `RuntimeError` instead of `RolledBack`. The last round of a `LoopAgent` is a normal end,
-  and so is an answer from a `before_model_callback` without an `error_code`.
+  `on_model_error_callback` without `usage_metadata` or `model_version`. The last round of a `LoopAgent` is a normal
+  end, and so is an answer from a `before_model_callback` without an `error_code`.
 - The note is the last part of the user's message. The stored response of a repeated call gains the key `amends_note`.
 - If the client leaves, a chat does not keep a stored answer after which another agent has begun.
 - Resuming the last invocation after its rollback rewinds it, and sends its message again under a new id.

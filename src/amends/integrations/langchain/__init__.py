@@ -10,8 +10,7 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   a node swallows, and a refused or unparsable answer. So is a call with declared side effects that
   `ToolCallLimitMiddleware` blocks or that the graph leaves unanswered. A subgraph's early ending fails the run, unless
   it only reads or finishes on a later try.
-- Pauses are `interrupt()` in a tool or a node, `HumanInTheLoopMiddleware`, and breakpoints. Malformed `decisions` raise
-  an exception, which rolls the task back.
+- Pauses are `interrupt()` in a tool or a node, `HumanInTheLoopMiddleware`, and breakpoints.
 - An operator's approval is an interrupt in the form of `HumanInTheLoopMiddleware`'s, with the `workflow_id` and the
   `approvals` added. An edit or any other answer pauses the run again.
 - A `Command` continues the thread's task, and so does a server's retry of a run under the same `run_id`. Input that
@@ -21,8 +20,8 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   incomplete rollback or an operator's, if it could be the late answer to a pause, if a later message or `update_state`
   would be lost, if `durability="exit"` has stored no such checkpoint, or in a subgraph. With early releases of
   LangGraph 1.2, a deep agent's retry leaves the abandoned response in its stored messages.
-- The note is a `HumanMessage` with `amends_note` in its `additional_kwargs` and an id that begins with
-  `do-not-render-`. It also names calls that a killed server has not saved. A replay from a model's response gets none.
+- The note is a `HumanMessage`. It also names calls that a killed server has not saved. A replay from a model's response
+  gets none.
 - After a model's answer without tool calls, or an interrupt, a stream holds back items until the graph ends or starts
   another model or tool call. If the reader leaves, a chat keeps its stored answer only if no other node follows.
 - Subgraphs that are nodes belong to the same workflow. A graph that a node's function or a tool calls is a sub-agent,

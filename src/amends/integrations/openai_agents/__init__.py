@@ -6,13 +6,10 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   raises `NotProtected`.
 - A run that starts at the original of a handoff target uses the protected copy, and raises `NotProtected` if several
   `protect` calls cover that target. The target's `clone()` runs without amends.
-- Other local tools are recorded by name, with these arguments: `commands` for `ShellTool`, `command` for
-  `LocalShellTool`, `input` for `CustomTool`, and `type`, `path`, `diff` and `move_to` for each operation of
-  `ApplyPatchTool`. Calls of MCP servers in `mcp_servers` are recorded too.
+- Each operation of an `ApplyPatchTool` is a call. Calls of MCP servers in `mcp_servers` are recorded too.
 - The `RunState` carries the workflow id, also as JSON. A session cannot name a paused task, so another process finds
   the pause only while amends remembers the thread.
-- A stream's last events arrive after the workflow has ended, and `cancel(mode="after_turn")` pauses it. In a streamed
-  run, guardrails and an agent's own `hooks` run outside the workflow.
+- A stream's last events arrive after the workflow has ended, and `cancel(mode="after_turn")` pauses it.
 - The note is added to one task's instructions. For later tasks, it is stored as a user message in the session and in
   `to_input_list()`.
 - Trimming a session's old items is no edit, provided that it keeps the last answer and the item before it.

@@ -1,42 +1,24 @@
 """Records the `ctx.run` actions of Restate handlers, and undoes them unless the invocation succeeds.
 
-`protect` makes each invocation of a service's handlers an amends workflow, and each `ctx.run` or `ctx.run_typed` action
-a step. An action's name selects its contract.
+docs/guide/durable-engines.md has the usage and the limits. These are the details that it leaves out:
 
-Pass an action's inputs as arguments, because a contract cannot read what a closure captures. `protect` adds one entry
-to each journal, so register the protected code as a new deployment. It rejects handlers with `explicit_recovery`.
-
-The returned watcher reads the admin API, renews leases and ends workflows, so at least one must run. To keep one
-running while the service is down or scaled to zero, start `protect([], name=..., admin_url=...)` in another process. A
-workflow's id is `restate/NAME/INVOCATION_ID`.
-
-- If the invocation sleeps, is suspended or paused, or the service or server restarts, nothing is rolled back.
-- If it succeeds, the workflow succeeds. An action that took effect but gave the handler only an error is undone.
-- If it raises `TerminalError`, is cancelled or is killed, the workflow is rolled back.
-- If it runs out of attempts with `on_max_attempts="kill"`, it is rolled back. A paused invocation stays open. Restate
-  has no overall timeout: its inactivity and abort timeouts only end an attempt.
-- If it calls a protected handler, the callee is a child, and is undone with its caller. A one-way message is
-  independent.
-- If it calls a handler with an idempotency key, runs a workflow, or attaches to another invocation's callee, the callee
-  is shared.
-- If it is restarted as new, from the beginning, it is a new workflow, with new keys, which first waits for the
-  original's undos.
-- If it is restarted from a later journal entry, its next action or call, or its end, raises `TerminalError`, unless
-  amends still knows that the original succeeded.
-
-After a rollback by an operator, the next action raises `TerminalError`. So does the end of an invocation that was
-paused or suspended. amends does not undo Restate's own state, such as `ctx.set`.
-
-A callee with an idempotency key or a workflow key is undone once all its callers have failed. The watcher finds them in
-the journals. Restate keeps no trace of an ingress client that joins by the same key, so set `ingress_private=True` on
-handlers that only other handlers call with a key. Otherwise an operator decides on each such rollback.
-
-Restate forgets a finished invocation when its retention ends or it is purged. If the watcher has not seen the outcome
-by then, amends does not guess: the effects stay, and an `agent_silent` incident asks an operator to decide. Keep
-`journal_retention` longer than any outage of the watchers, and never set it to zero.
-
-A workflow key or an idempotency key always gives the same invocation id. If you reuse one after Restate has forgotten
-it, its actions are refused until the processor has evicted the earlier workflow too, after an hour by default.
+- An action's name selects its contract. `protect` adds one entry to each journal, which is why it needs a new
+  deployment. It rejects handlers with `explicit_recovery`.
+- The watcher reads the admin API. To keep one running while the service is down or scaled to zero, start `protect([],
+  name=..., admin_url=...)` in another process.
+- An invocation that runs out of attempts with `on_max_attempts="kill"` is rolled back. Restate has no overall timeout:
+  its inactivity and abort timeouts only end an attempt.
+- A protected callee is a child. It is shared if it has an idempotency key or a workflow key, or if another invocation
+  attaches to it. The watcher finds its callers in the journals, which have no trace of an ingress client.
+- An invocation that is restarted from the beginning has new keys, and first waits for the original's undos. After a
+  restart from a later journal entry, its next action or call, or its end, raises `TerminalError`, unless amends still
+  knows that the original succeeded.
+- After a rollback by an operator, the next action raises `TerminalError`. So does the end of an invocation that was
+  paused or suspended.
+- If Restate forgets an invocation before the watcher has seen its outcome, the effects stay, and an `agent_silent`
+  incident opens.
+- A workflow key or an idempotency key always gives the same invocation id. If you reuse one after Restate has forgotten
+  it, its actions are refused until the processor has evicted the earlier workflow too, after an hour by default.
 """
 
 from __future__ import annotations
