@@ -7,6 +7,9 @@ are frozen.
 
 The timer is a POSIX timer (timer_create(2)) that sends SIGKILL, which ends a stopped process and cannot be caught.
 Handlers remain free to use `signal.alarm`. On platforms other than Linux, only the compensator's kill applies.
+
+The timer does not apply to coroutines, which are only cancelled, to a handler's subprocesses, or to a virtual machine
+whose clock stops with it.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Threads cannot be stopped, so a handler that hung in a thread would occupy it fo
 Each process runs one handler at a time and exits with its parent (`pool_worker.py`). If the compensator is frozen, the
 kernel kills the process instead (`kill_timer.py`). A handler that gets no free process within half its lease is not
 started, and the attempt does not count against the retry limit.
+
+The standard executor cannot kill a single call, and forking is unsafe with librdkafka's threads.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ compensators' public key with HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, AE
 
 The digest stays because ciphertext differs on every call, and call ids and duplicate detection compare arguments. The
 compensator must fetch the events from the ledger, and a snapshot does not preserve them.
+
+A shared key would let every agent read all secrets. Other values stay readable for the processor and operators.
 """
 
 from __future__ import annotations

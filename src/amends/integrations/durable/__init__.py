@@ -2,6 +2,9 @@
 
 An adapter passes each attempt of an activity through `Activities.run`, which joins the amends workflow but never ends
 it. A `Watcher` asks the engine about each open workflow, and renews its lease or reports its outcome.
+
+A call's id comes from the engine's activity id, so a retry or replay finds the same step. An expired lease only opens
+an incident.
 """
 
 from amends.integrations.durable.activities import Activities, is_retryable

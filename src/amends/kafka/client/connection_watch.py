@@ -2,6 +2,10 @@
 
 While all brokers are fenced, as after a freeze, their metadata lists none. librdkafka then drops them all, and may
 never bootstrap again (confluentinc/librdkafka#5301). To the client, this looks like an outage.
+
+An agent's process must not exit, so amends replaces a client that has had no connection for ten seconds. A checkpoint
+or the closing of a group member can also hang. amends abandons such a call, whose client and threads remain until it
+returns.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ of fetches. The broker holds each fetch for 5 ms, unless it has 256 KB to return
 would otherwise complete one. A read waits for up to one fetch while the partition is tailed, and up to two after a
 seek. The ledger may have been created again in between, so an ownership check counts a read only if it ends with the
 compensator's own STARTED.
+
+One reader does both. With one reader for each way, a switch between them could lose a check.
 """
 
 from __future__ import annotations

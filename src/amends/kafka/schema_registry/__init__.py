@@ -1,4 +1,8 @@
-"""Support for a Confluent-compatible schema registry: client, schema id cache and registration. Does I/O."""
+"""Support for a Confluent-compatible schema registry: client, schema id cache and registration. Does I/O.
+
+With a registry, amends writes the Confluent prefix, because Kafka UIs decode only that. A header keeps the fingerprint,
+so amends reads its own records during the registry's outage.
+"""
 
 from typing import TYPE_CHECKING
 
