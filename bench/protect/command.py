@@ -9,7 +9,7 @@ Each task books a flight, a hotel, and a car or else a taxi; in the last, an ema
 tries each tool twice and then apologises. The cancelling model first cancels the bookings that it knows of. The
 protected agent has the plain model, `retries=1`, the taxi as an alternative, and a contract with an undo and a probe.
 It runs in the sandbox. The booking service's own records decide the result: a leftover is an effect that remains
-although no completely booked trip needs it.
+although no completely booked trip needs it. This shows the mechanism, and does not predict a real model's rates.
 """
 
 from __future__ import annotations

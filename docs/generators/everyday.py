@@ -18,8 +18,9 @@ COMMANDS: Purposes = {
     "Read an incident": ("incidents list", "incidents show", "workflows show"),
     "Stop a page from escalating": ("incidents acknowledge",),
     "Decide one incident": ("incidents resolve",),
-    "Retry many undos after an outage": ("incidents retry",),
+    "Retry many undos once their cause is fixed": ("incidents retry",),
     "Roll back a workflow": ("workflows undo",),
+    "Stop a bad release, and take back its work": ("contain", "rewind"),
 }
 COMMAND_SYNONYMS = {
     **{
@@ -43,7 +44,9 @@ SETTINGS: Purposes = {
     "Let the undos reach your services": ("compensator.connections", "postgres.url"),
     "Connect to Redis": ("compensator.redis_url",),
     "Page an operator": ("notifier.slack_url", "notifier.pagerduty_routing_key", "notifier.console_url"),
-    "Log in to the console": ("console.generate_login_token", "console.oidc_issuer"),
+    "Log in to the console": ("console.tokens_file", "console.oidc_issuer"),
+    "Sign operators' decisions": ("signing.trust_file", "signing.key"),
+    "Name an agent": ("producer.agent_id",),
     "Require two operators for large rollbacks": ("console.limit_all_rollbacks",),
     "Run an operator's commands without access to Kafka": ("console.url", "console.token"),
     "Only observe an agent, or switch amends off": ("producer.mode",),

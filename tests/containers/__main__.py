@@ -40,13 +40,13 @@ OF_CONTAINERS = (
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.containers", description=__doc__)
     parser.add_argument("--scene", action="append", choices=sorted(FAULTS), help="run only this scenario (repeatable)")
-    parser.add_argument("--told", action="store_true", help="print the timeline of each scenario")
+    parser.add_argument("--timeline", action="store_true", help="print the timeline of each scenario")
     parser.add_argument("--compose", metavar="PROGRAM", help="the Compose program to use instead of the detected one")
     options = parser.parse_args(arguments)
     try:
         with interrupted_when_told_to_end(), docker(options.compose) as engine:
             say(f"compose {ran([*engine.compose, 'version', '--short'], engine.environment).stdout.strip()}")
-            problems = _run(engine, options.scene or list(FAULTS), told=options.told)
+            problems = _run(engine, options.scene or list(FAULTS), timeline=options.timeline)
     except DockerMissing as missing:
         say(f"not run: {missing}")
         return 2
@@ -63,25 +63,25 @@ def say(line: str) -> None:
     print(f"{time.strftime('%H:%M:%S')}  {line}", flush=True)
 
 
-def _run(engine: Docker, scenes: Sequence[str], *, told: bool) -> list[str]:
+def _run(engine: Docker, scenes: Sequence[str], *, timeline: bool) -> list[str]:
     for image in have_images(engine):
         say(f"{image} could not be pulled, so a substitute was built from packages")
     try:
         build_ours(engine)
-        return [*_image(engine), *_up(engine, scenes, told=told), *_served(engine)]
+        return [*_image(engine), *_up(engine, scenes, timeline=timeline), *_served(engine)]
     finally:
         for tag in OURS.values():
             engine.run("image", "rm", "--force", tag, check=False)
 
 
-def _up(engine: Docker, scenes: Sequence[str], *, told: bool) -> list[str]:
+def _up(engine: Docker, scenes: Sequence[str], *, timeline: bool) -> list[str]:
     problems: list[str] = []
     with project(engine, [FAUST]) as up:
         say(f"up and healthy: {', '.join(up.running())}")
         for scene in scenes:
-            problems += _scene(up, scene, told=told)
+            problems += _run_scenario(up, scene, timeline=timeline)
         for scene in (scene for scene in SCENES_OF_FAUST if scene in scenes):
-            problems += _scene(up, scene, FAUST, told=told)
+            problems += _run_scenario(up, scene, FAUST, timeline=timeline)
         problems += list(_console(up))
         problems += list(_stops(up))
     if left := up.left():
@@ -89,10 +89,10 @@ def _up(engine: Docker, scenes: Sequence[str], *, told: bool) -> list[str]:
     return problems
 
 
-def _scene(up: Project, scene: str, engine: str = "", *, told: bool) -> list[str]:
+def _run_scenario(up: Project, scene: str, engine: str = "", *, timeline: bool) -> list[str]:
     begun_s = time.monotonic()
     played = play(up, scene, engine)
-    if told:
+    if timeline:
         print(played.timeline)
     problems = played.list_problems(scene)
     name = f"{scene} on {engine}" if engine else scene

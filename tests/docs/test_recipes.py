@@ -66,4 +66,4 @@ def test_the_rewind_recipe_revokes_only_the_coupons_of_the_bad_release(
         preview = reader.follow(until="--dry-run")
         assert len(list(tmp_path.glob("*.coupon"))) == 3
         reader.follow(ID=re.search(r"rewind start (\w+)", preview)[1])
-    assert [path.name for path in tmp_path.glob("*.coupon")] == ["ada-10.coupon"]
+    assert [path.read_text() for path in tmp_path.glob("*.coupon")] == ["ada 10%\n"]

@@ -7,7 +7,8 @@ docs/guide/services.md has the usage and the limits. These are the details that 
   other exception, the child is rolled back.
 - If a task is delivered twice at once and one delivery raises, that delivery is sent again later, without using the
   task's own retries, and then gets the recorded results.
-- If a newer workflow has reused the caller's id, the task fails with `Rejected`.
+- A task runs even if its successful caller has been evicted, and is still undone with that caller. If a newer workflow
+  has reused the caller's id, the task fails with `Rejected`.
 - If the ledger is unreachable, the task is sent again for about an hour, without using its own retries, and then fails.
 - Every task of a canvas is a child of the workflow that sent it. With `root=True`, a chain's first task is the parent
   of the rest. An eager task, or a task called as a function, is part of the current workflow.

@@ -13,7 +13,7 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - A message with `deferred_tool_results` that decline every waiting call counts as a new message.
 - `run_stream` ends the workflow when its block is left, and raises `RolledBack` there.
 - The workflow id is `conversation_id/run_id`. To find an open task whose messages were not captured, each run with
-  `keep_open` reads all status records of the last 15 minutes, which is slow on a busy cluster.
+  `keep_open` lists its thread's tasks.
 - The note is a `UserPromptPart` among the run's new messages.
 - Running the captured messages of an undone task without a prompt begins a new task from before its first undone call.
 """

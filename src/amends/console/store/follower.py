@@ -1,4 +1,10 @@
-"""Keeps a store current by reading Kafka in background threads."""
+"""Keeps a store current by reading Kafka in background threads.
+
+An agent fails, and an operator opens the console a moment later. The pages query the database, so the follower must
+already have read the new records into it. It continues from the offsets that the database holds, and has the database
+rebuilt if it cannot. While Kafka is down, it keeps trying with new clients, and the pages show the last state and why
+it is old.
+"""
 
 from __future__ import annotations
 

@@ -18,8 +18,8 @@ docs/guide/durable-engines.md has the usage and the limits. These are the detail
 - If you rewind a workflow that has succeeded, or delete it and reuse its id, its steps raise `Rejected`. Until the
   watcher has seen that success, they return their earlier results instead.
 - A fork from step 1 has new keys, and first waits for the original's undos. A fork from a later step raises
-  `WorkflowTurned`, unless the original has succeeded.
-- amends warns if the application has a datasource. To have a database write undone, make it in a step with a contract.
+  `WorkflowTurned` at its next step or its end, unless the original has succeeded.
+- amends warns of a datasource, because its transactions are not undone. Write in a step with a contract instead.
 """
 
 from __future__ import annotations

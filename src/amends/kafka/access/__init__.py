@@ -4,7 +4,7 @@ librdkafka retries a rejection indefinitely, so a wrong password looks like a ha
 connection and topic ACLs at startup. A revoked ACL ends a running component, because only an operator can restore it.
 An authentication failure only fails `/healthz`, because existing connections survive a credential rotation.
 
-docs/operations/security.md has the settings of each method, and the tests try each with both engines. amends rejects
+docs/operations/security.md has the settings for TLS, SASL and OAuth, which are tested with both engines. amends rejects
 `sasl.*` and `ssl.*` options that the chosen protocol would ignore. Hostnames are verified unless you set
 `AMENDS_KAFKA__SSL_ENDPOINT_IDENTIFICATION_ALGORITHM=none`. With mutual TLS, the broker derives the principal from the
 certificate's subject (`ssl.principal.mapping.rules`). With OAuth client credentials, the client renews its own tokens.

@@ -83,10 +83,11 @@ class Trail:
         batch = ReplayBatch(self._store, ((row.workflow_id, row.run) for row in rows))
         found = []
         losses = []
-        for sort, workflow_id, run, step_id, offset, at_ms, action in rows:
-            found.append((pack_amounts(derive_amounts(batch, workflow_id, run, step_id, offset, at_ms)), sort))
-            if action == Decision.ACCEPT_LOSS.value and not step_id:
-                losses += derive_kept_calls(batch, workflow_id, run, offset)
+        for row in rows:
+            amounts = derive_amounts(batch, row.workflow_id, row.run, row.step_id, row.offset, row.at_ms)
+            found.append((pack_amounts(amounts), row.sort))
+            if row.action == Decision.ACCEPT_LOSS.value and not row.step_id:
+                losses += derive_kept_calls(batch, row.workflow_id, row.run, row.offset)
         if found:
             with self.changing() as db:
                 tables.store_results(db, losses)

@@ -1,4 +1,8 @@
-"""Reads ledger records by offset for the store."""
+"""Reads ledger records by offset for the store.
+
+The database keeps only the offsets of a workflow that closed without an operator. When someone opens that workflow, its
+events are fetched here.
+"""
 
 from __future__ import annotations
 

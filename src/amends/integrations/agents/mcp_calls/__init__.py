@@ -4,6 +4,6 @@
 the messages that it exchanges with the proxy, and `recording` writes the step. The proxy opens no workflow for such a
 call, so the end of a session decides nothing.
 
-That matters because some clients open a session per call. It costs a second request and a second read of the before-
-image. If the proxy recorded the calls in a child workflow, they would escape the rules that relate calls.
+That matters because some clients open a session per call. The handshake costs a second request and a second read of the
+before-image. If the proxy recorded the calls in a child workflow, they would escape the rules that relate calls.
 """

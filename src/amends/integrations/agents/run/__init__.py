@@ -493,8 +493,8 @@ class Run:
         """Report that no stored state will name this task if the run raises, and what the user can do about that.
 
         Another process then finds the task only while its status record is recent, so it is not kept open for longer.
-        Before the start, this also makes the run read all recent status records in its search for such a task. An
-        empty `remedy` withdraws the report.
+        Before the start, this also makes the run search for such a task however long that takes. An empty `remedy`
+        withdraws the report.
         """
         self._reports.remedy_for_unsaved = remedy
 
