@@ -188,6 +188,17 @@ def shared(project: Project, kafka: KafkaServer, redis_url: str) -> Iterator[tup
     delete_topics(KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix))
 
 
+def test_the_console_keeps_a_chosen_port_at_the_next_start(project: Project, shared: tuple[str, ...]) -> None:
+    servers = [option for option in shared if option != "--no-console"]
+    # If this process chose the port, its claim would make the port look taken.
+    choose = f"from {free_port.__module__} import free_port; print(free_port())"
+    port = int(project.run(sys.executable, "-c", choose).stdout)
+    for options in (["--console-port", str(port)], []):
+        project.up(*servers, *options)
+        assert f"Console: http://127.0.0.1:{port}" in project.read()
+        assert project.stop() == 0
+
+
 @pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
 def test_a_killed_up_resumes_its_ledger_but_leaves_it_to_another_processor_that_joins(
     project: Project, shared: tuple[str, ...], engine: str, request: pytest.FixtureRequest

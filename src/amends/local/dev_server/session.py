@@ -90,7 +90,10 @@ def run(
         say(_list_exports(installation))
         supervisor = Supervisor(installation, processes, sources, lanes, feed, signals)
         stack.callback(_stop, supervisor, installation)
-        if console and not chosen:
+        if chosen:
+            project.state.ports["the console"] = chosen
+            project.save()
+        elif console:
             chosen = keep_port(project, "the console", USUAL_PORT)
         try:
             _retry(lambda: supervisor.start(chosen), give_up_at, signals)
