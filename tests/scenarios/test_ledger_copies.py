@@ -36,7 +36,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import partition_for
 from amends.schemas.serialization.codec import encode
-from amends.tools import KEY, compensable, irreversible
+from amends.tools import KEY, AlreadyEnded, compensable, irreversible
 from amends.tools.errors import LedgerUnavailable
 
 OWN, THIRD_PARTY = b"/amends/producers/7", b"/amends/producers/node-7"
@@ -296,6 +296,25 @@ def test_runs_of_one_id_are_judged_separately(pipeline: MemoryPipeline) -> None:
     leave_open("a", "again")
     (call,) = export(pipeline.all_facts())["a"].calls
     assert json.loads(call.input or b"") == {"item": "again"}
+
+
+def test_a_duplicate_delivery_does_not_make_a_finished_job_look_unfinished(pipeline: MemoryPipeline) -> None:
+    succeed("a")
+    with pytest.raises(AlreadyEnded), workflow("a", on_existing="retry"):
+        reserve("again")
+    *finished, duplicate = pipeline.all_facts()
+    assert duplicate.status is WorkflowStatus.STARTED
+    assert not export([*finished, duplicate])
+    after_grace = replace(duplicate, timestamp_ms=duplicate.timestamp_ms + 2 * 3_600_000)
+    assert export([*finished, after_grace])["a"].reason == "it was running"
+
+
+def test_a_retry_that_has_only_started_is_listed(pipeline: MemoryPipeline) -> None:
+    with pipeline.failing(reserve):
+        reserve("first")
+    pipeline.work(2)
+    with workflow("w", on_existing="retry"):
+        assert export(pipeline.all_facts())["w"].reason == "it was running"
 
 
 def test_a_workflow_with_an_unreadable_record_is_listed(pipeline: MemoryPipeline) -> None:

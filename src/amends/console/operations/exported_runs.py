@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeGuard
 
 from amends.console.views.exported_calls import (
     ANY_TOOL,
@@ -18,7 +18,7 @@ from amends.console.views.exported_calls import (
     RunContext,
     describe_calls,
 )
-from amends.console.views.replay import StoredRecord, WorkflowReplay, parse_event
+from amends.console.views.replay import DEFAULT_CONFIG, StoredRecord, WorkflowReplay, parse_event
 from amends.kafka.consume.offset_evidence import is_step_of_salt
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, CallStatus
@@ -41,6 +41,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.keys import salt_of
+from amends.schemas.rules.jobs import AFTER_RUN
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 
 RunName = tuple[str, int]
@@ -123,7 +124,7 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
     def close_waiting(entries: list[_Entry]) -> None:
         if runs and all(_is_sign_of_life(event) for _, event in entries) and not _has_ended(runs[-1].entries):
             runs[-1].entries += entries
-        elif entries:
+        elif entries and not (runs and _are_refused_starts(entries, runs[-1])):
             runs.append(_Run(UNKNOWN_OFFSET, entries))
 
     for record in records:
@@ -158,7 +159,22 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
     return runs
 
 
-def _is_from_agent(event: Fact | None) -> bool:
+def _are_refused_starts(entries: list[_Entry], earlier: _Run) -> bool:
+    """Return whether entries that name no run are only starts that found their id in use, as a duplicate delivery does.
+
+    A refusal leaves no event, and a copy's append times are wrong, so this compares the agents' clocks. With a grace
+    period below the default, it can hide a run that had made no call yet.
+    """
+    last_at_ms = max((event.timestamp_ms for _, event in earlier.entries if _is_from_agent(event)), default=0)
+    free_at_ms = last_at_ms + DEFAULT_CONFIG.grace_ms
+    return all(
+        _is_sign_of_life(event) and AFTER_RUN not in event.attributes and event.timestamp_ms < free_at_ms
+        for _, event in entries
+        if _is_from_agent(event)
+    )
+
+
+def _is_from_agent(event: Fact | None) -> TypeGuard[Fact]:
     return isinstance(event, StepEvent | WorkflowEvent) and event.writer is Party.AGENT
 
 
@@ -297,7 +313,7 @@ def _explain_unfinished(state: Workflow, events: list[Fact], calls: list[Exporte
         if is_agent_gone and (not calls or any(isinstance(event, UndoEvent) for event in events)):
             return ""  # the replay rejected the timeout, but the rollback that followed it has left nothing
     if header.phase in CLOSED_PHASES:
-        return "it has closed, but an incident is open or an outcome is not known"
+        return "it has closed, but an incident is open, an outcome is not known, or a request may still land"
     if header.phase is Phase.TURNED:
         return "it was being rolled back"
     if expiries:

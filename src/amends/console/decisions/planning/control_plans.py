@@ -23,8 +23,8 @@ _SWITCH_TEXTS = {
     Action.PAUSE: "Holds back all undos of {} until an operator resumes them. Running attempts finish, agents are not "
     "stopped, and undo windows keep running.",
     Action.RESUME: "Lets the undos of {} run again, starting with those that have waited.",
-    Action.BLOCK: "Refuses each new workflow of {} until an operator lifts this block. Workflows that have begun go "
-    "on, and nothing is undone.",
+    Action.BLOCK: "Refuses each new workflow of {} until an operator lifts this block. The block itself neither "
+    "stops nor undoes the workflows that have begun.",
     Action.UNBLOCK: "Lifts the block of {}. Any other block of that agent stays.",
 }
 
