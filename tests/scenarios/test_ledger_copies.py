@@ -305,8 +305,8 @@ def test_a_duplicate_delivery_does_not_make_a_finished_job_look_unfinished(pipel
     *finished, duplicate = pipeline.all_facts()
     assert duplicate.status is WorkflowStatus.STARTED
     assert not export([*finished, duplicate])
-    after_grace = replace(duplicate, timestamp_ms=duplicate.timestamp_ms + 2 * 3_600_000)
-    assert export([*finished, after_grace])["a"].reason == "it was running"
+    for late_or_unknown_ms in (duplicate.timestamp_ms + 2 * 3_600_000, 0):
+        assert export([*finished, replace(duplicate, timestamp_ms=late_or_unknown_ms)])["a"].reason == "it was running"
 
 
 def test_a_retry_that_has_only_started_is_listed(pipeline: MemoryPipeline) -> None:

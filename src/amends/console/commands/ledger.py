@@ -26,11 +26,7 @@ app = typer.Typer(no_args_is_help=True, help="Read the events in the ledger.")
 
 # The export's released names for a call's fields and statuses.
 _KEYS = {"tool": "tool_name", "status": "outcome"}
-_OUTCOMES: dict[str, str] = {
-    CallStatus.PRESENT: "took_effect",
-    CallStatus.UNKNOWN: "unknown",
-    CallStatus.ABSENT: "no_effect",
-}
+_OUTCOMES = {"present": "took_effect", "unknown": "unknown", "absent": "no_effect"}
 
 
 @app.callback()

@@ -122,9 +122,12 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
     seen: set[tuple[bytes | None, bytes | None]] = set()
 
     def close_waiting(entries: list[_Entry]) -> None:
-        if runs and all(_is_sign_of_life(event) for _, event in entries) and not _has_ended(runs[-1].entries):
+        are_later_starts = runs and all(_is_sign_of_life(event) for _, event in entries)
+        if are_later_starts and not _has_ended(runs[-1].entries):
             runs[-1].entries += entries
-        elif entries and not (runs and _are_refused_starts(entries, runs[-1])):
+        elif are_later_starts and _were_refused(entries, runs[-1]):
+            return
+        elif entries:
             runs.append(_Run(UNKNOWN_OFFSET, entries))
 
     for record in records:
@@ -159,19 +162,15 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
     return runs
 
 
-def _are_refused_starts(entries: list[_Entry], earlier: _Run) -> bool:
-    """Return whether entries that name no run are only starts that found their id in use, as a duplicate delivery does.
+def _were_refused(starts: list[_Entry], ended: _Run) -> bool:
+    """Return whether starts that no event names found their id still in use, as a duplicate delivery does.
 
-    A refusal leaves no event, and a copy's append times are wrong, so this compares the agents' clocks. With a grace
-    period below the default, it can hide a run that had made no call yet.
+    A refusal leaves no event, and a copy's append times are wrong, so this compares the agents' clocks. A wrong clock,
+    or a grace period below the default, can therefore hide a run that had recorded nothing but its start.
     """
-    last_at_ms = max((event.timestamp_ms for _, event in earlier.entries if _is_from_agent(event)), default=0)
-    free_at_ms = last_at_ms + DEFAULT_CONFIG.grace_ms
-    return all(
-        _is_sign_of_life(event) and AFTER_RUN not in event.attributes and event.timestamp_ms < free_at_ms
-        for _, event in entries
-        if _is_from_agent(event)
-    )
+    ended_at_ms = max((event.timestamp_ms for _, event in ended.entries if _is_from_agent(event)), default=0)
+    free_at_ms = ended_at_ms + DEFAULT_CONFIG.grace_ms
+    return all(AFTER_RUN not in each.attributes and 0 < each.timestamp_ms < free_at_ms for _, each in starts if each)
 
 
 def _is_from_agent(event: Fact | None) -> TypeGuard[Fact]:
