@@ -109,7 +109,8 @@ def installed(request, wheel, tmp_path_factory):
 def test_every_module_can_be_imported(installed, tmp_path):
     adapters = [f"amends.integrations.{name}" for name in (*FRAMEWORKS, *ADAPTERS)]  # tested with their own extras
     needs_langchain = "amends.local.story.trip_agent"  # the demo's test runs it
-    drivers = "drivers.async_pg", "drivers.psycopg_2"  # imported only if the user has that library
+    # Each of these is imported only if the user has its library.
+    drivers = "drivers.async_pg", "drivers.psycopg_2", "drivers.langgraph_store"
     run(installed / "python", "-c", IMPORT_EVERYTHING, *adapters, needs_langchain, *drivers, folder=tmp_path)
 
 
