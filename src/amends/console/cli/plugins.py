@@ -48,10 +48,10 @@ OWN = {
 SECTIONS = {
     "Everyday commands for development": ("up", "check", "docs"),
     "Everyday commands for production": ("topics", "serve", "doctor"),
-    "Everyday commands on call": ("incidents", "workflows"),
+    "Everyday commands on call": ("incidents", "workflows", "contain", "rewind"),
     "More for developers": ("demo", "init", "postgres", "discover", "mcp-proxy"),
     "More for operators": (
-        *("approvals", "rewind", "contain", "block", "unblock", "pause", "resume"),
+        *("approvals", "block", "unblock", "pause", "resume"),
         *("dead-letters", "report", "audit", "ledger"),
     ),
     "More for a deployment": ("config", "tokens", "acls", "keys", "schemas"),
