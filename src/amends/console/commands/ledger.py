@@ -73,7 +73,8 @@ def export(as_json: AsJson = False, kafka: Kafka = None) -> None:
     """
     runs = export_unfinished(kafka_settings(kafka))
     if as_json:
-        show_json([{**to_json(run), "calls": list(map(_call_document, run.calls))} for run in runs])
+        documents = [{**to_json(run), "calls": list(map(_call_document, run.calls))} for run in runs]
+        show_json(documents)
     else:
         for run in runs:
             show_text("\n".join(map(escape_line, _describe_run(run))) + "\n")

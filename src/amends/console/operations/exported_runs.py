@@ -163,10 +163,11 @@ def _split(records: Sequence[StoredRecord]) -> list[_Run]:
 
 
 def _were_refused(starts: list[_Entry], ended: _Run) -> bool:
-    """Return whether starts that no event names found their id still in use, as a duplicate delivery does.
+    """Return whether these starts came while the ended run still held its id.
 
-    A refusal leaves no event, and a copy's append times are wrong, so this compares the agents' clocks. A wrong clock,
-    or a grace period below the default, can therefore hide a run that had recorded nothing but its start.
+    Suppose that a job succeeds, and the queue delivers it again. The processor refuses the second start, but that
+    leaves no event. A copy's append times are wrong, so this compares the agents' clocks. A wrong clock, or a grace
+    period below the default, can therefore hide a run that had recorded nothing but its start.
     """
     ended_at_ms = max((event.timestamp_ms for _, event in ended.entries if _is_from_agent(event)), default=0)
     free_at_ms = ended_at_ms + DEFAULT_CONFIG.grace_ms

@@ -27,6 +27,7 @@ from amends.local.supervision.components import PREFIX, ManagedProcesses
 from amends.local.supervision.console import USUAL_PORT, console_port
 from amends.schemas.text import shell_word
 
+CONSOLE_NAME = "the console"  # in messages, and as the key of its saved port
 SERVERS = (
     "AMENDS_KAFKA__",
     "AMENDS_COMPENSATOR__REDIS_",
@@ -91,10 +92,10 @@ def run(
         supervisor = Supervisor(installation, processes, sources, lanes, feed, signals)
         stack.callback(_stop, supervisor, installation)
         if chosen:
-            project.state.ports["the console"] = chosen
+            project.state.ports[CONSOLE_NAME] = chosen
             project.save()
         elif console:
-            chosen = keep_port(project, "the console", USUAL_PORT)
+            chosen = keep_port(project, CONSOLE_NAME, USUAL_PORT)
         try:
             _retry(lambda: supervisor.start(chosen), give_up_at, signals)
             say(f"Gateway: {gateway['url']} (its token is in {project.folder / GATEWAY_FILE})")
