@@ -59,7 +59,7 @@ RELEASED_NAMES = {
 
 LAYOUTS = {2: "00df6b51720db515", 3: "8c0866e6d556b0e1", 4: "a9a5f72c905efa2e", 5: "23f4dac73743ee49"}
 LAYOUTS |= {6: "36258429e468b412"}
-"""A digest of the names of all fields, for each layout. Never change 2 (0.2.0), 3 (0.4.0), 4 (0.5.0) or 5 (0.6.0)."""
+"""A digest of the names of all fields, for each layout. Never change those up to 6 (0.7.0), which are released."""
 
 RELEASED_STATE = [
     pytest.param({**sample, "layout": golden["layout"]}, id=f"{path.parent.name}-{number}")
