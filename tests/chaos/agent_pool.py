@@ -15,6 +15,8 @@ from amends.processors.runtime.watchdog import COMMIT_HANGS, EXIT_CODE
 
 PROCESSES_OF_AGENTS, AGENTS_EACH = 6, 5
 AGENTS_END_MS = 90_000
+GRACE_MS = 90_000
+"""Workflows are evicted before memory is measured, so the check sees a leak and not the filling of the grace period."""
 NO_BROKER = 75
 """The exit code of a component that finds no broker at startup. Its supervisor restarts it."""
 
@@ -61,6 +63,11 @@ class AgentPool(Components):
         """Return the last report of each workflow's agent."""
         with self._reports_lock:
             return dict(self.agent_reports)
+
+    def _launch(self, name: str, what: str, *arguments: str) -> ManagedProcess:
+        if what == "processor":
+            return self.parts.python(name, "bench.short_grace", str(GRACE_MS), *arguments)
+        return super()._launch(name, what, *arguments)
 
     def _may_end(self, component: ManagedProcess, code: int | None) -> bool:
         # After a broker fault, the Kafka client can hang in a commit. The watchdog's exit is the remedy for that.

@@ -25,10 +25,10 @@ SEEN_FOR_S = 60.0
 """Over a shorter time, single allocations hide the trend."""
 
 STEADY_MB = 1.0
-KEPT_KB = 5.0
-"""A component may grow by `STEADY_MB` a minute, and by `KEPT_KB` for each workflow of the run. A processor keeps a
-closed workflow as 2 to 3 kB of bytes, and the one in ten that waits for an operator decoded, at 25 kB. It owns half of
-the workflows, which makes 3 kB for each. A processor that kept all of them decoded would need 12 kB, and fail."""
+KEPT_KB = 2.5
+"""A component may grow by `STEADY_MB` a minute, and by `KEPT_KB` for each workflow of the run. A processor evicts
+closed workflows, except for about one in five that waits for an operator or a recheck. It keeps that one decoded, at
+25 kB, and owns half of the workflows."""
 
 STEP_MB = {"processor": 100.0, "compensator": 10.0, "agents": 5.0}
 """What a component may allocate once in a run with faults, such as for a takeover. Over a minute or two, such a step

@@ -49,7 +49,6 @@ SETTINGS = {
     "AMENDS_PRODUCER__CONFIRM_WITHIN_MS": "20000",
     "AMENDS_COMPENSATOR__PROCESSES": "1",
     "AMENDS_PROCESSOR__STALL_MS": "45000",
-    "AMENDS_PROCESSOR__GRACE_MS": "300000",  # the minimum, so that workflows are evicted during a run
 }
 
 
@@ -220,6 +219,9 @@ class Chaos:
             for name, mb in result.growth.items()
             if name in grown
         ]
+        self.log(f"EVICTED {self.watch.evictions} workflows")
+        if result.growth and not self.watch.evictions:
+            violations.append("no workflow was evicted, so the check of memory has measured only the filling")
         result.faults.update({kind.value: count for kind, count in self.faults.done.items()})
         agent_reports = self.pool.last_reports()
         result.agent_reports.update(agent_reports.values())

@@ -39,6 +39,7 @@ class TopicWatcher:
     statuses: dict[str, WorkflowEcho] = field(default_factory=dict)
     incidents: dict[str, Incident] = field(default_factory=dict)
     dead_letters: int = 0
+    evictions: int = 0
     last_heard_s: float = field(default_factory=time.monotonic)
     failures: list[str] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -147,6 +148,8 @@ class TopicWatcher:
                 self.dead_letters += 1
             elif record.value is not None:
                 self._take_state(record.value)
+            elif record.topic == topics.workflows:
+                self.evictions += 1
 
     def _take_state(self, value: bytes) -> None:
         try:

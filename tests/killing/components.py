@@ -173,10 +173,13 @@ class Components:
     def _start_component(self, what: str, among: list[ManagedProcess], *arguments: str) -> int:
         self._count += 1
         port = free_port()
-        component = self.parts.amends(f"{what}-{self._count}", what, *arguments, "--health-port", str(port))
+        component = self._launch(f"{what}-{self._count}", what, *arguments, "--health-port", str(port))
         among.append(component)
         self.log(f"started {component.name} (pid {component.pid})")
         return port
+
+    def _launch(self, name: str, what: str, *arguments: str) -> ManagedProcess:
+        return self.parts.amends(name, what, *arguments)
 
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
