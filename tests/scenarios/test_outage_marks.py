@@ -8,12 +8,15 @@ import urllib.request
 import aiohttp
 import botocore.config
 import botocore.session
+import github
 import httpx
+import httpx2
 import psycopg
 import pytest
 import requests
 import stripe
 import urllib3
+from authlib.integrations.requests_client import OAuth2Session
 from tests.support.remote_services import dead_remote, http_remote, reply
 
 from amends.compensators.core import execute_command
@@ -52,7 +55,22 @@ def with_stripe(url):
     stripe.StripeClient("sk_test", base_addresses={"api": url}, max_network_retries=0).v1.customers.create()
 
 
+def with_retrying_session(url):
+    with requests.Session() as session:
+        retry = urllib3.Retry(1, status_forcelist=[403, 429, 503])
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=retry))
+        session.delete(url).raise_for_status()
+
+
+def with_pygithub(url):
+    with github.Github(base_url=url, retry=github.GithubRetry(total=1), seconds_between_requests=0) as client:
+        client.get_repo("shop/orders").complete()
+
+
 CLIENTS = {
+    "retrying session": with_retrying_session,
+    "pygithub": with_pygithub,
+    "httpx2": lambda url: httpx2.post(url, verify=False).raise_for_status(),
     "httpx": lambda url: httpx.post(url, verify=False).raise_for_status(),
     "requests": lambda url: requests.post(url, timeout=60).raise_for_status(),
     "urllib": lambda url: urllib.request.urlopen(url, b""),
@@ -80,6 +98,18 @@ def test_every_client_is_judged_alike(client):
         for answer, is_outage in ANSWERS:
             remote.answers(answer)
             assert is_unavailable(error_of(CLIENTS[client], remote.url)) == is_outage, answer
+
+
+@pytest.mark.parametrize(("code", "is_outage"), [("temporarily_unavailable", True), ("invalid_client", False)])
+def test_a_token_endpoint_is_judged_by_its_error_code(code, is_outage):
+    with http_remote() as remote, OAuth2Session("id", "secret", grant_type="client_credentials") as session:
+        remote.answers(reply(400, {"error": code}))
+        assert is_unavailable(error_of(session.fetch_token, remote.url)) == is_outage
+
+
+@pytest.mark.parametrize("is_outage", [True, False])
+def test_an_error_can_say_that_it_is_retryable_as_those_of_google_auth_do(is_outage):
+    assert is_unavailable(type("RefreshError", (Exception,), {"retryable": is_outage})()) == is_outage
 
 
 def test_other_unreachable_services_are_unavailable():

@@ -77,11 +77,11 @@ class Processor:
         self._incidents: dict[str, Incident] = {}
         self._listeners: dict[str, list[Listener]] = defaultdict(list)
 
-    def append(self, event: Fact) -> Acknowledged:
-        """Write an event. It is encoded and decoded as it is on Kafka."""
+    def append(self, event: Fact, key: bytes | None = None) -> Acknowledged:
+        """Write an event, by default under its workflow's id. It is encoded and decoded as it is on Kafka."""
         value = encode(event)
         with self._lock:
-            key = event.workflow_id.encode()
+            key = key or event.workflow_id.encode()
             read = cast("Fact", decode(value))
             record = Record(len(self._records), self._clock.wall_ms(), key, value, read)
             self._records.append(record)

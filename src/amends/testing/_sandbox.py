@@ -22,6 +22,7 @@ from amends.schemas.facts import Fact, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import DECISION_NAMES, decision_names
+from amends.schemas.rules.operator_actions import destinations
 from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import Compensator, SeenTools
@@ -300,7 +301,8 @@ class Sandbox:
         except Refused as refused:
             raise ValueError(str(refused)) from None
         for event in plan.events:
-            processor.append(event)
+            for key, _ in destinations(event, partitions=1):
+                processor.append(event, key)
         scheduler.settle()
 
     def roll_back(self, id: str = "test", *, by: str = "operator", reason: str = "requested in a test") -> None:

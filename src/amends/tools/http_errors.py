@@ -25,12 +25,13 @@ _INCONCLUSIVE = (408, 409, 499)  # 409 may mean that an earlier try with the sam
 _WRITES = ("POST", "PUT", "PATCH", "DELETE")
 _RESENT_BY_AIOHTTP = ("PUT", "DELETE")
 _REQUESTS = "requests.exceptions.HTTPError"
-_HTTPX = "httpx.HTTPStatusError"
+_HTTPX = ("httpx.HTTPStatusError", "httpx2.HTTPStatusError")
 _AIOHTTP = "aiohttp.client_exceptions.ClientResponseError"
 _URLLIB = "urllib.error.HTTPError"
 _THEIR_BASES = (
     "requests.exceptions.RequestException",
     "httpx.HTTPError",
+    "httpx2.HTTPError",
     "aiohttp.client_exceptions.ClientError",
     "urllib.error.URLError",
 )
@@ -44,13 +45,16 @@ _NO_ANSWER = re.compile(
     r"(Connection|ConnectionClosed|Network|RemoteProtocol|\.Protocol|Proxy|Timeout|ChunkedEncoding|ClientPayload)(Error|Exception)$"
     r"|\.(Timeout|gaierror|IncompleteRead)$|^psycopg2?\.OperationalError$"
 )
+_CONFLICT = re.compile("Exists|Conflict|Duplicate|Unique")
+_OAUTH_OUTAGES = ("server_error", "temporarily_unavailable")  # RFC 6749, 4.1.2.1
 
 
 class HttpRefusal(Exception):  # noqa: N818 - named after the condition
-    """In `refused_by`, stands for an error of requests, httpx, aiohttp or urllib that proves a write had no effect.
+    """In `refused_by`, stands for an error of a common HTTP client that proves a write had no effect.
 
     That is a 4xx response, or a request that was never sent because DNS, the connection or the TLS handshake failed.
-    The caller still gets the client's own exception. These errors do not match, so their outcome stays unknown:
+    The clients are requests, httpx, httpx2, aiohttp and urllib, and the caller still gets their own exception. These
+    errors do not match, so their outcome stays unknown:
 
     - A 5xx, 408 or 499, after which the service may have acted, and a 409, which can mean that an earlier try is still
       running. If your service refuses with 409, raise an exception of your own for it.
@@ -83,13 +87,24 @@ def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
     """Return whether an exception, or one that it wraps, says that a service is unreachable, slow or overloaded."""
     with suppress(Exception):  # an attribute may be a property
         for cause in _unwrap(error):
-            if status := find_http_status(cause) or _find_aws_status(cause):
+            if status := find_http_status(cause) or _find_aws_status(cause) or _find_retried_status(cause):
                 headers = getattr(getattr(cause, "response", cause), "headers", None) or {}
                 return is_unavailable_status(status, retry_after_ms) and REPLAYED not in headers
             has_no_route = isinstance(cause, OSError) and cause.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
             if has_no_route or any(map(_NO_ANSWER.search, _class_names(cause))):
                 return True
+            # The errors of token endpoints have no status. google-auth has a flag, and OAuth clients have a code.
+            if getattr(cause, "retryable", None) is True or getattr(cause, "error", None) in _OAUTH_OUTAGES:
+                return True
     return False
+
+
+def may_follow_landed_try(refusal: BaseException) -> bool:
+    """Return whether a client's retry could get this refusal after its first try has landed. A decline could not."""
+    is_conflict = any(
+        find_http_status(each) == 409 or _CONFLICT.search(type(each).__name__) for each in _unwrap(refusal)
+    )
+    return is_conflict or is_unsent(refusal) or is_unavailable(refusal)
 
 
 def name_error(error: Exception) -> str:
@@ -107,6 +122,12 @@ def _find_aws_status(error: Any) -> int | None:
         return None
     is_throttled = re.search("Throttl|ThroughputExceeded", error.response["Error"]["Code"])  # these come with a 400
     return 429 if is_throttled else int(error.response["ResponseMetadata"]["HTTPStatusCode"])
+
+
+def _find_retried_status(error: BaseException) -> int | None:
+    """Return the status that has used up urllib3's retries, which only its message has."""
+    found = "urllib3.exceptions.ResponseError" in _class_names(error) and re.search(r"\d{3}", str(error))
+    return int(found[0]) if found else None
 
 
 def find_http_status(error: BaseException) -> int | None:
@@ -134,7 +155,7 @@ def is_http_refusal(error: Any, class_name: str) -> bool:
             retried = getattr(getattr(error.response.raw, "retries", None), "history", ())
             method = error.response.request.method
             earlier = error.response.history or retried
-        elif class_name == _HTTPX:
+        elif class_name in _HTTPX:
             method = error.request.method
             earlier = error.response.history
         elif class_name == _AIOHTTP and error.__cause__ is None:  # with a cause, the status is its parser's
@@ -152,7 +173,7 @@ def is_http_refusal(error: Any, class_name: str) -> bool:
 
 def _is_only_write(error: Any, client: str) -> bool:
     """Return whether a request without a response was a write, and was the client's first try."""
-    if client in ("requests", "httpx"):
+    if client in ("requests", "httpx", "httpx2"):
         method = error.request.method
     elif client == "urllib":
         method = _find_frames(error, "urllib.request")[-1].f_locals["req"].get_method()
@@ -179,7 +200,9 @@ def _follows_lost_answer(error: BaseException) -> bool:
 
 def _has_earlier_try(error: BaseException) -> bool:
     """Look for a redirect or a retry in the client's variables, because its exception does not list them."""
-    frames = _find_frames(error, "aiohttp.client", "httpx._client", "requests.sessions", "urllib3.connectionpool")
+    frames = _find_frames(
+        error, "aiohttp.client", "httpx._client", "httpx2._client", "requests.sessions", "urllib3.connectionpool"
+    )
     return any(
         frame.f_locals.get("history")
         or getattr(frame.f_locals.get("retries"), "history", ())
@@ -206,7 +229,7 @@ def _unwrap(error: object) -> Iterator[BaseException]:
 @functools.lru_cache(maxsize=1_000)  # a contract is built again for each agent that uses it
 def warn_if_any_status(where: str, option: str, class_name: str) -> None:
     """Warn of a class that also matches 5xx. Released programs list such classes, so they cannot be rejected."""
-    if class_name in (_REQUESTS, _HTTPX, _AIOHTTP, _URLLIB, *_THEIR_BASES):
+    if class_name in (_REQUESTS, *_HTTPX, _AIOHTTP, _URLLIB, *_THEIR_BASES):
         logger.warning(
             "%s: %s has %s, so a 5xx counts as having no effect, although the service may have acted. List %s instead.",
             where,

@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import aiohttp
 import httpx
+import httpx2
 import pytest
 import requests
 from tests.support.remote_services import dead_remote
@@ -23,7 +24,13 @@ from amends.tools.described import contract_from
 
 pytestmark = pytest.mark.usefixtures("no_public_certificates")
 
-ERRORS = (requests.HTTPError, httpx.HTTPStatusError, aiohttp.ClientResponseError, urllib.error.HTTPError)
+ERRORS = (
+    requests.HTTPError,
+    httpx.HTTPStatusError,
+    httpx2.HTTPStatusError,
+    aiohttp.ClientResponseError,
+    urllib.error.HTTPError,
+)
 DISCONNECT, HUGE_HEADER = "disconnect", "huge header"
 
 
@@ -64,6 +71,10 @@ def with_requests(method, url, retries=0):
         session.request(method, url).raise_for_status()
 
 
+def with_httpx2(method, url):
+    httpx2.request(method, url, follow_redirects=True, trust_env=False).raise_for_status()
+
+
 def with_httpx(method, url):
     httpx.request(method, url, follow_redirects=True, trust_env=False).raise_for_status()
 
@@ -93,7 +104,7 @@ def record(send, refused_by=(HttpRefusal,), errors=ERRORS):
     return status
 
 
-@pytest.mark.parametrize("client", [with_requests, with_httpx, with_aiohttp, with_urllib])
+@pytest.mark.parametrize("client", [with_requests, with_httpx, with_httpx2, with_aiohttp, with_urllib])
 @pytest.mark.parametrize(
     ("method", "statuses", "outcome"),
     [
@@ -109,8 +120,8 @@ def test_only_a_conclusive_response_to_a_write_is_a_refusal(service, client, met
     assert record(lambda: client(method, service.url)) == outcome
 
 
-CLIENTS = [with_requests, with_httpx, with_aiohttp, with_urllib]
-NO_RESPONSE = (OSError, httpx.TransportError, aiohttp.ClientConnectionError)
+CLIENTS = [with_requests, with_httpx, with_httpx2, with_aiohttp, with_urllib]
+NO_RESPONSE = (OSError, httpx.TransportError, httpx2.TransportError, aiohttp.ClientConnectionError)
 
 
 @pytest.mark.parametrize("client", CLIENTS)
@@ -135,7 +146,7 @@ def test_a_write_to_an_unknown_name_had_no_effect(client, monkeypatch):
     assert record(lambda: client("POST", "http://shop.invalid"), errors=NO_RESPONSE) == "FAILED"
 
 
-@pytest.mark.parametrize("client", [with_requests, with_httpx])
+@pytest.mark.parametrize("client", [with_requests, with_httpx, with_httpx2])
 def test_a_refused_connection_after_the_tools_own_lost_try_proves_nothing(service, client):
     def send():
         try:
@@ -205,7 +216,7 @@ def test_a_4xx_that_aiohttp_raises_after_the_service_acted_proves_nothing(servic
     assert service.statuses == []
 
 
-@pytest.mark.parametrize("client", [with_requests, with_httpx, with_urllib])
+@pytest.mark.parametrize("client", [with_requests, with_httpx, with_httpx2, with_urllib])
 def test_other_clients_send_a_delete_once_so_its_refusal_counts(service, client):
     service.statuses = [403]
     assert record(lambda: client("DELETE", service.url)) == "FAILED"
