@@ -76,3 +76,16 @@ async def was_done(step: Step) -> Present | Absent:
     name = step.input["name"]
     done = any(line.startswith(f"do {name}") for line in lines_of(step.input["world"]))
     return Present({"name": name}) if done else Absent("no such line")
+
+
+@compensable("files.charge", idempotency="key")
+def charge(world: str, name: str, *, key: str = KEY) -> None:
+    do(world, f"do {name}")
+
+
+@charge.undo(arguments={"world": "input.world", "name": "input.name"}, lane="files", backoff_cap="1s")
+async def refund(world: str, name: str, *, key: str = KEY) -> None:
+    if name == "broken":
+        do(world, "fail")
+        raise ConnectionResetError
+    do(world, f"undo {name}")

@@ -2,13 +2,16 @@
 
 from collections import Counter
 from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from random import Random
 
 import pytest
 
 from amends.producers import workflow
 from amends.schemas.policy import Around, Policy
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, Present, Step, compensable
+from amends.tools import KEY, Absent, LedgerUnavailable, Present, Step, compensable
 
 DOTTED = ("pay.charge", "ship.label")
 
@@ -20,7 +23,7 @@ class BrokenError(Exception):
 class Service:
     """Holds things by their keys. While it is down, requests fail with `error`."""
 
-    def __init__(self, sandbox, name="pay.charge", *, has_probe=True, probe_options=None, **undo_options):
+    def __init__(self, sandbox, name="pay.charge", *, has_probe=True, probe_options=None, resources=(), **undo_options):
         self.things = {}
         self.keys = set()
         self.undone = []
@@ -35,7 +38,7 @@ class Service:
             if self.error or name in self.broken_names:
                 raise self.error or TimeoutError
 
-        @compensable(name, key_ttl="48h")
+        @compensable(name, key_ttl="48h", resources=resources)
         def make(name: str, *, key: str = KEY) -> dict:
             if not self.takes_calls:
                 reach("")
@@ -55,7 +58,7 @@ class Service:
                 self.undone.append(name)
 
         def find(step: Step) -> Present | Absent:
-            reach("")
+            reach(step.input["name"])
             return Present({"id": step.key}, evidence=step.key) if step.key in self.keys else Absent()
 
         if has_probe:
@@ -230,6 +233,79 @@ def test_a_probe_with_its_own_limit_gives_up(sandbox):
     assert "unknown" in kinds(sandbox)
 
 
+def test_an_operators_retry_sends_a_trial_and_opens_no_other_incident(sandbox):
+    pay = Service(sandbox)
+    for number in range(8):
+        fail_in_outage(pay, f"order-{number}")
+    sandbox.advance("10m")
+    pay.error = None
+    sandbox.decide(sandbox.incidents()[0], "retry")
+    assert (pay.things, kinds(sandbox)) == ({}, [])
+
+
+@pytest.mark.parametrize("others", [0, 8])
+def test_a_jobs_retry_does_not_wait_for_a_reported_outage(sandbox, others):
+    pay = Service(sandbox)
+    for id in [*map(str, range(others)), "order"]:
+        fail_in_outage(pay, id)
+    sandbox.advance("5m")
+    with pytest.raises(LedgerUnavailable, match="breaker_open"), workflow("order", on_existing="retry"):
+        pytest.fail("the job has run before its refund")
+    assert sum(getattr(each, "attributes", {}).get("on_existing") == "retry" for each in sandbox.events()) == 1
+    pay.error = None
+    sandbox.advance("3m")
+    with workflow("order", on_existing="retry"):
+        pay.make("order")
+    assert list(pay.things.values()) == ["order"]
+
+
+# --- records that always fail -----------------------------------------------------------------------------------------
+
+
+def break_orders(sandbox, pay, count):
+    pay.broken_names.add("broken")
+    for number in range(count):
+        fail(lambda: pay.make("broken"), f"broken-{number}")
+    sandbox.advance("20m")
+
+
+@pytest.mark.parametrize("count", [5, 40])
+def test_the_undo_of_an_old_call_gets_the_next_trial(sandbox, count):
+    pay = Service(sandbox)
+
+    def work():
+        pay.make("healthy")
+        Context().run(break_orders, sandbox, pay, count)
+
+    fail(work, lease="30m")
+    sandbox.advance("61s")
+    assert (pay.undone, kinds(sandbox)) == (["healthy"], ["breaker_open"])
+
+
+def test_a_healthy_probe_gets_the_next_trial(sandbox):
+    pay = Service(sandbox)
+    sandbox.lose_answer(pay.make, times=None)
+    break_orders(sandbox, pay, 20)
+    fail(lambda: pay.make("healthy"))
+    sandbox.advance("2m")
+    assert pay.undone == ["healthy"]
+
+
+@pytest.mark.parametrize("share", [0.05, 0.5, 0.9])
+def test_healthy_undos_of_a_steady_stream_end_within_a_minute_under_one_page(sandbox, share):
+    pay = Service(sandbox)
+    break_orders(sandbox, pay, 5)
+    [page] = sandbox.incidents()
+    rng = Random(1)
+    names = ["broken" if rng.random() < share else f"healthy-{number}" for number in range(40)]
+    for number, name in enumerate(names):
+        fail(partial(pay.make, name), f"order-{number}")
+        sandbox.advance("10s")
+        assert set(names[: max(0, number - 4)]) - {"broken"} <= set(pay.undone)
+        assert [each.opened_at_ms for each in sandbox.incidents()] == [page.opened_at_ms]
+    assert len(pay.requests_ms) < 500
+
+
 # --- the order of undos -----------------------------------------------------------------------------------------------
 
 
@@ -289,6 +365,17 @@ def test_tools_without_a_service_in_their_names_keep_their_order_if_both_are_dow
     sandbox.advance("30m")
     assert len(earlier.things) == 1
     assert_recovers(sandbox, earlier, later)
+
+
+@pytest.mark.parametrize(("shipped", "left"), [("order-1", 1), ("order-2", 0)])
+def test_an_undo_keeps_its_place_behind_a_shared_resource(sandbox, shipped, left):
+    pay, ship = (Service(sandbox, name, resources=["{order: input.name}"]) for name in DOTTED)
+    ship.takes_calls = True
+    ship.error = TimeoutError
+    fail(lambda: (pay.make("order-1"), ship.make(shipped)))
+    sandbox.advance("30m")
+    assert len(pay.things) == left
+    assert_recovers(sandbox, pay, ship)
 
 
 def test_a_declared_dependency_keeps_its_place(sandbox):

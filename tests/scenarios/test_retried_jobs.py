@@ -10,8 +10,9 @@ from tests.support.upgrade_shop import BrokenError, Shop
 
 from amends.producers import Failed, ProducerSettings, current_run_id, workflow
 from amends.producers.testing import memory_runtime
-from amends.schemas.facts import WorkflowEvent
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, Policy
+from amends.schemas.rules.jobs import AFTER_RUN
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import (
     Absent,
@@ -78,6 +79,15 @@ def test_a_killed_job_is_done_once_by_its_retry(sandbox, shop, tool, after_effec
     with job():
         shop.upgrade()
     assert_done_once(sandbox, shop)
+
+
+def test_the_processor_refuses_a_retry_that_does_not_wait_for_the_undo(sandbox, shop):
+    sandbox.fail_undo(shop.set_plan, times=None)
+    fail(shop.upgrade, confirm_within="1ms")
+    sandbox.advance("1s")
+    run = sandbox.status("job").workflow_offset
+    sandbox.runtime.ledger.write(WorkflowEvent("job", 0, WorkflowStatus.STARTED, attributes={AFTER_RUN: str(run)}))
+    assert (sandbox.status("job").workflow_offset, sandbox.phase("job")) == (run, "TURNED")
 
 
 def test_a_cancelled_job_is_retried_in_async_code(sandbox, shop):

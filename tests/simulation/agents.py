@@ -13,7 +13,7 @@ from typing import Any
 
 from tests.simulation.agent_behaviour import Agent, AgentFlow, AgentKnowledge, Begin, Think
 from tests.simulation.decoding import decoded
-from tests.simulation.external_services import Declined, Tool, register_of
+from tests.simulation.external_services import AlreadyExists, Declined, Tool, register_of
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process, Task
 from tests.simulation.scripts import Child, Independence, Script
@@ -299,6 +299,13 @@ class AgentProcess(Process):
     def _invoke(self, effect: effects.Invoke, answer: Callable[[Any], None]) -> None:
         pipeline, mix, schedule = self._pipeline, self._pipeline.mix, self._pipeline.schedule
         tool, given = self._agent.calling
+        kind = tool.kind
+        is_found_by_key = kind.probe and not (kind.probes_by_arguments or kind.from_input or kind.later)
+        if is_found_by_key and pipeline.happens(mix.first_try_lands):
+            first = pipeline.world.land_first_try(tool, effect.key, effect.attempt, schedule.now_ms)
+            schedule.log("service", f"{tool.name} made effect {first.number}, and refuses its client's retry")
+            schedule.after(pipeline.delay_ms(), lambda: answer(Raised(AlreadyExists())), self)
+            return
         refuse, uncertain = pipeline.happens(mix.call_refused), pipeline.happens(mix.call_uncertain)
         if uncertain:
             self._unanswered[effect.key] = tool

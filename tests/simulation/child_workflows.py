@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.simulation.external_services import BY_HAND, AppliedEffect, World
-from tests.simulation.invariants import JITTER_MS, Violation
+from tests.simulation.invariants import JITTER_MS, Violation, is_reported_as_late
 from tests.simulation.ledger_history import Case
 
 from amends.processors.aggregate.workflow import Workflow
@@ -91,8 +91,9 @@ def _check_remaining_effects(world: World, link: ParentLink) -> list[Violation]:
         return []
     return [
         Violation(1, f"{link.parent.header.workflow_id} is COMPENSATED, but its child's effect {effect.number} remains")
-        for effect, _ in _child_effects(world, link)
+        for effect, step_id in _child_effects(world, link)
         if effect.remains and not world.is_hidden(effect)
+        if not is_reported_as_late(world, link.child.find(step_id), effect)
     ]
 
 

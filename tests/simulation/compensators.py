@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from tests.simulation.broken_undos import is_broken
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import ServiceReply, Tool, register_of
 from tests.simulation.pipeline import LAG_MAX_MS, Pipeline
@@ -192,7 +193,9 @@ class CompensatorProcess(Process):
         pipeline, schedule = self.pipeline, self.pipeline.schedule
         if pipeline.mix.demands_progress and type(effect) in WHILE_DOWN:
             answer = partial(_mark_as_outage, answer)
-            if pipeline.are_services_down():
+            is_undo = isinstance(effect, effects.CallUndo)
+            has_broken_record = is_undo and is_broken(command.workflow_id, schedule.now_ms - pipeline.began_ms)
+            if pipeline.are_services_down() or has_broken_record:
                 schedule.after(pipeline.delay_ms(), lambda: answer(WHILE_DOWN[type(effect)]), self)
                 return
         match effect:
@@ -409,6 +412,8 @@ class CompensatorProcess(Process):
             key = forward_key(command.step_id)  # a command for `verify` has the undo's key
             applied = next((each for each in pipeline.world.effects if each.reference == key and each.remains), None)
         applied = applied or pipeline.world.find_next_payment(command.key)
+        if AFTER_UNDO not in command.attributes:
+            applied = applied or pipeline.world.first_tries.get(command.key)
         pipeline.schedule.log("service", f"probe of {command.tool_name}: {applied and applied.number}")
         if applied is None:
             return probe_answer(Absent()) if pipeline.mix.lands_late else ProbeAnswer(Decision.ABSENT)

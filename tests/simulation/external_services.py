@@ -40,10 +40,15 @@ ACCEPTED_MS = 8_000
 APPROVAL_MS = 6_000
 NEXT_PAYMENTS_FROM = 9_000
 """The number of the first effect that a user makes outside amends."""
+FIRST_TRIES_FROM = 8_000
 
 
 class Declined(Exception):  # noqa: N818 - the declared refusal of every tool here
     """The service reports that it did nothing."""
+
+
+class AlreadyExists(Declined):
+    """The service refuses a client's retry, because its first try has landed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -344,6 +349,7 @@ class World:
         self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call
+        self.first_tries: dict[str, AppliedEffect] = {}  # by call key; only a probe can tell amends of them
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment
         self._hidden: set[int] = set()
         self._looked: dict[str, int] = {}  # owner of an undo -> when it last read the register
@@ -430,13 +436,13 @@ class World:
 
     def target(self, tool: Tool, arguments: dict[str, object]) -> AppliedEffect | None:
         """Return the effect that an undo with these arguments refers to."""
+        unseen = (*self.next_payments.values(), *self.first_tries.values())
         if "id" in arguments:
-            effects = (*self.effects, *self.next_payments.values())
-            return next((effect for effect in effects if effect.id == arguments["id"]), None)
+            return next((effect for effect in (*self.effects, *unseen) if effect.id == arguments["id"]), None)
         if "number" in arguments:
             number = arguments["number"]
             assert isinstance(number, int)
-            return self.next_payments.get(number) or self.effects[number]
+            return next((each for each in unseen if each.number == number), None) or self.effects[number]
         return self._find(tool, str(arguments["subject"]))
 
     def happened(self, key: str, shown_before_ms: int) -> AppliedEffect | None:
@@ -447,6 +453,11 @@ class World:
         """Whether the effect never existed, or had been undone by that time."""
         effect = self.target(tool, arguments)
         return effect is None or (bool(effect.undone) and effect.undone[0].at_ms <= shown_before_ms)
+
+    def land_first_try(self, tool: Tool, key: str, attempt: str, now_ms: int) -> AppliedEffect:
+        """Make the effect of a try whose answer the tool's client hides by trying again."""
+        number = FIRST_TRIES_FROM + len(self.first_tries)
+        return self.first_tries.setdefault(key, AppliedEffect(number, tool.name, "", key, attempt, now_ms))
 
     # --- the user's next payments -----------------------------------------------------------------------------------
 
@@ -462,6 +473,14 @@ class World:
         if payment is not None:
             self._mistaken.add(key)
         return payment
+
+    def list_stand_ins(self) -> list[str]:
+        """Return the keys of the calls for which a probe can have found something that is not among `effects`.
+
+        That is a client's first try, or a next payment that a probe has returned. The latter is a stated limit of a
+        probe that searches by arguments.
+        """
+        return [*self.first_tries, *self._mistaken]
 
     def is_hidden(self, effect: AppliedEffect) -> bool:
         """Whether a late effect is outside assumption A1, because its probe had returned the user's next payment."""

@@ -239,7 +239,7 @@ def _check_effect(case: Case, world: World, effect: AppliedEffect, *, keeps_a1: 
     reported = (
         lost
         or (_has_open_incident(step) and phase is not Phase.COMPENSATED)
-        or (effect.attempt in world.late_senders and find_open_incident(step.incidents, "contradiction") is not None)
+        or is_reported_as_late(world, step, effect)
         or case.is_held_up(workflow, case.started[step_id])
         or _waits_for_covering_undo(case, workflow, step)
         or _waits_for_later_write(case, world, workflow, effect, len(case.ledger))
@@ -253,6 +253,12 @@ def _check_effect(case: Case, world: World, effect: AppliedEffect, *, keeps_a1: 
             Violation(1, f"effect {effect.number} of {effect.tool} is a loss, but its workflow is COMPENSATED")
         )
     return violations
+
+
+def is_reported_as_late(world: World, step: Step | None, effect: AppliedEffect) -> bool:
+    """Whether a late request is in a `contradiction` incident, which reopens neither its workflow nor a parent."""
+    is_reported = step is not None and find_open_incident(step.incidents, "contradiction") is not None
+    return is_reported and effect.attempt in world.late_senders
 
 
 def _check_abandoned_call(case: Case, world: World, effect: AppliedEffect) -> list[Violation]:
@@ -644,12 +650,15 @@ def _check_reported_outcomes(
             violations.append(Violation(7, f"{header.workflow_id} was reported as rolled back, but is {header.phase}"))
     if header.phase is not Phase.SUCCEEDED:
         return violations
+    probed = (workflow.find(case.steps.get(key, "")) for key in world.list_stand_ins())
+    # Each call has a tool of its own, whose name ends with the call's number.
+    confirmed = {f"call-{step.tool_name.rpartition('tool')[2]}" for step in probed if step and step.present}
     for call_id, reported in knowledge.calls.items():
         subject = f"{header.workflow_id}/{call_id}"
         made = [d for d in world.effects if d.call == subject]
         made = [d for d in made if not case.is_marked_step(workflow, case.steps[d.reference])]
         remaining = [d for d in made if not d.undone]
-        was_done = remaining or any(d.undone[0].key == BY_AGENT for d in made)
+        was_done = remaining or any(d.undone[0].key == BY_AGENT for d in made) or call_id in confirmed
         if (
             reported is CallOutcome.DONE
             and not was_done

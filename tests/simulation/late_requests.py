@@ -1,4 +1,4 @@
-"""Checks late effects, the user's next payments and prompt successes. `invariants` checks that no undo is repeated."""
+"""Checks late effects, clients' hidden first tries, the user's next payments and prompt successes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Iterator
 
 from tests.simulation.decoding import decoded
-from tests.simulation.external_services import AppliedEffect, World
+from tests.simulation.external_services import AlreadyExists, AppliedEffect, World
 from tests.simulation.invariants import Violation
 from tests.simulation.ledger_history import Case
 
@@ -14,9 +14,19 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CallStatus
 from amends.processors.model.step_queries import call_status
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    Decision,
+    Party,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    Timeout,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.late_requests import PROMPT_MS
+from amends.tools.definition.handlers import qualified_name
 
 
 def check_late_requests(case: Case, world: World, workflow_ids: Iterable[str]) -> Iterator[Violation]:
@@ -27,6 +37,9 @@ def check_late_requests(case: Case, world: World, workflow_ids: Iterable[str]) -
     for payment in world.next_payments.values():
         if payment.undone and payment.reference in case.steps and _was_found_late(case, payment):
             yield Violation(4, f"the user's next payment {payment.number} of {payment.tool} was undone")
+    for key, first_try in world.first_tries.items():
+        if key in case.steps:
+            yield from _check_first_try(case, first_try)
     for workflow_id in workflow_ids:
         for workflow in case.runs(workflow_id):
             if _waited_for_operator(case, workflow):
@@ -48,6 +61,26 @@ def _check_late_effect(case: Case, world: World, effect: AppliedEffect) -> Itera
     is_wanted = len(copies) == 1 and bool(case.present[step_id])
     if not is_reported and not is_wanted:
         yield Violation(1, f"effect {effect.number} of {effect.tool} landed late, is not wanted and has no incident")
+
+
+def _check_first_try(case: Case, effect: AppliedEffect) -> Iterator[Violation]:
+    """If every attempt of a call ended in a conflict, its effect is reported, and only an operator has it undone."""
+    step_id = case.steps[effect.reference]
+    events = [event for record in case.ledger if getattr(event := decoded(record.value), "step_id", None) == step_id]
+    of_calls = [event for event in events if isinstance(event, StepEvent)]
+    started = {event.attempt for event in of_calls if event.status is StepStatus.STARTED}
+    conflicts = {
+        event.attempt for event in of_calls if event.error and event.error.type == qualified_name(AlreadyExists)
+    }
+    if started != conflicts or any(isinstance(event, Timeout) for event in events):
+        return
+    step = case.workflow_of(step_id).find(step_id)
+    assert step is not None
+    is_decided = any(isinstance(event, Resolution) and event.writer is Party.PERSON for event in events)
+    if effect.undone and not is_decided:
+        yield Violation(4, f"the first try {effect.number} of {effect.tool} was undone without an operator")
+    elif not is_decided and all(incident.closed_at_ms for incident in step.incidents):
+        yield Violation(1, f"the first try {effect.number} of {effect.tool} remains without an incident")
 
 
 def _was_found_late(case: Case, payment: AppliedEffect) -> bool:

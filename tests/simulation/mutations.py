@@ -12,7 +12,14 @@ from tests.simulation import compensators, pipeline
 from amends.compensators.core import execute_command, ownership, undo_attempt
 from amends.compensators.core import reconciliation as ladder
 from amends.compensators.core.ownership import Lost, Owned, Released
-from amends.processors.aggregate import abandoned_steps, agent_undo, dependency_graph, late_findings, undo_rechecks
+from amends.processors.aggregate import (
+    abandoned_steps,
+    agent_undo,
+    dependency_graph,
+    doubted_refusals,
+    late_findings,
+    undo_rechecks,
+)
 from amends.processors.aggregate.dependency_graph import Claim, ClaimRole, DependencyGraph
 from amends.processors.aggregate.safeguards import withholding
 from amends.processors.engines.in_memory.engine import MemoryBroker
@@ -26,6 +33,7 @@ from amends.processors.state_machine.partition import Partition
 from amends.processors.state_machine.routing import Unrouted
 from amends.processors.steps import call_attempts, operator_decisions, reconciliation, undo_attempts, undo_edits
 from amends.processors.store import changelog
+from amends.processors.throttling import admission, limits
 from amends.processors.throttling.admission import Admission
 from amends.processors.transitions import (
     child_side,
@@ -580,6 +588,30 @@ def every_undo_is_withheld(patch: pytest.MonkeyPatch) -> None:
 
 def unanswered_undos_are_never_retried(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_attempts, "can_be_tried_again", lambda *given: False)
+
+
+def one_undo_takes_every_trial(patch: pytest.MonkeyPatch) -> None:
+    """Use the circuit breaker of 0.7.0."""
+
+    def begin_trial(limiter: Any, *trial: Any) -> None:
+        limiter.probe = trial
+        limiter.put_off = None
+
+    patch.setattr(limits.Limiter, "begin_trial", begin_trial)
+    patch.setattr(limits.WaitQueue, "choose_trial", lambda queue: next(iter(queue)))
+    patch.setattr(Admission, "_may_skip_breaker", lambda *given: False)
+    patch.setattr(admission, "_find_priority", lambda run, undo: limits.QueuePriority(0, run.rollback_at_ms, 0))
+
+
+# --- refusals ---------------------------------------------------------------------------------------------------------
+
+
+def every_refusal_is_believed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(outcome, "may_follow_landed_try", lambda refusal: False)
+
+
+def findings_after_a_refusal_are_undone(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(doubted_refusals, "apply_answer", call_attempts.apply_evidence)
 
 
 # --- retried jobs -----------------------------------------------------------------------------------------------------

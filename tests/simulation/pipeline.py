@@ -81,7 +81,7 @@ class Pipeline:
         self.tools = {tool.name: tool for tool in tools}
         self.outage_until_ms = 0  # the ledger accepts no writes until then
         self.had_uneven_outage = False  # a write that waited for one outage landed during the next
-        self._began_ms = schedule.now_ms
+        self.began_ms = schedule.now_ms
         self.faults_stopped = False  # faults have stopped, and the remaining work must finish
 
     def _append_time_ms(self) -> int:
@@ -94,7 +94,7 @@ class Pipeline:
         return 0 if partitions == 1 else partition_for(workflow_id.encode(), partitions)
 
     def are_services_down(self) -> bool:
-        return self.schedule.now_ms - self._began_ms in self.mix.services_down_ms
+        return self.schedule.now_ms - self.began_ms in self.mix.services_down_ms
 
     def happens(self, rate: float) -> bool:
         return not self.faults_stopped and rate > 0 and self.rng.random() < rate and self.fault_counter.happen()

@@ -3,14 +3,15 @@
 The other checks accept an incident as the end of any effect, so an engine that undid nothing would pass them. This one
 applies to runs with the layer "progress": every contract is complete, every fault is transient, the services are
 honest, and there is no other writer and no operator. The services may be down for longer than an undo's attempts
-last. Such a run must end with no open incident, and the services must
-hold no effect of work that has failed. A job that a queue retries must succeed once.
+last. Such a run must end with no open incident, and the services must hold no effect of work that has failed. A job
+that a queue retries must succeed once, and a healthy undo must not wait long behind `broken_undos`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from tests.simulation.broken_undos import CALM_FROM_MS, HEALTHY_WAIT_MAX_MS, is_healthy
 from tests.simulation.decoding import decoded
 from tests.simulation.invariants import NO_PROGRESS, Violation
 from tests.simulation.ledger_history import Case
@@ -32,6 +33,12 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
             step_id = case.steps.get(effect.reference)
             if step_id is not None and effect.remains and case.is_rolled_back(case.workflow_of(step_id), step_id):
                 violations.append(Violation(NO_PROGRESS, f"effect {effect.number} of {effect.tool} was never undone"))
+    for effect in filter(is_healthy, pipeline.world.effects):
+        due_ms = max(effect.landed_at_ms, pipeline.began_ms + CALM_FROM_MS)
+        if effect.undone and (waited_ms := effect.undone[0].at_ms - due_ms) > HEALTHY_WAIT_MAX_MS:
+            violations.append(
+                Violation(NO_PROGRESS, f"the healthy undo of effect {effect.number} waited {waited_ms} ms")
+            )
     for job in jobs:
         phases = [run.header.phase for run in cases[pipeline.partition_of(job)].runs(job)]
         if phases.count(Phase.SUCCEEDED) != 1:

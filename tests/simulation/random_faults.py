@@ -86,6 +86,7 @@ class FaultMix:
     retries_jobs: bool = False  # a queue retries workflows under their ids, and no agent resumes one
     services_down_ms: range = range(0)  # when, after the run's start, no compensator can reach a service
     demands_progress: bool = False  # no refusal is permanent, and the run must end without an operator
+    first_try_lands: float = 0.0  # a client's first try lands, and its own retry is refused
 
     @property
     def may_reuse_ids(self) -> bool:

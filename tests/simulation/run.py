@@ -10,6 +10,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from tests.simulation import broken_undos
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.agents import AgentProcess
 from tests.simulation.child_workflows import check_child_workflows
@@ -114,6 +115,7 @@ LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadl
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
+LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -128,6 +130,7 @@ SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
 SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 1_100_000_000}
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 SINCE |= {"retried jobs": 1_300_000_000}
+SINCE |= dict.fromkeys(("broken undos", "retrying clients"), 3_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -135,7 +138,7 @@ Start a new layer above all regression seeds, so that they keep their runs.
 ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
-BESIDE_PROGRESS |= {"retried jobs"}
+BESIDE_PROGRESS |= {"retried jobs", "broken undos"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -241,6 +244,7 @@ def draw_scenario(
         overdue = Random(f"{seed} late requests")
         scripts = [with_late_requests(script, overdue) for script in scripts]
         mix.lands_late = overdue.choice((0.4, 0.8))
+        mix.first_try_lands = 0.3 if "retrying clients" in layers else 0.0
         mix.pays_again = overdue.choice((0.3, 0.9))
         mix.call_uncertain = max(mix.call_uncertain, 0.3)
         mix.undo_uncertain = max(mix.undo_uncertain, overdue.choice((0.0, 0.3)))
@@ -257,6 +261,11 @@ def draw_scenario(
         spelling = Random(f"{seed} short ids")
         scripts = [with_short_ids(script, spelling) for script in scripts]
         mix.undo_refused = max(mix.undo_refused, 0.4)  # an undo can overtake only one that is retried
+    if {"broken undos", "progress"} <= layers:
+        scripts += broken_undos.draw_orders(Random(f"{seed} broken undos"))
+        mix.budgets["breaker"] = broken_undos.BREAKER
+        mix.services_down_ms = range(0)
+        layers -= {"limits", "slow lanes", "retried jobs"}  # these have waits of their own
     if "limits" in layers:
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:
@@ -331,7 +340,7 @@ class Run:
                 group.workers[0].take()
             for script in self.scenario.scripts:
                 self.schedule.after(
-                    self.rng.randint(1, 200) if self.scenario.mix.slow else 1,
+                    script.starts_after_ms + (self.rng.randint(1, 200) if self.scenario.mix.slow else 1),
                     partial(self._begin, script, resumes=False),
                 )
             self._schedule_faults()

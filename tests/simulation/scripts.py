@@ -75,6 +75,7 @@ class Script:
     successors: int = 0  # how many more agents try in turn to finish the workflow
     abandons: bool = False  # its success leaves out the calls from which it got no result
     resolves: bool = False  # it has unknown outcomes probed before it reports success
+    starts_after_ms: int = 0
 
 
 def script_of(workflow_id: str, rng: Random, flow: Random, *, for_compensators: bool) -> Script:

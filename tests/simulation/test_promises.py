@@ -177,6 +177,8 @@ REGRESSION_SEEDS = {
     117498440: "harness: attributed the rejection of a call with other arguments to a completed call",
     113839572: "a STARTED did not find a run that had closed during the replay of an older one",
     1300003905: "a processor with a slow clock closed an outage's incident before the time at which it had opened",
+    2658932399: "harness: ignored a child's incident for a request that had landed after its undo",
+    2658933354: "harness: did not know that a probe by arguments can confirm a call with the user's next payment",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

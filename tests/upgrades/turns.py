@@ -167,6 +167,7 @@ def take_turn(world, steps, records_of=None):
                 is_beside_0_4=kafka.is_beside_0_4,
                 is_beside_0_5=kafka.is_beside_0_5,
                 is_beside_0_6=kafka.is_beside_0_6,
+                is_beside_0_7=kafka.is_beside_0_7,
             )
         pipeline.partition = type(pipeline.partition)(0, config)
         for key, value in world["state"].items():

@@ -276,6 +276,7 @@ class Step(Record, array_like=True, gc=False):
     edit_rejections: tuple[EditRejection, ...] = ()  # for the incidents that were open at the last rejected edit
     overdue_at_ms: int = 0  # when to report that its service is unavailable; 0 if it is not (`steps.outages`)
     excused: int = 0  # how many probes and re-sends in a row have failed because of that
+    is_doubted: bool = False  # a refusal may have hidden an earlier try of its client (`doubted_refusals`)
 
     @property
     def awaits_review(self) -> bool:

@@ -60,6 +60,11 @@ def is_provisional(step: Step) -> bool:
     return step.recheck_at_ms > 0 and call_status(step) is ABSENT
 
 
+def is_doubted_refusal(step: Step) -> bool:
+    """Whether every attempt of a call was refused, but its client may have tried before (`doubted_refusals`)."""
+    return step.is_doubted and all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
+
+
 def find_recheck_after_undo_ms(step: Step) -> int:
     """Return when to look for a request that has landed after the step's undo, or 0 if that is not needed."""
     undo = step.undo

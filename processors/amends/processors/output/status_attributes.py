@@ -12,7 +12,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, REFUSED_LATER, Finding
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import REVOKED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, name_undone_call
+from amends.schemas.rules.jobs import REVOKED, STALLED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, name_undone_call
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
@@ -48,6 +48,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         found[BLOCKED] = header.refusal
     if header.is_revoked:
         found[REVOKED] = "true"
+    if workflow.is_stalled and header.phase is Phase.TURNED:
+        found[STALLED] = "true"
     undone_ids = header.undone_ids
     if header.phase is Phase.COMPENSATED and header.asked_offset != header.started_offset:  # a retry has asked
         undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))

@@ -26,6 +26,7 @@ from amends.processors.model.step_queries import (
     find_undo_warnings,
     has_undo_warnings,
     has_undone_any,
+    is_doubted_refusal,
     is_marked,
     outstanding_status,
 )
@@ -195,7 +196,7 @@ def fate(workflow: Workflow, step: Step) -> str:
     if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:
         return _OF_UNDO[UndoState.NOTHING]
     if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
-        return "no effect was found" if step.recheck_at_ms else "did not happen"
+        return "no effect was found" if step.recheck_at_ms and not is_doubted_refusal(step) else "did not happen"
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
     outcome = _OF_UNDO[undo.state]

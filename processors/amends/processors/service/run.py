@@ -202,6 +202,7 @@ def state_machine_factory(
         is_beside_0_4=kafka.is_beside_0_4,
         is_beside_0_5=kafka.is_beside_0_5,
         is_beside_0_6=kafka.is_beside_0_6,
+        is_beside_0_7=kafka.is_beside_0_7,
     )
 
     def config() -> PartitionConfig:

@@ -337,6 +337,7 @@ class Partition:
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
             if (again_ms := inquiries.next_ms(slot)) is not None:
                 made.wake(again_ms)
+        workflow.is_stalled = admission.is_stalled(slot)
         for command in () if made is None else made.commands:
             self._lanes.unserved.commanded(slot, command, now_ms)
         return made
@@ -555,7 +556,9 @@ def _choose_layout(config: PartitionConfig) -> int:
         return changelog.LAYOUT_OF_0_4
     if config.is_beside_0_5:
         return changelog.LAYOUT_OF_0_5
-    return changelog.LAYOUT_OF_0_6 if config.is_beside_0_6 else changelog.LAYOUT
+    if config.is_beside_0_6:
+        return changelog.LAYOUT_OF_0_6
+    return changelog.LAYOUT_OF_0_7 if config.is_beside_0_7 else changelog.LAYOUT
 
 
 def _is_running_child(workflow: Workflow) -> bool:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from amends.processors.model.state import Step, replace
-from amends.processors.model.step_queries import find_recheck_ms
+from amends.processors.model.step_queries import find_recheck_ms, is_doubted_refusal
 from amends.schemas.contract import Contract, ProbeTerms, UndoTerms
 from amends.schemas.rules.late_requests import UNANSWERED_MAX_MS
 from amends.schemas.rules.retries import OUTAGE_MAX_MS, UNAVAILABLE, doubled_ms, has_fixed_attempts
@@ -38,6 +38,8 @@ def after_probe(step: Step, attributes: Mapping[str, str], contract: Contract | 
     """Return a step whose probe or recheck has just been answered."""
     if find_recheck_ms(step):
         return _note_answer(step, attributes, UNANSWERED_MAX_MS, at_ms)
+    if is_doubted_refusal(step):  # a check that is given up closes the breaker, so that other expired ones end too
+        return end_outage(step)
     if contract is None or contract.probe is None or has_fixed_attempts(contract, contract.probe):
         return end_outage(step)
     step = _note_answer(step, attributes, _total_backoff_ms(contract.probe), at_ms)

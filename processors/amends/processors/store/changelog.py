@@ -62,11 +62,14 @@ from amends.schemas.later_updates import UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval, ApprovalState
 
-LAYOUT = 6
+LAYOUT = 7
 """Increment this when you add a field. A partition record without the number has layout 1.
 
 A new kind of key that starts with `SEPARATOR` needs no increment, because every release skips and keeps those.
 """
+
+LAYOUT_OF_0_7 = 6
+"""The layout number that is written while `RECORDS_OF` names 0.7.0. The fields of layout 7 are not set until then."""
 
 LAYOUT_OF_0_6 = 5
 """The layout number that is written while `RECORDS_OF` names 0.6.0.

@@ -35,6 +35,9 @@ class TimerQueue:
     def __iter__(self) -> Iterator[Slot]:
         return iter(self._set)
 
+    def __contains__(self, slot: Slot) -> bool:
+        return slot in self._set
+
     def set(self, slot: Slot, at_ms: int | None) -> None:
         """Replace the slot's due time. None cancels the timer."""
         if at_ms is None:

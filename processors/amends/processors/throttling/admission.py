@@ -19,13 +19,23 @@ from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Step, Undo, UndoState
+from amends.processors.model.state import (
+    ATTEMPT_SUCCEEDED,
+    BLANK_UNDO,
+    CLOSED_UNDO,
+    UNDO_DEAD,
+    UNDO_OPEN,
+    Header,
+    Step,
+    Undo,
+    UndoState,
+)
 from amends.processors.store import changelog
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot
 from amends.processors.throttling import circuit_breaker
 from amends.processors.throttling.circuit_breaker import Breaker
-from amends.processors.throttling.limits import Limiter, QueuePriority, WaitQueue
+from amends.processors.throttling.limits import LAST_RANK, Limiter, QueuePriority, WaitQueue
 from amends.processors.throttling.reconciliation_limits import ReconciliationLimits
 from amends.processors.throttling.tool_outages import ToolOutages
 from amends.schemas._record import Record
@@ -150,6 +160,9 @@ class Admission:
         holding = (each.breaker for each in self.inquiries.of_tool(limiter.name) if each.breaker.is_open and each.queue)
         due = [each.opened_at_ms + self._terms.breaker.incident_ms for each in holding]
         is_overdue = any(at_ms and at_ms <= now_ms for at_ms in (*due, self.outages.runs[limiter.name].next_ms()))
+        is_reported = breaker.announced and not breaker.mended_by
+        if is_reported and self.outages.runs[limiter.name]:
+            is_overdue = True  # a healthy undo closes the breaker, but the failing ones would soon page again
         self._set_breaker(limiter, circuit_breaker.with_overdue(breaker, now_ms, is_overdue=is_overdue))
 
     def _review_down_tool(self, limiter: Limiter) -> None:
@@ -329,8 +342,8 @@ class Admission:
         before = self._earlier_batch(slot, head) or []
         first = next((permit.number for permit in before if permit.number in heads), head)
         is_parallel = first != head or any(permit.number in workflow.undoing for permit in before)
-        header = workflow.header
-        turn = (header.rollbacks[-1].at_ms if header.rollbacks else header.rollback_at_ms, header.started_offset)
+        step = workflow.steps[head]
+        turn = _find_priority(workflow.header, step.undo or BLANK_UNDO)
         lane = self._lane(command.lane)
         has_permit = bool(before) and not is_parallel  # a batch's permits cover its undos in sequence, not in parallel
         if not self._passes(lane, slot, turn, now_ms, None, has_permit=has_permit):
@@ -341,6 +354,10 @@ class Admission:
             permit = self._build_permit(workflow, member, lane)
             limiter = permit.tool
             if not permits:
+                if not turn.rank and self._may_skip_breaker(step, limiter, now_ms):
+                    limiter.queue.discard(slot)
+                    permits.append(permit)
+                    break
                 mine = (slot, permit.number)
                 if not self._passes(limiter, slot, turn, now_ms, mine, has_permit=has_permit):
                     return []
@@ -351,13 +368,24 @@ class Admission:
             begun[limiter] = begun.get(limiter, 0) + 1
             permits.append(permit)
             if limiter.breaker.is_open:
-                limiter.probe = (slot, permit.number)
-                limiter.put_off = None
+                limiter.begin_trial(slot, permit.number)
                 break
         self._take(slot, permits)
         if before:
             self._replace(slot, before, is_parallel=is_parallel)
         return permits
+
+    def _may_skip_breaker(self, step: Step, limiter: Limiter, now_ms: int) -> bool:
+        """Whether a step's call has succeeded during its tool's reported outage, so that its undo gets one try at once.
+
+        The service evidently works for this record. A breaker that wrong credentials have opened lets nothing pass,
+        because each try would need an operator.
+        """
+        is_outage = limiter.breaker.is_open and self.outages.runs[limiter.name]
+        if not is_outage or not limiter.has_room(now_ms):
+            return False
+        reported_at_ms = limiter.breaker.opened_at_ms + self._terms.breaker.incident_ms
+        return any(each.state is ATTEMPT_SUCCEEDED and each.ended_at_ms > reported_at_ms for each in step.attempts)
 
     def _replace(self, slot: Slot, before: list[UndoPermit], *, is_parallel: bool) -> None:
         """Merge the permits of the newest batch with those of `before`, which it repeats in whole or in part.
@@ -450,6 +478,11 @@ class Admission:
         due.extend(self._incident_due_ms(limiter) for limiter in self._watched)
         return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
+    def is_stalled(self, slot: Slot) -> bool:
+        """Whether a run waits for a tool that has an open `breaker_open` incident."""
+        reported = (limiter for limiter in self._watched if limiter.breaker.announced)
+        return any(slot in queue for limiter in reported for queue in self._list_queues(limiter))
+
     def waiting(self) -> int:
         """Return the number of waiting runs. A run that waits at two limiters counts twice."""
         return sum(len(limiter.queue) for limiter in self._contended)
@@ -494,6 +527,12 @@ class Admission:
         if own.breaker_failures is not None:
             limiter.breaker_terms = dataclasses.replace(terms.breaker, failures=own.breaker_failures)
         limiter.grows = limiter.breaker_terms.failures > 0
+
+
+def _find_priority(header: Header, undo: Undo) -> QueuePriority:
+    rollback_at_ms = header.rollbacks[-1].at_ms if header.rollbacks else header.rollback_at_ms
+    since_ms = undo.opened_at_ms if undo.spent else rollback_at_ms
+    return QueuePriority(min(undo.spent, LAST_RANK), since_ms, header.started_offset)
 
 
 def _heads(workflow: Workflow, commands: Sequence[Command]) -> set[int]:

@@ -10,8 +10,9 @@
   workflow, shows that the tool works.
 - Only failures that count against the retry limit count here. `changed_since` does not, because it says nothing about
   the tool. Nor does an attempt that began before the breaker last opened or closed.
-- An open breaker holds back all commands for the tool, so no undo uses up an attempt. A half-open breaker allows one
-  trial undo at a time (see `admission`).
+- An open breaker holds back the tool's commands, so no undo uses up an attempt. A half-open breaker allows one trial
+  undo at a time. The undo of a call that has succeeded during the outage also gets one try (see `admission`).
+- Undos that always fail count again after each success. Otherwise nothing would limit their requests.
 - The breaker is derived from events and their append times, and is stored in the changelog. Half-open is not stored: it
   is an open breaker whose pause has ended.
 
@@ -19,7 +20,8 @@ Permanent failures count, because wrong credentials cause them. Trials rotate am
 retries. A tool's probes have a breaker of their own, which only outages open (see `reconciliation_limits`).
 
 All partitions share one `breaker_open` incident per tool. It opens when the breaker has been open for a while, or when
-one of the tool's steps is overdue because of an outage (see `tool_outages`).
+one of the tool's steps is overdue because of an outage (see `tool_outages`). It then stays open while any step finds
+the service unavailable.
 """
 
 from __future__ import annotations

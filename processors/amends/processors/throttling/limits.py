@@ -3,7 +3,8 @@
 - An undo takes a permit when it is commanded. It releases the permit when its attempt ends, or when its batch stops
   before reaching it.
 - An idle tool starts with 16 permits and gains one per successful undo, so only a few undos hit a broken tool.
-- Waiting workflows are served in the order in which their rollbacks began, not in order of arrival, so none starves.
+- Suppose that five refunds always fail. They must not keep the permits from healthy ones, so undos with fewer failures
+  go first. Untried undos are served in the order of their rollbacks, and those that keep failing take turns.
 
 Partitions do not coordinate. Each has an equal share of a limit and at least one permit, so a skewed ledger gets less
 than the limit. A batch can exceed a concurrency limit.
@@ -15,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
+from typing import NamedTuple
 
 from amends.processors.model.config import BreakerConfig, LimitShare
 from amends.processors.store.workflow_store import Slot
@@ -24,20 +26,29 @@ from amends.schemas.contract import UndoTerms
 SLOW_START_PERMITS = 16
 """Number of permits with which an idle tool starts."""
 
-QueuePriority = tuple[int, int]
-"""The time of a workflow's rollback and its start offset. Lower values are served first."""
+LAST_RANK = 3
+"""Further failures do not lower an undo's rank. After an outage, a healthy one may have failed most often."""
 
 _numbers = count()
+
+
+class QueuePriority(NamedTuple):
+    """A run's place in a queue. Lower values are served first."""
+
+    rank: int  # how often its request has failed, up to `LAST_RANK`
+    since_ms: int
+    started_offset: int
 
 
 class WaitQueue:
     """A priority queue of waiting runs, in which each run appears once."""
 
-    __slots__ = ("_heap", "_turns")
+    __slots__ = ("_heap", "_turns", "_untried")
 
     def __init__(self) -> None:
         self._turns: dict[Slot, QueuePriority] = {}
         self._heap: list[tuple[QueuePriority, int, Slot]] = []  # may hold stale entries; `_turns` is authoritative
+        self._untried: dict[Slot, None] = {}  # in order of arrival
 
     def __len__(self) -> int:
         return len(self._turns)
@@ -45,36 +56,37 @@ class WaitQueue:
     def __iter__(self) -> Iterator[Slot]:
         return iter(self._turns)
 
+    def __contains__(self, slot: Slot) -> bool:
+        return slot in self._turns
+
     def add(self, slot: Slot, turn: QueuePriority) -> None:
         if self._turns.get(slot) != turn:
             self._turns[slot] = turn
             heappush(self._heap, (turn, next(_numbers), slot))
+            if not turn.rank:
+                self._untried[slot] = None
 
     def discard(self, slot: Slot) -> None:
         self._turns.pop(slot, None)
+        self._untried.pop(slot, None)
+        self._tidy()
 
     def is_before(self, turn: QueuePriority) -> bool:
         """Whether a waiting run comes before this priority."""
         self._tidy()
         return bool(self._heap) and self._heap[0][0] < turn
 
-    def take(self, *, by_arrival: bool = False) -> Slot | None:
-        """Remove and return the next run, or None if the queue is empty.
-
-        Args:
-            by_arrival: Take the run that has waited longest, which rotates through all of them.
-        """
-        if by_arrival:
-            found = next(iter(self._turns), None)
-            if found is not None:
-                del self._turns[found]
-            return found
+    def first(self) -> Slot:
+        """Return the run with the best priority. The queue must not be empty."""
         self._tidy()
-        if not self._heap:
-            return None
-        slot = heappop(self._heap)[2]
-        del self._turns[slot]
-        return slot
+        return self._heap[0][2]
+
+    def choose_trial(self) -> Slot:
+        """Return the newest run that has not failed or, if all have, the one that has waited longest.
+
+        If one tenant's host is down, the older untried runs are mostly that tenant's.
+        """
+        return next(reversed(self._untried) if self._untried else iter(self._turns))
 
     def _tidy(self) -> None:
         heap = self._heap
@@ -150,11 +162,14 @@ class Limiter:
             if now_ms < self.breaker.retry_at_ms:
                 return False
             return self._has_rate(now_ms) if self.probe is None else self.probe == mine
-        if has_permit:
-            return True
-        if self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown):
-            return False
-        return self._has_rate(now_ms)
+        return has_permit or self.has_room(now_ms)
+
+    def has_room(self, now_ms: int) -> bool:
+        """Whether the limits allow another undo, whatever the circuit breaker says."""
+        return not self._is_full() and self._has_rate(now_ms)
+
+    def _is_full(self) -> bool:
+        return self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown)
 
     def _has_rate(self, now_ms: int) -> bool:
         return self.rate is None or self.rate.available(now_ms) > 0
@@ -169,15 +184,20 @@ class Limiter:
         """Whether a waiting run may proceed now."""
         return self.lets_through(now_ms, self.put_off, has_permit=False)
 
-    def call(self) -> Slot | None:
+    def call(self) -> Slot:
         """Remove and return the next waiting run. During a trial, only the trial's run is returned."""
         if self.breaker.is_open and self.probe is not None:
             self.called = self.probe[0]
             self.put_off = None
-            self.queue.discard(self.called)
         else:
-            self.called = self.queue.take(by_arrival=self.breaker.is_open)
+            self.called = self.queue.choose_trial() if self.breaker.is_open else self.queue.first()
+        self.queue.discard(self.called)
         return self.called
+
+    def begin_trial(self, slot: Slot, number: int) -> None:
+        """Give the open breaker's trial to a step. That uses up its run's turn, or it would take every trial."""
+        self.probe = (slot, number)
+        self.put_off = self.called = None
 
     def next_ms(self, now_ms: int) -> int | None:
         """Return when a waiting run can proceed, or None if none is waiting or an undo must end first."""
@@ -189,8 +209,7 @@ class Limiter:
             return None if self.probe not in (None, self.put_off) else self.breaker.retry_at_ms
         if self.lets_through(now_ms, None, has_permit=False):
             return now_ms
-        full = self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown)
-        return None if full or self.rate is None else self.rate.next_ms()
+        return None if self._is_full() or self.rate is None else self.rate.next_ms()
 
     def take(self) -> None:
         self.taken += 1

@@ -8,7 +8,10 @@ query the service as it recovers.
 - They also have their own slow start and circuit breaker, because a service may answer reads while its writes fail.
   Only an outage opens that breaker (`steps.outages`).
 - A permit is held from the command until the answer, or until the command is no longer repeated.
-- The run that has waited longest goes first. In rollback order, runs that poll a service would starve the others.
+- The run that has waited longest goes first. In rollback order, runs that poll a service would starve the others. As
+  with undos, those that have found their service unavailable come after those that have not.
+- An outage leaves thousands of refused calls to check (`aggregate.doubted_refusals`). No rollback waits for those
+  probes, so they come last in their lane, and have a limiter and breaker of their own, which never opens an incident.
 - Versions of a tool with different limits get separate limiters. If the limits changed between dequeuing a run and
   admitting it, the run would be dequeued forever.
 """
@@ -21,15 +24,18 @@ from typing import NamedTuple
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import LimitShare, PartitionConfig
 from amends.processors.model.state import Step
+from amends.processors.model.step_queries import is_doubted_refusal
 from amends.processors.output.outbox import command_name
 from amends.processors.store.workflow_store import Slot
 from amends.processors.throttling.circuit_breaker import after_failure, after_success
-from amends.processors.throttling.limits import Limiter, QueuePriority
+from amends.processors.throttling.limits import LAST_RANK, Limiter, QueuePriority
 from amends.schemas.commands import Command, UndoCommand
 from amends.schemas.contract import lane_of
 
 EXAMINED_MAX = 8
 """Maximum number of a run's permits checked per event. The others are released when they expire."""
+_REFUSALS = "\x00refusals"
+"""Follows a tool's name in that of the limiter for its refused calls."""
 
 
 class _Permit(NamedTuple):
@@ -96,13 +102,15 @@ class ReconciliationLimits:
         waiting: dict[int, tuple[Limiter, ...]] = {}
         for index, step in sorted(new.items(), key=lambda each: each[1].probed_at_ms):
             gates = self._limiters_for(workflow, step)
-            if all(self._passes(limiter, slot, (since_ms.get(limiter, now_ms), started), now_ms) for limiter in gates):
+            rank = LAST_RANK if is_doubted_refusal(step) else int(step.overdue_at_ms > 0)
+            turns = {gate: QueuePriority(rank, since_ms.get(gate, now_ms), started) for gate in gates}
+            if all(self._passes(gate, slot, turn, now_ms) for gate, turn in turns.items()):
                 until_ms = now_ms + self._terms.command_repeat_ms
                 self._held[slot][step.number] = _Permit(_answer_counts(step), now_ms, until_ms, gates)
                 for limiter in gates:
                     limiter.take()
                     if limiter.breaker.is_open:
-                        limiter.probe = (slot, step.number)
+                        limiter.begin_trial(slot, step.number)
                     since_ms.pop(limiter, None)
             else:
                 waiting[index] = gates
@@ -126,8 +134,10 @@ class ReconciliationLimits:
         assert contract is not None
         lane = lane_of(contract)
         config = self._terms
-        of_tool = self._limiter(lane, step.tool_name, config.of_tool(contract.undo))
-        of_tool.grows |= step.overdue_at_ms > 0  # the slow start begins with the tool's first outage
+        is_refusal = is_doubted_refusal(step)
+        name = step.tool_name + _REFUSALS if is_refusal else step.tool_name
+        of_tool = self._limiter(lane, name, config.of_tool(contract.undo))
+        of_tool.grows |= is_refusal or step.overdue_at_ms > 0  # the slow start begins with the tool's first outage
         return self._limiter(lane, "", config.of_lane()), of_tool
 
     def _limiter(self, lane: str, tool: str, share: LimitShare) -> Limiter:

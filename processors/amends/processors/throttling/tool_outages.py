@@ -12,7 +12,7 @@ from collections import defaultdict
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
-from amends.processors.model.step_queries import find_recheck_ms
+from amends.processors.model.step_queries import find_recheck_ms, is_doubted_refusal
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot
 
@@ -47,6 +47,8 @@ class ToolOutages:
 
 
 def _needs_answer(workflow: Workflow, step: Step) -> bool:
+    if is_doubted_refusal(step) and not step.present:
+        return False  # its refusal is almost certainly true, so the delay of its check must not page
     if step.number in workflow.outstanding or find_recheck_ms(step):
         return True
     has_incident = any(incident.closed_at_ms is None for incident in step.incidents)

@@ -17,7 +17,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Final
 
-from amends.processors.aggregate import late_findings, retried_calls, undo_rechecks
+from amends.processors.aggregate import doubted_refusals, late_findings, retried_calls, undo_rechecks
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import (
@@ -32,7 +32,7 @@ from amends.processors.model.state import (
     truncate_text,
 )
 from amends.processors.model.step_notes import with_amount, with_notes
-from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps import call_attempts, operator_decisions, outages, undo_attempts, undo_edits
 from amends.processors.steps.reconciliation import is_permanent_refusal
 from amends.processors.transitions import (
@@ -67,7 +67,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.rules.amounts import AMOUNT
 from amends.schemas.rules.incident_decisions import IF_OPEN, IF_UNKNOWN, KIND, is_probe_request
-from amends.schemas.rules.late_requests import AFTER_UNDO, PROVISIONAL, UNCHANGED
+from amends.schemas.rules.late_requests import AFTER_UNDO, DOUBTED, PROVISIONAL, UNCHANGED
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
 from amends.schemas.rules.ownership import IF_BEGUN_BY
@@ -260,6 +260,9 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
+    may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.is_doubted)
+    if may_change_doubt and after.attempts != step.attempts and not workflow.header.observe:
+        after = doubted_refusals.after_refusal(after, event, declared, at_ms)
     if UNCHANGED in event.attributes:
         after = late_findings.apply_unchanged(after, event.attributes[UNCHANGED], offset)
     if event.writer is _COMPENSATOR and status in _ANSWERS and after.attempts != step.attempts:
@@ -363,12 +366,14 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     if AFTER_UNDO in event.attributes:
         after = undo_rechecks.apply_answer(workflow, step, event, offset, at_ms)
     elif event.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
-        if event.probe_number is not None:
+        if event.probe_number is None:
+            after = call_attempts.apply_evidence(step, event, offset, at_ms)
+        elif is_doubted_refusal(step):
+            after = doubted_refusals.apply_answer(step, event, offset, at_ms)
+        else:
             after = late_findings.apply_answer(workflow, step, event, offset, at_ms)
             if after.recheck_at_ms:
                 completion.set_reviewing(workflow, True)
-        else:
-            after = call_attempts.apply_evidence(step, event, offset, at_ms)
         after = unanswered_calls.after_probe(_unless_absent(after, at_ms), event)
         if event.error is not None:
             is_first_refusal = event.error.type == REQUEST_NOT_ALLOWED and after.notes.probe_refusal is None

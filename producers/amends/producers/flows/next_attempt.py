@@ -4,7 +4,7 @@
 
 A first attempt writes the same events as any other workflow. If the id is in use, the scope asks again until the
 earlier run is undone, and then names that run in its STARTED. The repeats also keep an idle partition from extending
-the lease of a dead agent.
+the lease of a dead agent. It does not wait for a reported outage, which may last for hours.
 
 A live agent answers each refused STARTED with a heartbeat. A silent one may only be slow, so the newcomer does not fail
 its run, and waits for the lease instead.
@@ -35,7 +35,7 @@ from amends.producers.model.ledger import History
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
-from amends.schemas.rules.jobs import AFTER_RUN, UNDONE_IDS, Attempt, judge_attempt
+from amends.schemas.rules.jobs import AFTER_RUN, STALLED, UNDONE_IDS, Attempt, judge_attempt
 from amends.schemas.rules.ownership import ANSWER_MS
 
 LEASES_MAX = 3
@@ -71,7 +71,7 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
                 raise error_messages.job_refused(config.workflow_id, Attempt.NEEDS_OPERATOR)
         if attempt in _WORTH_WAITING:
             now: Instant = yield ReadClock()
-            if now.elapsed_ms >= until_ms:
+            if now.elapsed_ms >= until_ms or STALLED in status.attributes:
                 raise error_messages.job_not_undone(config.workflow_id, status, now.elapsed_ms - began.elapsed_ms)
             yield AwaitReport(offset, lambda seen: judge_attempt(seen) not in _WORTH_WAITING, wait_ms)
             wait_ms = config.lease_ms // 3

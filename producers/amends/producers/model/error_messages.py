@@ -11,7 +11,7 @@ from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import FINAL, Attempt
+from amends.schemas.rules.jobs import FINAL, STALLED, Attempt
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyEnded,
@@ -241,7 +241,9 @@ def inner_job_ended(workflow_id: str, inner: Exception) -> AmendsError:
 
 def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> AmendsError:
     why = f"has {status.open_undos} undos in progress and {status.incidents_open} open incidents"
-    if status.phase is Phase.RUNNING:
+    if STALLED in status.attributes:
+        why = "waits for a tool whose undos keep failing, which a `breaker_open` incident reports"
+    elif status.phase is Phase.RUNNING:
         why = "is still open. If it was left open or has passed its pivot, continue it with on_existing='resume'"
     return still_waiting(
         f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone after {waited_ms} ms. "

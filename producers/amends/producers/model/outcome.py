@@ -20,6 +20,7 @@ from amends.schemas.facts import ACCEPTED, NOT_AWAITED, UNDO_UNRESOLVED, Failure
 from amends.schemas.payload.codec import RESULT_BYTES_MAX, Bounded, decode_payload, encode_after_image, encode_bounded
 from amends.schemas.payload.encrypted import encrypted_among
 from amends.schemas.rules.data_flow import RULES, bounded, ids_made
+from amends.schemas.rules.late_requests import DOUBTED
 from amends.schemas.rules.truncation import text_of, whole_ids, without_output
 from amends.tools.arguments.amounts import recorded_amount
 from amends.tools.arguments.call_conditions import destroys_data, find_origin
@@ -39,6 +40,7 @@ from amends.tools.arguments.refusals import REFUSAL, is_refused
 from amends.tools.arguments.secrets import has_secret, redact_secrets
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
+from amends.tools.http_errors import may_follow_landed_try
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 MESSAGE_CHARACTERS_MAX = 2_000
@@ -189,6 +191,9 @@ def build_outcome(started: StepEvent, call: Call, result: Result, limits: Limits
             return _follow_up(started, StepStatus.UNKNOWN, wall_ms, error=taken)
         status = StepStatus.FAILED if refused(call.contract, result.error) else StepStatus.UNKNOWN
         ended = _follow_up(started, status, wall_ms, error=why)
+        is_declared_refusal = status is StepStatus.FAILED and not isinstance(result.error, NotDone)
+        if is_declared_refusal and call.contract.probe is not None and may_follow_landed_try(result.error):
+            return replace(ended, attributes={DOUBTED: "true"})
         looks_successful = isinstance(result.error, Inconclusive) and result.error.looks_successful
         return replace(ended, looks_successful=True) if looks_successful else ended
     try:

@@ -160,7 +160,8 @@ _KINDS = {
     "undo_withheld": IncidentKind(
         title="An undo was withheld because it could do harm",
         happened="amends did not run an undo. Either it could delete the last copy of data, because another call "
-        "destroyed the original, or amends cannot tell whether the call made the effect or found it already there.",
+        "destroyed the original, or amends cannot tell whether the call made the effect or found it already there. "
+        "Or the call was refused after its client's first try had landed, and a retry may rely on that effect.",
         at_stake="The call may still be in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
         "made the effect." + _MAY_STILL_LAND,
@@ -272,7 +273,7 @@ _KINDS = {
         happened="A call or an undo was reported both as done and as not done. amends counts it as done. Or a probe "
         "found no effect of a write that a later call may have overwritten, and that call's undo may bring it back. "
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "
-        "error, or after its undo.",
+        "error, or after its undo. A refused call opens it if its probe finds that an earlier try has landed.",
         at_stake="If that is wrong, an effect remains. A refund that bounced is an example.",
         check="Look at the service to see what really happened.",
         press=_NOTED,

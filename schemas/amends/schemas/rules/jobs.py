@@ -31,6 +31,12 @@ Processors of 0.6.0 and older would replay it as a refused start, so it is not w
 REVOKED = "revoked"
 """Attribute of a status record: an operator has rolled the run back although it had not failed."""
 
+STALLED = "stalled"
+"""Attribute of a status record: the rollback waits for a reported outage, so a retry should not hold its worker.
+
+It is current only in the answer to a request, because its change alone publishes no status record.
+"""
+
 UNDONE_IDS = "undone_ids"
 """Attribute of a status record: the job's undone calls for which a service had generated an id, newest run first.
 

@@ -41,6 +41,12 @@ FINAL = "final"
 HAS_KEY = "has_key"
 """Attribute of a probe's `present`: "true" if the finding shows the call's idempotency key, and otherwise "false"."""
 
+DOUBTED = "doubted"
+"""Attribute of a FAILED event: a client's retry may have got this refusal, so the tool's probe is to check it later.
+
+It is not written while `RECORDS_OF` names 0.7.0 or older, whose processors would undo what that probe finds.
+"""
+
 REPLIES_WITHIN = "replies_within_ms"
 """Attribute of an agent's last event: how long the agent waits for unknown outcomes before it replies."""
 

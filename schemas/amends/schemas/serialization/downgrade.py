@@ -86,7 +86,7 @@ from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.placeholders import Reference
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
 from amends.schemas.rules.incident_decisions import DESTROYED_NOTHING
-from amends.schemas.rules.late_requests import LATE_REQUEST_ATTRIBUTES
+from amends.schemas.rules.late_requests import DOUBTED, LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.retries import NO_EFFECT
@@ -205,6 +205,8 @@ class _Translation:
         self._omitted = _ATTRIBUTES_OF_0_6 if self._is_before_0_6 else frozenset[str]()
         if _number(version) < [0, 7]:  # such a parent withholds its undos after any loss of a child
             self._omitted |= {DESTROYED_NOTHING}
+        if _number(version) < [0, 8]:
+            self._omitted |= {DOUBTED}
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():

@@ -32,7 +32,7 @@ from amends.producers.extension.model import (
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import Attempt, judge_attempt
+from amends.schemas.rules.jobs import STALLED, Attempt, judge_attempt
 from amends.schemas.rules.shared_work import SHARED
 from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned, still_waiting
 
@@ -161,7 +161,7 @@ def _find_latest(
 def _require_undone(workflow_id: str, seen: StatusView) -> AdmissionFlow:
     """Raise unless everything that a failed generation did has been undone."""
     attempt = judge_attempt(seen)
-    if attempt is Attempt.ROLLING_BACK:
+    if attempt is Attempt.ROLLING_BACK and STALLED not in seen.attributes:
         attempt = judge_attempt((yield AskStatus(workflow_id, seen.workflow_offset, after_rollback=True)))
     message = f"workflow {workflow_id!r}, an earlier try of this work, {attempt.value}."
     if attempt is Attempt.ROLLING_BACK:

@@ -1,10 +1,12 @@
 """The index of threads keeps each task's latest report, within its limits and across a restore."""
 
 import pytest
+from tests.support.partition_ledger import Ledger
 
 from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ROOM_BYTES, ThreadIndex
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.rules.threads import Task, decode_tasks
+from amends.schemas.rules.lookups import LOOKUP_KEY
+from amends.schemas.rules.threads import Task, build_report, decode_tasks
 from amends.schemas.serialization.codec import decode, encode
 
 DAY_MS = 86_400_000
@@ -79,3 +81,13 @@ def test_a_restored_index_expires_its_oldest_thread_first(index):
     restored.restored()
     restored.expire(16 * DAY_MS)
     assert (restored.find("old"), restored.find("new")) == (None, index.find("new"))
+
+
+def test_a_partition_deletes_an_expired_thread_from_its_changelog():
+    ledger = Ledger()
+    for thread in ("old", "new"):
+        ledger.append(None, raw=encode(build_report(thread, report("a", 1, Phase.SUCCEEDED))), key=LOOKUP_KEY)
+        changes = dict(ledger.partition.changes())
+        ledger.now_ms += 40 * DAY_MS
+    assert changes[b"\x00thread\x00old"] is None
+    assert changes[b"\x00thread\x00new"]

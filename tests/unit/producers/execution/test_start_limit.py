@@ -57,6 +57,16 @@ def test_a_burst_is_admitted_and_a_backlog_is_not(skip):
     assert limit.admit("w")
 
 
+def test_a_worker_with_four_threads_waits_out_an_outage(skip):
+    limit = StartLimit()
+    limit.restrict("w")
+    admitted = []
+    for _ in range(5):
+        admitted.append(limit.admit("w", Waiting()))
+        skip(2 * LAG_MAX_MS)
+    assert admitted == [True, True, True, True, False]
+
+
 def test_other_partitions_are_not_limited_and_the_limit_ends(skip):
     limit = StartLimit(64)
     limit.restrict("w")

@@ -20,7 +20,7 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.undo_attempts import close_undo_incidents, with_undo_dead
 from amends.schemas.contract import Contract, find_reads
@@ -70,6 +70,11 @@ def _find_danger(
 ) -> tuple[str, str]:
     """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
     if _may_be_anothers(step, contract) and Danger.NOT_OURS not in undo.overruled:
+        if is_doubted_refusal(step):
+            return Danger.NOT_OURS, (
+                f"{step.tool_name} was refused, but its probe has found an effect under the call's key. Its client has "
+                "probably tried twice. Undo the effect, unless a later try has found it and relies on it"
+            )
         if step.recheck_at_ms or 0 < step.reply_at_ms <= step.probed_at_ms:
             return Danger.NOT_OURS, (
                 f"the probe of {step.tool_name} has found an effect after the agent went on without it. amends cannot "

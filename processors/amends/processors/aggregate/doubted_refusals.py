@@ -1,0 +1,47 @@
+"""Check a refusal that may hide an earlier try of the tool's client.
+
+Suppose that a service commits a booking and restarts. The client retries by itself, and its connection is refused, or
+it is told that the booking exists. The tool raises a declared refusal, although its call has had an effect.
+
+The agent marks such a refusal as `DOUBTED`. amends acts on it at once, so no rollback or retry waits. A minute later,
+the tool's probe looks once, and is repeated only while the service is unavailable. The refusal stands unless the probe
+finds an effect that shows the call's key.
+
+Such a finding is never undone automatically, because a retry may have found the booking and relied on it. Its origin
+counts as unclear, which opens `undo_withheld` after a rollback, and `contradiction` otherwise.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.late_findings import RECHECKS_MS, next_recheck_ms
+from amends.processors.model.state import Step, replace
+from amends.processors.model.step_queries import is_doubted_refusal, is_provisional
+from amends.processors.steps.call_attempts import apply_evidence
+from amends.schemas.contract import Contract
+from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
+from amends.schemas.rules.late_requests import DOUBTED, HAS_KEY
+from amends.schemas.rules.retries import UNAVAILABLE
+
+
+def after_refusal(step: Step, refusal: StepEvent, contract: Contract | None, at_ms: int) -> Step:
+    """Return a step whose attempt has just been refused, with the time of its check if it needs one.
+
+    A refusal that is not doubted cancels the check. A service may store a declined payment under the call's key, and
+    the probe would find that.
+    """
+    doubted = replace(step, is_doubted=True)
+    if contract is None or step.shared_key or not is_doubted_refusal(doubted):
+        return step
+    delay_ms = max(RECHECKS_MS[0], contract.call.settle_ms)
+    return replace(doubted, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0)
+
+
+def apply_answer(step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
+    """Return a refused step after an answer of its probe."""
+    if not is_provisional(step) or answer.probe_number != step.probes:
+        return step  # the check was cancelled, or this answers a repeated command
+    is_own = answer.origin is Origin.OWN and answer.attributes.get(HAS_KEY) == "true"
+    if answer.decision is Decision.PRESENT and is_own:
+        return apply_evidence(step, replace(answer, origin=Origin.UNCLEAR), offset, at_ms)
+    step = apply_evidence(step, replace(answer, decision=Decision.UNKNOWN), offset, at_ms)
+    return replace(step, recheck_at_ms=next_recheck_ms(step, at_ms, answer) if UNAVAILABLE in answer.attributes else 0)
