@@ -123,6 +123,30 @@ def test_a_decline_or_a_success_under_the_key_is_believed(sandbox, hotel, errors
     assert (kinds_after(sandbox, "2h"), hotel.probes) == ([], 0)
 
 
+@pytest.mark.parametrize(("then", "kinds"), [("repeat", []), ("fail", ["undo_withheld"]), ("end", ["contradiction"])])
+def test_a_finding_in_a_running_workflow_waits_for_its_end(sandbox, hotel, then, kinds):
+    with job():
+        with suppress(*REFUSALS):
+            hotel.book(ConnectionRefusedError)
+        assert (kinds_after(sandbox, "2m"), hotel.probes) == ([], 1)
+        if then == "repeat":
+            hotel.book()
+        elif then == "fail":
+            raise DeclinedError
+    assert kinds_after(sandbox, "1h") == kinds
+
+
+def test_a_resumed_agent_does_not_get_another_guests_room_as_its_result(sandbox, hotel):
+    hotel.rooms["7"] = "another key"
+    for _ in range(2):
+        with workflow("job", on_existing="resume") as run:
+            with pytest.raises(FileExistsError):
+                hotel.book(FileExistsError, lands=False)
+            run.pause("it waits for the guest")
+        assert kinds_after(sandbox, "2m") == []
+    assert hotel.probes == 2
+
+
 def test_the_checks_outlast_an_outage_without_a_page_or_a_flood(sandbox, hotel):
     hotel.probe_error = ConnectionRefusedError
     for number in range(60):

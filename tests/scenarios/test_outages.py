@@ -282,6 +282,45 @@ def test_the_undo_of_an_old_call_gets_the_next_trial(sandbox, count):
     assert (pay.undone, kinds(sandbox)) == (["healthy"], ["breaker_open"])
 
 
+@pytest.mark.parametrize("names", [("broken", "healthy"), ("healthy", "broken")])
+def test_a_broken_undo_does_not_take_the_trials_of_its_sibling(sandbox, names):
+    pay = Service(sandbox, resources=["input.name"], key_ttl="6h")  # with this key, no undo skips the breaker
+    break_orders(sandbox, pay, 5)
+    fail(lambda: list(map(pay.make, names)))
+    sandbox.advance("3m")
+    assert pay.undone == ["healthy"]
+
+
+def test_a_healthy_undo_that_has_failed_once_goes_before_the_broken_ones(sandbox):
+    pay = Service(sandbox)
+    break_orders(sandbox, pay, 10)
+    sandbox.advance("20m")
+    sandbox.lose_undo_answer(pay.make)
+    fail(lambda: pay.make("healthy"))
+    sandbox.advance("3m")
+    assert sandbox.phase("order") == "COMPENSATED"
+
+
+def test_an_early_try_does_not_use_up_a_short_lived_key(sandbox):
+    pay = Service(sandbox, key_ttl="1h")
+    break_orders(sandbox, pay, 5)
+    pay.requests_ms.clear()
+    for number in range(10):
+        fail_in_outage(pay, f"order-{number}")
+    sandbox.advance("1s")
+    assert len(pay.requests_ms) <= 1
+
+
+def test_a_jobs_retry_waits_for_its_own_hiccup_beside_a_broken_record(sandbox):
+    pay = Service(sandbox)
+    break_orders(sandbox, pay, 1)
+    fail_in_outage(pay)
+    sandbox.advance("100ms")
+    pay.error = None
+    with workflow("order", on_existing="retry"):
+        assert pay.undone == ["order"]
+
+
 def test_a_healthy_probe_gets_the_next_trial(sandbox):
     pay = Service(sandbox)
     sandbox.lose_answer(pay.make, times=None)

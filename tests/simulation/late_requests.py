@@ -74,12 +74,14 @@ def _check_first_try(case: Case, effect: AppliedEffect) -> Iterator[Violation]:
     }
     if started != conflicts or any(isinstance(event, Timeout) for event in events):
         return
-    step = case.workflow_of(step_id).find(step_id)
+    workflow = case.workflow_of(step_id)
+    step = workflow.find(step_id)
     assert step is not None
+    has_ended = workflow.header.phase not in (Phase.RUNNING, Phase.FINISHING)
     is_decided = any(isinstance(event, Resolution) and event.writer is Party.PERSON for event in events)
     if effect.undone and not is_decided:
         yield Violation(4, f"the first try {effect.number} of {effect.tool} was undone without an operator")
-    elif not is_decided and all(incident.closed_at_ms for incident in step.incidents):
+    elif has_ended and not is_decided and all(incident.closed_at_ms for incident in step.incidents):
         yield Violation(1, f"the first try {effect.number} of {effect.tool} remains without an incident")
 
 

@@ -600,7 +600,7 @@ def one_undo_takes_every_trial(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(limits.Limiter, "begin_trial", begin_trial)
     patch.setattr(limits.WaitQueue, "choose_trial", lambda queue: next(iter(queue)))
     patch.setattr(Admission, "_may_skip_breaker", lambda *given: False)
-    patch.setattr(admission, "_find_priority", lambda run, undo: limits.QueuePriority(0, run.rollback_at_ms, 0))
+    patch.setattr(admission, "_find_priority", lambda run, _: limits.QueuePriority(0, run.header.rollback_at_ms, 0))
 
 
 # --- refusals ---------------------------------------------------------------------------------------------------------

@@ -180,7 +180,8 @@ class Sandbox:
     def settle(self) -> None:
         """Skip time until every rollback has ended or waits for an operator.
 
-        The lease of a dead agent expires. A workflow that is running, paused or left open is not waited for.
+        The lease of a dead agent expires. A workflow that is running, paused or left open is not waited for. During
+        a service's outage, this can skip a whole day, so use `advance` instead.
         """
         self._scheduler.settle()
 

@@ -40,15 +40,19 @@ from amends.compensators.core.effects import (
 )
 from amends.compensators.core.ownership import find_resend_obstacle
 from amends.schemas.commands import ProbeCommand, ResendCommand
-from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Party, Resolution, StepEvent, StepStatus
+from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules.data_flow import RULES, ids_recorded
-from amends.schemas.rules.late_requests import AFTER_UNDO
+from amends.schemas.rules.late_requests import AFTER_UNDO, DOUBTED, HAS_KEY
 from amends.schemas.rules.retries import UNAVAILABLE
 
 
 def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
     """Ask the service whether the command's attempts took effect, and write the answer to the ledger."""
     answer: ProbeAnswer = yield AskProbe(command)
+    shows_key = answer.origin is Origin.OWN and answer.attributes.get(HAS_KEY) == "true"
+    if DOUBTED in command.attributes and answer.decision is Decision.PRESENT and not shows_key:
+        # This may be the object with which the call was in conflict. A resumed agent must not get it as its result.
+        answer = ProbeAnswer(Decision.ABSENT, "what was found does not show the refused call's key")
     if AFTER_UNDO in command.attributes:
         if answer.decision is Decision.PRESENT:  # a processor of an older release would undo the call again
             answer = ProbeAnswer(Decision.UNKNOWN, answer.evidence, error=Failure(CHANGED_SINCE, "the effect is there"))

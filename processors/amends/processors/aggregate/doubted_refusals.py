@@ -8,18 +8,19 @@ the tool's probe looks once, and is repeated only while the service is unavailab
 finds an effect that shows the call's key.
 
 Such a finding is never undone automatically, because a retry may have found the booking and relied on it. Its origin
-counts as unclear, which opens `undo_withheld` after a rollback, and `contradiction` otherwise.
+counts as unclear, which opens `undo_withheld` after a rollback, and `contradiction` after a success. Until the workflow
+ends, the agent may still repeat the call under its key, and then nothing is wrong.
 """
 
 from __future__ import annotations
 
 from amends.processors.aggregate.late_findings import RECHECKS_MS, next_recheck_ms
-from amends.processors.model.state import Step, replace
+from amends.processors.model.state import WITHOUT_EFFECT, Step, replace
 from amends.processors.model.step_queries import is_doubted_refusal, is_provisional
-from amends.processors.steps.call_attempts import apply_evidence
+from amends.processors.steps.call_attempts import apply_evidence, with_incident
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
-from amends.schemas.rules.late_requests import DOUBTED, HAS_KEY
+from amends.schemas.rules.late_requests import DOUBTED
 from amends.schemas.rules.retries import UNAVAILABLE
 
 
@@ -27,21 +28,28 @@ def after_refusal(step: Step, refusal: StepEvent, contract: Contract | None, at_
     """Return a step whose attempt has just been refused, with the time of its check if it needs one.
 
     A refusal that is not doubted cancels the check. A service may store a declined payment under the call's key, and
-    the probe would find that.
+    the probe would find that. A key that the program has chosen is not checked, because another call may have used it.
     """
-    doubted = replace(step, is_doubted=True)
-    if contract is None or step.shared_key or not is_doubted_refusal(doubted):
+    were_all_refused = all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
+    if contract is None or step.shared_key or not were_all_refused:
         return step
     delay_ms = max(RECHECKS_MS[0], contract.call.settle_ms)
-    return replace(doubted, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0)
+    return replace(step, is_doubted=True, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0)
 
 
 def apply_answer(step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return a refused step after an answer of its probe."""
     if not is_provisional(step) or answer.probe_number != step.probes:
         return step  # the check was cancelled, or this answers a repeated command
-    is_own = answer.origin is Origin.OWN and answer.attributes.get(HAS_KEY) == "true"
-    if answer.decision is Decision.PRESENT and is_own:
+    if answer.decision is Decision.PRESENT:  # the compensator has checked that it shows the key
         return apply_evidence(step, replace(answer, origin=Origin.UNCLEAR), offset, at_ms)
     step = apply_evidence(step, replace(answer, decision=Decision.UNKNOWN), offset, at_ms)
     return replace(step, recheck_at_ms=next_recheck_ms(step, at_ms, answer) if UNAVAILABLE in answer.attributes else 0)
+
+
+def report_finding(step: Step, offset: int, at_ms: int) -> Step:
+    """Return a step of a successful workflow, with an incident if its probe has disproved its refusal."""
+    if not (step.present and is_doubted_refusal(step)):
+        return step
+    reason = f"{step.tool_name} was refused, but it has had an effect. Its client has probably tried twice"
+    return with_incident(step, "contradiction", reason, offset, at_ms)

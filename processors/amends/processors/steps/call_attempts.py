@@ -44,7 +44,7 @@ from amends.processors.model.state import (
     truncate_text,
 )
 from amends.processors.model.step_notes import with_notes
-from amends.processors.model.step_queries import call_status, find_open_incident, is_covered, is_doubted_refusal
+from amends.processors.model.step_queries import call_status, find_open_incident, is_covered
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import (
@@ -197,9 +197,7 @@ def unless_known_absent(before: Step, after: Step, event: Resolution, offset: in
     if event.writer is Party.PERSON or not after.present or call_status(before) is not ABSENT:
         return after
     reason = f"{event.by} reports an effect for a call that was known not to have happened"
-    if is_doubted_refusal(before):
-        reason = f"{before.tool_name} was refused, but it has had an effect. Its client has probably tried twice"
-    elif before.recheck_at_ms:
+    if before.recheck_at_ms:
         reason = (
             f"the probe of {before.tool_name} found nothing at first, and now finds an effect. If the agent has made "
             "the call again, it may have taken effect twice"

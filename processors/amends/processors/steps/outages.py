@@ -38,7 +38,8 @@ def after_probe(step: Step, attributes: Mapping[str, str], contract: Contract | 
     """Return a step whose probe or recheck has just been answered."""
     if find_recheck_ms(step):
         return _note_answer(step, attributes, UNANSWERED_MAX_MS, at_ms)
-    if is_doubted_refusal(step):  # a check that is given up closes the breaker, so that other expired ones end too
+    if is_doubted_refusal(step):
+        # Its check is over. Even one that has expired counts as an answer, so that the checks behind it can end too.
         return end_outage(step)
     if contract is None or contract.probe is None or has_fixed_attempts(contract, contract.probe):
         return end_outage(step)

@@ -69,7 +69,7 @@ A new kind of key that starts with `SEPARATOR` needs no increment, because every
 """
 
 LAYOUT_OF_0_7 = 6
-"""The layout number that is written while `RECORDS_OF` names 0.7.0. The fields of layout 7 are not set until then."""
+"""The layout number that is written while `RECORDS_OF` names 0.7.0. No event of that format sets a newer field."""
 
 LAYOUT_OF_0_6 = 5
 """The layout number that is written while `RECORDS_OF` names 0.6.0.

@@ -25,11 +25,11 @@ from amends.processors.model.state import (
     CLOSED_UNDO,
     UNDO_DEAD,
     UNDO_OPEN,
-    Header,
     Step,
     Undo,
     UndoState,
 )
+from amends.processors.steps.undo_attempts import can_be_tried_again
 from amends.processors.store import changelog
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot
@@ -42,6 +42,7 @@ from amends.schemas._record import Record
 from amends.schemas.commands import Command, Incident, UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, UndoTerms, lane_of
 from amends.schemas.facts import CHANGED_SINCE, Fact, UndoEvent
+from amends.schemas.rules.retries import OUTAGE_MAX_MS
 
 ERROR_CHARACTERS = 500
 RECOUNT_MS = 10_000
@@ -313,6 +314,8 @@ class Admission:
         """
         admitted: list[Command] = []
         heads: set[int] = set()
+        if len(commands) > 1:  # or else a failing undo would use each turn that its untried sibling has earned
+            commands = sorted(commands, key=partial(_find_priority, workflow))
         for command in commands:
             if isinstance(command, UndoCommand) and command.lane in self._terms.lanes:
                 head = command.entries[0]
@@ -342,8 +345,7 @@ class Admission:
         before = self._earlier_batch(slot, head) or []
         first = next((permit.number for permit in before if permit.number in heads), head)
         is_parallel = first != head or any(permit.number in workflow.undoing for permit in before)
-        step = workflow.steps[head]
-        turn = _find_priority(workflow.header, step.undo or BLANK_UNDO)
+        turn = _find_priority(workflow, command)
         lane = self._lane(command.lane)
         has_permit = bool(before) and not is_parallel  # a batch's permits cover its undos in sequence, not in parallel
         if not self._passes(lane, slot, turn, now_ms, None, has_permit=has_permit):
@@ -354,7 +356,7 @@ class Admission:
             permit = self._build_permit(workflow, member, lane)
             limiter = permit.tool
             if not permits:
-                if not turn.rank and self._may_skip_breaker(step, limiter, now_ms):
+                if not turn.rank and self._may_skip_breaker(workflow, workflow.steps[head], limiter, now_ms):
                     limiter.queue.discard(slot)
                     permits.append(permit)
                     break
@@ -375,7 +377,7 @@ class Admission:
             self._replace(slot, before, is_parallel=is_parallel)
         return permits
 
-    def _may_skip_breaker(self, step: Step, limiter: Limiter, now_ms: int) -> bool:
+    def _may_skip_breaker(self, workflow: Workflow, step: Step, limiter: Limiter, now_ms: int) -> bool:
         """Whether a step's call has succeeded during its tool's reported outage, so that its undo gets one try at once.
 
         The service evidently works for this record. A breaker that wrong credentials have opened lets nothing pass,
@@ -384,6 +386,10 @@ class Admission:
         is_outage = limiter.breaker.is_open and self.outages.runs[limiter.name]
         if not is_outage or not limiter.has_room(now_ms):
             return False
+        contract = workflow.contract_of(step)
+        assert contract is not None
+        if not can_be_tried_again(contract.undo or _NO_TERMS, contract, now_ms, now_ms + OUTAGE_MAX_MS // 2):
+            return False  # if the try got no answer, its key could expire before the service returns
         reported_at_ms = limiter.breaker.opened_at_ms + self._terms.breaker.incident_ms
         return any(each.state is ATTEMPT_SUCCEEDED and each.ended_at_ms > reported_at_ms for each in step.attempts)
 
@@ -478,10 +484,11 @@ class Admission:
         due.extend(self._incident_due_ms(limiter) for limiter in self._watched)
         return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
-    def is_stalled(self, slot: Slot) -> bool:
-        """Whether a run waits for a tool that has an open `breaker_open` incident."""
-        reported = (limiter for limiter in self._watched if limiter.breaker.announced)
-        return any(slot in queue for limiter in reported for queue in self._list_queues(limiter))
+    def is_stalled(self, slot: Slot, workflow: Workflow, now_ms: int) -> bool:
+        """Whether a run waits for a reported outage: it has an overdue step, or needs a tool that is down."""
+        if slot in self.outages.tools and any(0 < step.overdue_at_ms <= now_ms for step in workflow.steps):
+            return True
+        return any(slot in queue for tool in self.down_tools for queue in self._list_queues(self._tools[tool]))
 
     def waiting(self) -> int:
         """Return the number of waiting runs. A run that waits at two limiters counts twice."""
@@ -529,7 +536,11 @@ class Admission:
         limiter.grows = limiter.breaker_terms.failures > 0
 
 
-def _find_priority(header: Header, undo: Undo) -> QueuePriority:
+def _find_priority(workflow: Workflow, command: Command) -> QueuePriority:
+    header = workflow.header
+    undo = BLANK_UNDO
+    if isinstance(command, UndoCommand):
+        undo = workflow.steps[workflow.by_id[command.entries[0].step_id]].undo or BLANK_UNDO
     rollback_at_ms = header.rollbacks[-1].at_ms if header.rollbacks else header.rollback_at_ms
     since_ms = undo.opened_at_ms if undo.spent else rollback_at_ms
     return QueuePriority(min(undo.spent, LAST_RANK), since_ms, header.started_offset)

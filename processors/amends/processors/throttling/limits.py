@@ -35,7 +35,7 @@ _numbers = count()
 class QueuePriority(NamedTuple):
     """A run's place in a queue. Lower values are served first."""
 
-    rank: int  # how often its request has failed, up to `LAST_RANK`
+    rank: int  # 0 if its request is untried; for an undo, the number of its failures, up to `LAST_RANK`
     since_ms: int
     started_offset: int
 
@@ -60,7 +60,8 @@ class WaitQueue:
         return slot in self._turns
 
     def add(self, slot: Slot, turn: QueuePriority) -> None:
-        if self._turns.get(slot) != turn:
+        """Queue a run. If several of its steps wait, it keeps the best of their priorities."""
+        if slot not in self._turns or turn < self._turns[slot]:
             self._turns[slot] = turn
             heappush(self._heap, (turn, next(_numbers), slot))
             if not turn.rank:
@@ -82,11 +83,11 @@ class WaitQueue:
         return self._heap[0][2]
 
     def choose_trial(self) -> Slot:
-        """Return the newest run that has not failed or, if all have, the one that has waited longest.
+        """Return the newest run that has not failed or, if all have, the one with the best priority.
 
         If one tenant's host is down, the older untried runs are mostly that tenant's.
         """
-        return next(reversed(self._untried) if self._untried else iter(self._turns))
+        return next(reversed(self._untried)) if self._untried else self.first()
 
     def _tidy(self) -> None:
         heap = self._heap

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, handled_requests
+from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
 from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
@@ -99,6 +99,9 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN))
+    for step in workflow.steps:
+        if step.is_doubted and step.number not in workflow.marked:
+            workflow.put(doubted_refusals.report_finding(step, offset, at_ms))
     _report_duplicates(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
     if reason:

@@ -380,7 +380,10 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
             if is_first_refusal:
                 after = with_notes(after, probe_refusal=truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone
-            after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
+            if not is_doubted_refusal(step):
+                after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
+            elif workflow.header.phase is _SUCCEEDED and not step.present:
+                after = doubted_refusals.report_finding(after, offset, at_ms)
     elif event.decision in (Decision.APPROVE, Decision.REJECT):
         after = approvals.apply_approval_decision(workflow, step, event, at_ms)
     elif action_of(event) is Action.RETRY_NOW:

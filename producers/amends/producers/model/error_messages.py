@@ -242,8 +242,11 @@ def inner_job_ended(workflow_id: str, inner: Exception) -> AmendsError:
 def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> AmendsError:
     why = f"has {status.open_undos} undos in progress and {status.incidents_open} open incidents"
     if STALLED in status.attributes:
-        why = "waits for a tool whose undos keep failing, which a `breaker_open` incident reports"
-    elif status.phase is Phase.RUNNING:
+        return still_waiting(
+            f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone yet. That rollback "
+            "waits for a service whose outage a `breaker_open` incident reports."
+        )
+    if status.phase is Phase.RUNNING:
         why = "is still open. If it was left open or has passed its pivot, continue it with on_existing='resume'"
     return still_waiting(
         f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone after {waited_ms} ms. "

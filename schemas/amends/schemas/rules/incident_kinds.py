@@ -159,9 +159,9 @@ _KINDS = {
     ),
     "undo_withheld": IncidentKind(
         title="An undo was withheld because it could do harm",
-        happened="amends did not run an undo. Either it could delete the last copy of data, because another call "
-        "destroyed the original, or amends cannot tell whether the call made the effect or found it already there. "
-        "Or the call was refused after its client's first try had landed, and a retry may rely on that effect.",
+        happened="amends did not run an undo, for one of three reasons. It could delete the last copy of data, because "
+        "another call destroyed the original. The call may have found its effect already there. Or the call was "
+        "refused after its client's first try had landed, and a retry may rely on that effect.",
         at_stake="The call may still be in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
         "made the effect." + _MAY_STILL_LAND,

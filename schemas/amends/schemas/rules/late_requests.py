@@ -44,7 +44,8 @@ HAS_KEY = "has_key"
 DOUBTED = "doubted"
 """Attribute of a FAILED event: a client's retry may have got this refusal, so the tool's probe is to check it later.
 
-It is not written while `RECORDS_OF` names 0.7.0 or older, whose processors would undo what that probe finds.
+On that probe's command, it says that only a finding with the call's key counts. It is not written while `RECORDS_OF`
+names 0.7.0 or older, whose processors would undo what the probe finds.
 """
 
 REPLIES_WITHIN = "replies_within_ms"
