@@ -26,13 +26,16 @@ from amends.producers.flows.verdict import FailFlow
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
-from amends.producers.model.error_messages import diverged, inner_job_ended
+from amends.producers.model.error_messages import diverged, inner_job_ended, retry_diverged
+from amends.producers.model.job_results import encode_result
 from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
+from amends.tools.arguments.secrets import redact_secrets
 from amends.tools.calling.blocks import Block
-from amends.tools.definition.durations import DEFAULT_PAUSE, Duration
+from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_ms
+from amends.tools.definition.signature import inspect_callable
 from amends.tools.errors import AlreadyEnded, GateRejected
 from amends.tools.runner import Runner
 
@@ -78,6 +81,12 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             three leases until the id's failed or dead run is undone, and then begins a new run. `resume` takes the
             workflow over, and calls that already succeeded return their recorded results. `resume_only` does
             the same but never starts a workflow, which `resume` does if the id is unknown or its run closed long ago.
+        retry_within: Keep a job's calls for this long after each error or kill, so that its retry continues with their
+            recorded results. Everything is undone after `fail`, or if no retry comes in time. It implies
+            `on_existing="retry"`. A workflow with a parent or a child is still undone after each try.
+        remember_for: Refuse a job that has ended for this long, instead of for one hour. It implies
+            `on_existing="retry"`, and has no effect on a workflow with a parent.
+        fail_on: With `retry_within`, the exceptions that give the job up at once, as `fail` does.
         lease: How long the agent may go without a heartbeat before the workflow counts as failed.
         deadline: How long the workflow may run, regardless of heartbeats, before it counts as failed. There is no
             deadline by default. Resuming a workflow does not change its deadline.
@@ -144,6 +153,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         tenant: str | None = None,
         gate: Gate | None = None,
         release: str | None = None,
+        retry_within: Duration | None = None,
+        remember_for: Duration | None = None,
+        fail_on: tuple[type[Exception], ...] = (),
     ) -> None:
         if gate is not None and not isinstance(gate, Gate):
             raise TypeError(
@@ -163,6 +175,11 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if on_existing not in ("refuse", "retry", "resume", "resume_only"):
             raise ValueError(f"on_existing must be 'refuse', 'retry', 'resume' or 'resume_only', not {on_existing!r}")
         existing = OnExisting.REFUSE if on_existing in ("refuse", "retry") else OnExisting.RESUME
+        is_job = retry_within is not None or remember_for is not None
+        if is_job and existing is OnExisting.RESUME:
+            raise ValueError(f"retry_within and remember_for imply on_existing='retry', not {on_existing!r}")
+        if fail_on and not (isinstance(fail_on, tuple) and all(isinstance(each, type) for each in fail_on)):
+            raise TypeError(f"fail_on must be a tuple of exception classes, not {fail_on!r}")
         options = Options(
             agent=agent,
             on_existing=existing,
@@ -181,7 +198,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             must_be_open=on_existing == "resume_only",
             tenant=tenant or "",
             release=release or "",
-            retries=on_existing == "retry",
+            retries=is_job or on_existing == "retry",
+            retry_within_ms=0 if retry_within is None else duration_ms(retry_within),
+            remember_for_ms=0 if remember_for is None else duration_ms(remember_for),
+            fail_on=fail_on,
         )
         self._session = Session(id, options)
         self._block: Block | None = None
@@ -192,6 +212,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     @classmethod
     def run(cls, id: str | Callable[..., str], **options: Any) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that runs each call of a function, synchronous or `async`, as a workflow.
+
+        With `remember_for`, the function's result is recorded in the ledger, if it has at most 64 KiB and is plain data
+        or of its annotated type. For about an hour, a later call returns that instead of raising `AlreadyEnded`.
 
         For a generator, the workflow lasts from its first step to its end, and excludes the code that reads it.
 
@@ -245,25 +268,39 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                 return bind_generator(function, scope)
             if inspect.isasyncgenfunction(function):
                 return bind_async_generator(function, scope_async)
+            rebuild = inspect_callable(function).result if options.get("remember_for") else None
+
+            def recall(ended: AlreadyEnded) -> Any:
+                if rebuild is None or not ended._result:
+                    raise ended
+                return rebuild(ended._result.encode())
+
             if inspect.iscoroutinefunction(function):
 
                 @functools.wraps(function)
                 async def in_scope_async(*arguments: P.args, **keywords: P.kwargs) -> Any:
-                    async with cls(workflow_id(arguments, keywords), **options):
-                        return await cast("Awaitable[Any]", function(*arguments, **keywords))
+                    try:
+                        async with cls(workflow_id(arguments, keywords), **options) as opened:
+                            value = await cast("Awaitable[Any]", function(*arguments, **keywords))
+                            return opened._keep_result(value, rebuild)
+                    except AlreadyEnded as ended:
+                        return recall(ended)
 
                 return cast("Callable[P, R]", in_scope_async)
 
             @functools.wraps(function)
             def in_scope(*arguments: P.args, **keywords: P.kwargs) -> R:
-                with cls(workflow_id(arguments, keywords), **options):
-                    value = function(*arguments, **keywords)
-                    if inspect.isawaitable(value):
-                        raise TypeError(
-                            f"{function.__qualname__} returned an awaitable, which would run outside its workflow; "
-                            "declare the function with `async def`"
-                        )
-                    return value
+                try:
+                    with cls(workflow_id(arguments, keywords), **options) as opened:
+                        value = function(*arguments, **keywords)
+                        if inspect.isawaitable(value):
+                            raise TypeError(
+                                f"{function.__qualname__} returned an awaitable, which would run outside its workflow; "
+                                "declare the function with `async def`"
+                            )
+                        return opened._keep_result(value, rebuild)
+                except AlreadyEnded as ended:
+                    return cast("R", recall(ended))
 
             return in_scope
 
@@ -406,10 +443,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         After `leave_open`, neither success nor failure is reported, however the block ends. Use it when the agent stops
         to wait, for example for an approval, and is resumed later under the same id.
 
-        Without `leave_open`, an exception that leaves the block starts the rollback, even Celery's `Retry`, and that
-        workflow cannot be resumed; `on_existing="retry"` starts it again. To keep the completed calls instead, catch
-        the exception in the block, call `leave_open` with more time than the retry delay, raise again, and open the
-        workflow with `on_existing="resume"`. For Celery, `propagate(app, root=True)` does that.
+        Without `leave_open`, an exception that leaves the block starts the rollback, even Celery's `Retry`. To keep a
+        job's calls for its retry, use `retry_within`.
 
         Raises:
             ValueError: The workflow's start would leave the ledger before the lease ends.
@@ -616,10 +651,24 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             raise inner_job_ended(self.id, errors[0]) from error
 
     def _find_divergence(self) -> Exception | None:
-        """Return the error for a block that ends midway through the replay of a rollback."""
+        """Return the error for a block that has not continued its job's earlier try, or the replay of a rollback."""
         live = self._session.live
-        is_misled = live is not None and live.scope.events.call_log.replay.misleading
-        return diverged(self.id) if is_misled and not self._has_failed else None
+        if live is None or self._has_failed:
+            return None
+        calls = live.scope.events.call_log
+        if calls.kept is not None:
+            if self._session.leave_lease_ms is None:
+                calls.kept.finish()
+            if calls.kept.divergence:
+                return retry_diverged(self.id, calls.kept.divergence)
+        return diverged(self.id) if calls.replay.misleading else None
+
+    def _keep_result(self, value: R, rebuild: Callable[[bytes], object] | None) -> R:
+        """Have a job's result recorded with its success, and return it."""
+        if rebuild is not None and (live := self._session.live) is not None:
+            result = encode_result(value, rebuild)
+            self._session.result = result if redact_secrets(live.scope.secrets, result) == result else ""
+        return value
 
     def _close_gate(self) -> GateRejected | None:
         """Return the gate's rejection, unless the agent has dealt with it by calling `fail`."""

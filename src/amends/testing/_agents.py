@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, TypeVar
 
 from amends.producers.extension import HostedRuntime, HostedWorkflow, SharedCondition, ToolBody, WorkflowHandle
-from amends.producers.extension.model import Acknowledged, History, Listener, OnWritten, Unwritten, Write
+from amends.producers.extension.model import Acknowledged, History, KnownJob, Listener, OnWritten, Unwritten, Write
 from amends.producers.settings import ProducerSettings
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
@@ -67,6 +67,9 @@ class _Connection:
         if self._down.is_set():
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read, because {_DOWN}.")
         return self._processor.statuses().get(workflow_id)
+
+    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob:
+        return self._processor.find_job(workflow_id, self.last_status(workflow_id))
 
     def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
         if self._down.is_set():

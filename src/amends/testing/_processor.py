@@ -11,8 +11,8 @@ from typing import cast
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers
 from amends.processors.state_machine.partition import Partition
-from amends.producers.extension.model import Acknowledged, History, Listener
-from amends.schemas.commands import Command, Incident, WorkflowEcho
+from amends.producers.extension.model import Acknowledged, History, KnownJob, Listener
+from amends.schemas.commands import Command, Incident, Phase, WorkflowEcho
 from amends.schemas.facts import Fact
 from amends.schemas.rules.lookups import ranges_to_read
 from amends.schemas.serialization.codec import decode, encode
@@ -131,6 +131,14 @@ class Processor:
         with self._lock:
             held = self._partition.workflow(workflow_id)
             return None if held is None else held.header.lease_ms
+
+    def find_job(self, workflow_id: str, status: WorkflowEcho | None) -> KnownJob:
+        """Return what a processor would answer, given the job's last status record."""
+        now_ms = self._clock.wall_ms()
+        if status and status.phase is Phase.SUCCEEDED and now_ms > status.timestamp_ms + PartitionConfig().grace_ms:
+            status = None  # in production, other workflows' events have caused its eviction
+        with self._lock:
+            return KnownJob(self._partition.find_ending(workflow_id, now_ms), status)
 
     def event(self, offset: int) -> Fact:
         return self._records[offset].event

@@ -73,7 +73,7 @@ class LedgerUnavailable(AmendsError):
     """The STARTED event could not be written, or no processor confirmed it in time, so the tool was not called.
 
     It is also raised if the process paused for half a lease just before the call, which includes time that a Linux
-    machine spent suspended.
+    machine spent suspended. A job's retry raises it if its earlier attempt is not undone or resolved yet.
     """
 
     whose_fault = Fault.LEDGER
@@ -151,6 +151,8 @@ class AlreadyEnded(AlreadyRunning):
         has_succeeded: Whether the job is done. If not, an operator has rolled it back, or has accepted that an effect
             of its failed attempt remains.
     """
+
+    _result = ""  # the payload that `workflow.run` returns instead of raising
 
     def __init__(self, message: str, *, has_succeeded: bool = False) -> None:
         super().__init__(message)

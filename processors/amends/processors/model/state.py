@@ -259,7 +259,7 @@ class Step(Record, array_like=True, gc=False):
     origin: Origin = Origin.OWN  # which call made its effect
     destroys: bool | None = None  # whether it destroys data; None if its contract does not say
     generated_id: str = ""  # a digest of the undo's target, if that is an id that the service generated
-    optional: bool = False  # it is a request whose contract is `optional`
+    optional: bool = False  # if it is `handled`, it is neither probed nor reported
     handled: bool = False  # the reported success does not wait for its outcome (`handled_requests`)
     shared_key: bool = False  # another call may have used its idempotency key
     finds_existing: bool = False  # only its response would show whether its effect was already there
@@ -441,6 +441,9 @@ class Header(Record, array_like=True, gc=False):
     thread: str = ""  # the key of the thread to which its status is reported (`schemas.rules.threads`)
     keeps_answer: bool = False  # a call without effect does not fail its success (`schemas.rules.abandoned_calls`)
     bookmark: str = ""  # only for its status (`schemas.rules.threads`)
+    retry_within_ms: int = 0  # how long it waits for its job's retry (`transitions.waiting_jobs`)
+    remember_for_ms: int = 0  # how long its end is remembered (`store.ended_jobs`)
+    undone_tools: str = ""  # the `UNDONE_TOOLS` of its job's earlier runs
 
     @property
     def current_stop(self) -> AgentStop | None:

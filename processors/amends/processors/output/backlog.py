@@ -56,6 +56,7 @@ class Backlog(NamedTuple):
     partition: int
     as_of_ms: int  # the append time of the last event applied, or 0 if this owner has applied none
     totals: Mapping[Group, Total]
+    jobs_forgotten_until_ms: int = 0  # see `EndedJobs`
 
 
 class BacklogCounter:

@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import json
 
+from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
+from amends.processors.transitions.waiting_jobs import find_takeover
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, REFUSED_LATER, Finding
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import REVOKED, STALLED, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, name_undone_call
+from amends.schemas.rules.jobs import (
+    LATER,
+    REVOKED,
+    STALLED,
+    TAKEOVER,
+    UNDONE_IDS,
+    UNDONE_IDS_LENGTH_MAX,
+    UNDONE_TOOLS,
+    name_undone_call,
+)
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
@@ -48,14 +59,9 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         found[BLOCKED] = header.refusal
     if header.is_revoked:
         found[REVOKED] = "true"
-    if workflow.is_stalled and header.phase is Phase.TURNED:
-        found[STALLED] = "true"
-    undone_ids = header.undone_ids
-    if header.phase is Phase.COMPENSATED and header.asked_offset != header.started_offset:  # a retry has asked
-        undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
-        undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
-    if undone_ids:
-        found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
+    may_be_retried = header.asked_offset != header.started_offset or header.retry_within_ms or header.remember_for_ms
+    if may_be_retried or header.undone_ids or header.undone_tools:
+        found |= _describe_job(workflow)
     if header.sharing is not None:
         found |= {SHARED: header.sharing.verdict, CALLERS: json.dumps(header.sharing.callers)}
     if header.is_reviewing and header.phase is Phase.SUCCEEDED:
@@ -67,6 +73,25 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         if any(contract and contract.probe is None for contract in map(workflow.contract_of, rechecked)):
             found[UNCHANGED] = PROVISIONAL
     return found
+
+
+def _describe_job(workflow: Workflow) -> dict[str, str]:
+    """Return what a job's tries need to know of this run and the earlier ones."""
+    header = workflow.header
+    found = {}
+    undone_ids = header.undone_ids
+    if header.asked_offset != header.started_offset:  # a retry has asked
+        found[TAKEOVER] = find_takeover(workflow)
+    if workflow.is_stalled and (header.phase is Phase.TURNED or found.get(TAKEOVER) == LATER):
+        found[STALLED] = "true"
+    if header.phase is Phase.COMPENSATED:
+        undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
+        undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
+        found[UNDONE_TOOLS] = list_undone_tools(workflow)
+    elif header.phase is Phase.SUCCEEDED:
+        found[UNDONE_TOOLS] = list_skipped_tools(workflow)
+    found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
+    return {name: value for name, value in found.items() if value}
 
 
 def _listed_under(workflow: Workflow, step: Step) -> str:

@@ -36,6 +36,11 @@ def collect_backlog_metrics(seen: Progress, now_ms: int) -> Iterator[Metric]:
         for key, (count, age_s) in _build_series(seen, item, now_ms).items():
             family.add_metric(key, age_s if is_age else count)
         yield family
+    message = "How much of a finished job's remember_for the limit on ids has cut off"
+    family = GaugeMetricFamily("amends_processor_jobs_forgotten_early_seconds", message, labels=["partition"])
+    for backlog in seen.backlogs:
+        family.add_metric([str(backlog.partition)], max(0, backlog.jobs_forgotten_until_ms - now_ms) / 1000)
+    yield family
 
 
 def _build_series(seen: Progress, item: Item, now_ms: int) -> dict[tuple[str, ...], tuple[int, float]]:

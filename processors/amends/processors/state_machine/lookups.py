@@ -7,12 +7,23 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.output.status import build_status_record
 from amends.processors.state_machine.routing import find_newest_run, has_pending_replay
+from amends.processors.store.ended_jobs import EndedJobs
 from amends.processors.store.status_archive import StatusArchive
 from amends.processors.store.thread_index import ThreadIndex
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.schemas.keys import record_key
-from amends.schemas.rules.lookups import ARCHIVED_AT, SKIPS, Lookup, format_skips, parse_lookup, with_skip
+from amends.schemas.rules.jobs import Attempt
+from amends.schemas.rules.lookups import (
+    ARCHIVED_AT,
+    ENDED,
+    FORGOTTEN_EARLY,
+    SKIPS,
+    Lookup,
+    format_skips,
+    parse_lookup,
+    with_skip,
+)
 from amends.schemas.rules.threads import THREAD_TASKS, Task, parse_report
 from amends.schemas.serialization.codec import UnreadableRecord, decode, encode_value
 from amends.schemas.serialization.headers import headers_of
@@ -25,10 +36,16 @@ class Lookups:
     """The lookups of one partition that have been read and not answered yet."""
 
     def __init__(
-        self, config: PartitionConfig, slots: WorkflowStore, archive: StatusArchive, threads: ThreadIndex
+        self,
+        config: PartitionConfig,
+        slots: WorkflowStore,
+        archive: StatusArchive,
+        threads: ThreadIndex,
+        ended: EndedJobs,
     ) -> None:
         self._config = config
         self._threads = threads
+        self._ended = ended
         self._slots = slots
         self._archive = archive
         self.pending: list[tuple[Lookup, int]] = []
@@ -65,16 +82,29 @@ class Lookups:
             tasks = self._threads.find(lookup.thread)
             return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, ((THREAD_TASKS, b"true"),))
         key = record_key(lookup.workflow_id)
+        found: list[tuple[str, bytes]] = []
+        if ending := self.find_ending(lookup.workflow_id, folded_to, now_ms):
+            found.append((ENDED, ending.name.encode()))
+        if (early_ms := self._ended.forgotten_until_ms - now_ms) > 0:
+            found.append((FORGOTTEN_EARLY, b"%d" % early_ms))
         workflow = self._find_run(key, folded_to)
         if workflow is None:
             at_ms = None if self._slots.of(key) else self._archive.archived_at_ms(lookup.workflow_id)
-            found = () if at_ms is None else ((ARCHIVED_AT, b"%d" % at_ms),)
-            return OutputRecord(topic, lookup.answer_key, None, lookup.shard, found)
+            if at_ms is not None:
+                found.append((ARCHIVED_AT, b"%d" % at_ms))
+            return OutputRecord(topic, lookup.answer_key, None, lookup.shard, tuple(found))
         status = build_status_record(workflow, now_ms)
         header = workflow.header
         skips = format_skips(with_skip(header.skips, header.folded_to, folded_to + 1)).encode()
         headers = headers_of(status, source=self._config.source, event_id=lookup.name, time_ms=now_ms)
-        return OutputRecord(topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, (SKIPS, skips)])
+        return OutputRecord(
+            topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, *found, (SKIPS, skips)]
+        )
+
+    def find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Attempt | None:
+        """Return how a job has ended, if that is still remembered."""
+        slot = find_newest_run(self._slots, record_key(workflow_id), folded_to)
+        return self._ended.find(workflow_id, None if slot is None else self._slots.hot(slot).header, now_ms)
 
     def _find_run(self, key: bytes, folded_to: int) -> Workflow | None:
         """Return the newest run of an id, if exactly its events up to `folded_to` have been applied to it."""

@@ -40,6 +40,7 @@ from amends.processors.state_machine.replay_queue import ReplayQueue
 from amends.processors.state_machine.routing import Unrouted, closed_at_ms, has_pending_replay, is_past_grace
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts
+from amends.processors.store.ended_jobs import IDS_MAX, EndedJobs
 from amends.processors.store.run_storage import RunStorage
 from amends.processors.store.snapshots import SnapshotScan, build_snapshot_events
 from amends.processors.store.status_archive import StatusArchive, archive_period_ms
@@ -49,6 +50,7 @@ from amends.processors.store.workflow_store import Slot, WorkflowStore, is_settl
 from amends.processors.throttling.admission import Admission
 from amends.processors.throttling.circuit_breaker import Breaker
 from amends.schemas.commands import Incident, Phase
+from amends.schemas.rules.jobs import Attempt
 from amends.schemas.rules.lookups import LOOKUP_KEY
 
 _FINISHING: Final = Phase.FINISHING
@@ -90,7 +92,8 @@ class Partition:
         self._archive = StatusArchive(archive_period_ms(config))
         self._backlog = BacklogCounter()
         self._threads = ThreadIndex(archive_period_ms(config), config.share(ROOM_BYTES))
-        self._lookups = Lookups(config, self._slots, self._archive, self._threads)
+        self._ended = EndedJobs(config.share(IDS_MAX))
+        self._lookups = Lookups(config, self._slots, self._archive, self._threads, self._ended)
         self._recalled = SnapshotScan()
         self._appended_at_ms = 0  # append time of the last record applied
         self._looked_at_ms = 0  # wall time of the last outputs() call
@@ -122,6 +125,8 @@ class Partition:
             self._archive.restore(key, value)
         elif key.startswith(changelog.THREAD_PREFIX):
             self._threads.restore(key, value)
+        elif key.startswith(changelog.ENDED_PREFIX):
+            self._ended.restore(key, value)
         elif key.startswith(changelog.CONTRACT_PREFIX) and value is not None:
             self._contracts.learn(key[len(changelog.CONTRACT_PREFIX) :].decode(), value)
 
@@ -149,6 +154,7 @@ class Partition:
         self._lanes.restored(folded_to)
         self._archive.restored()
         self._threads.restored()
+        self._ended.restored()
 
     # --- applying records -------------------------------------------------------------------------------------------
 
@@ -363,6 +369,8 @@ class Partition:
         is_orphan = workflow.header.phase is Phase.NONE and closed_at_ms(workflow) is not None
         if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
             self._update_archive(slot, workflow.header)
+            if workflow.header.remember_for_ms:
+                self._ended.add(workflow.header, self._appended_at_ms)
             self._outbox.forget(workflow, self.folded_to, self._appended_at_ms)
             self._drop(slot)
 
@@ -489,6 +497,7 @@ class Partition:
         made.extend(self._archive.changes())
         self._threads.expire(self._appended_at_ms)
         made.extend(self._threads.changes())
+        made.extend(self._ended.changes())
         if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
             self._kept_to = self.folded_to
             self._lanes_kept = set(self._outbox.lanes_missing)
@@ -516,13 +525,19 @@ class Partition:
         for workflow_id, _ in self._outbox.lanes_missing:
             if (workflow := self.workflow(workflow_id)) is not None:
                 others.append((Group(Item.INCIDENT, "", "lane_missing"), workflow.header.rollback_at_ms))
-        return Backlog(self._partition, self._appended_at_ms, self._backlog.totals(others))
+        return Backlog(
+            self._partition, self._appended_at_ms, self._backlog.totals(others), self._ended.forgotten_until_ms
+        )
 
     def workflow(self, workflow_id: str) -> Workflow | None:
         """Return the newest started run of a workflow id, for tests and inspection."""
         held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.parked is None]
         begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.unborn]
         return begun[-1] if begun else None
+
+    def find_ending(self, workflow_id: str, now_ms: int) -> Attempt | None:
+        """Return what a lookup would be told of a job's end."""
+        return self._lookups.find_ending(workflow_id, self.folded_to, now_ms)
 
     def workflow_ids(self) -> list[str]:
         return [key.decode() for key in self._slots.workflow_keys()]

@@ -6,8 +6,9 @@ The first element of a step's record says whether an attempt is open, so a resto
 An older release would drop newer fields when it rewrote the state. To prevent that, the partition record stores
 `LAYOUT`, and a release that knows only older layouts rejects the whole partition.
 
-The changelog also holds contracts, circuit breakers, threads and the incidents that partitions share. While
-`RECORDS_OF` names 0.3.0 or older, the processor writes layout 2 (see `older_layouts`), and the newer fields stay unset.
+The changelog also holds contracts, circuit breakers, threads, ended jobs and the incidents that partitions share.
+While `RECORDS_OF` names 0.3.0 or older, the processor writes layout 2 (see `older_layouts`), and the newer fields stay
+unset.
 
 A closed workflow is stored whole until its grace period ends. Storing only its header would save about 1% of a
 workflow's CPU time. A late effect or a parent's rollback would then need a replay, and release 0.2.0 would take the
@@ -108,6 +109,7 @@ BREAKER_PREFIX = b"\x00breaker\x00"
 INCIDENT_PREFIX = b"\x00incident\x00"
 ARCHIVE_PREFIX = b"\x00archive\x00"
 THREAD_PREFIX = b"\x00thread\x00"
+ENDED_PREFIX = b"\x00ended\x00"
 _LIVE = b"[1,"
 
 _ENCODER = json.Encoder()

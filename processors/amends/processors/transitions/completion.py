@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests
+from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
 from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
@@ -14,6 +15,7 @@ from amends.processors.transitions import acknowledgements, child_side, failure_
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
+from amends.schemas.rules.jobs import describe_skipped_work
 
 _FINISHING: Final = Phase.FINISHING
 _LOSS: Final = UndoState.LOSS
@@ -106,6 +108,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
     if reason:
         workflow.with_incident("failed_after_success", f"{reason}; the chat's other calls are kept", offset, at_ms)
+    elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
+        workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 

@@ -15,6 +15,7 @@ from amends.processors.steps.reconciliation import last_end_offset
 from amends.processors.transitions import (
     failure_detection,
     failure_policy,
+    waiting_jobs,
 )
 from amends.processors.transitions.compensation import end_reconciliation, put, window_ran_out
 from amends.processors.transitions.workflow_events import apply_workflow_event
@@ -37,6 +38,9 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
             if reason is None:
                 return
             if event.kind is TimeoutKind.HEARTBEAT and _succeed_at_expiry(workflow, offset, at_ms):
+                return
+            if event.kind is TimeoutKind.HEARTBEAT and waiting_jobs.may_wait(workflow):
+                waiting_jobs.wait_for_retry(workflow, reason, offset, at_ms)
                 return
             is_finish_overdue = workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
             if workflow.header.is_vacant or is_finish_overdue:  # its policy is to finish past the pivot

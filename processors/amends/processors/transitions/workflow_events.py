@@ -41,6 +41,7 @@ from amends.processors.transitions import (
     rollback,
     shared_children,
     unanswered_calls,
+    waiting_jobs,
 )
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
 from amends.processors.transitions.failure_detection import Action, Signal
@@ -57,7 +58,7 @@ from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import KEEPS_ANSWER, RESOLVE, UNDO_ABANDONED
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
+from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY, RETRY_WITHIN, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, UNDONE_TOOLS
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
@@ -88,6 +89,10 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
             _note_interruption(workflow, event)
+            if header.retry_within_ms:
+                waiting_jobs.adopt_findings(workflow)
+        elif RETRY_WITHIN in event.attributes and waiting_jobs.is_waiting(workflow):
+            workflow.put_header(replace(workflow.header, armed_at_ms=at_ms))  # a retry has come, even if it must wait
         child_side.resumed(workflow, event)
         return
     workflow.put_header(
@@ -118,6 +123,15 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             keeps_answer=KEEPS_ANSWER in event.attributes,
         )
     )
+    if event.attributes.get(ON_EXISTING) == RETRY:
+        workflow.put_header(
+            replace(
+                workflow.header,
+                retry_within_ms=max(0, int_attribute(event, RETRY_WITHIN)),
+                remember_for_ms=max(0, int_attribute(event, REMEMBER_FOR)),
+                undone_tools=event.attributes.get(UNDONE_TOOLS, "")[:UNDONE_IDS_LENGTH_MAX],
+            )
+        )
     if (unread := policy_error(workflow.header)) is not None:
         workflow.with_incident("policy_unreadable", f"{unread}; the default policy applies", offset, at_ms)
 
@@ -159,6 +173,8 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
         error = event.error.type + (f" ({event.error.message})" if event.error.message else "")
         stop = AgentStop(StopKind.INTERRUPTION, error).truncated()
     workflow.put_header(header.with_stop(stop))
+    if stop is not None and waiting_jobs.may_wait(workflow):
+        waiting_jobs.wait_for_retry(workflow, stop.detail, header.armed_offset, header.armed_at_ms)
 
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -238,6 +254,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 workflow.put_header(workflow.header.with_stop(None))
             workflow.put_header(replace(workflow.header, phase=Phase.FINISHING))
             unanswered_calls.abandon(workflow, event, offset, at_ms)
+            if workflow.header.retry_within_ms:
+                waiting_jobs.keep_earlier_calls(workflow)
         case Action.INCIDENT:
             workflow.with_incident("failed_after_success", f"it had succeeded; then {reason}", offset, at_ms)
         case Action.NOTHING:

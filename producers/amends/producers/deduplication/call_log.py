@@ -32,6 +32,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.producers.deduplication.equivalence import are_equivalent
+from amends.producers.deduplication.kept_calls import KeptCalls
 from amends.producers.deduplication.known_steps import (
     STARTED,
     SUCCEEDED,
@@ -91,6 +92,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
+from amends.schemas.rules.jobs import NOT_REPLAYABLE, is_run_again
 from amends.tools.step import OWN_KEY
 
 _MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
@@ -139,6 +141,7 @@ class CallLog:
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
+        self.kept: KeptCalls | None = None  # set if the scope continues a job's earlier tries
 
     def __len__(self) -> int:
         return len(self._steps)
@@ -170,6 +173,13 @@ class CallLog:
                 if event.attempt is not None and attempts.get(event.attempt) is STARTED:
                     attempts[event.attempt] = StepStatus.UNKNOWN
 
+    def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
+        """Take the effects in a remembered history for those of a job's earlier tries."""
+        starts = (event for _, event in history if isinstance(event, StepEvent) and event.contract is not None)
+        writes = (self._steps[each.step_id] for each in starts if each.side_effect_classification is not Effect.NONE)
+        in_effect = (step for step in writes if step.may_stand() and not step.marked(status))
+        self.kept = KeptCalls(step for step in in_effect if not is_run_again(step.tool_name))
+
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
         return call_digest in self._remembered or call_digest in self._requested
@@ -191,6 +201,8 @@ class CallLog:
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
+        if self.kept is not None and isinstance(known := self.kept.decide(call, step, known, wall_ms), Diverged):
+            return known
         if step is not None and known is not None:
             self._own_keys.record(call, step)
             self.replay.note(step)
@@ -231,7 +243,7 @@ class CallLog:
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)
-        again = bool(step.attempts) and (step.open() or step.unknown())
+        again = bool(step.attempts) and step.may_stand()
         step.here = True
         step.call_digest = call.call_digest
         step.unrecorded = call.unrecorded
@@ -302,7 +314,8 @@ class CallLog:
             once = once and not read_late
             if own and read_late and not statuses:  # the step's before-image is stale, so the next try is a new step
                 return Pending(step.step_id, open=True)
-            if not statuses or (once and not step.present):
+            fetches_result = self.kept is not None and step.payload is None
+            if not statuses or (once and (fetches_result or not step.present)):
                 continue
             self._matched_as[admitted.call_id] = step.step_id
             if step.present:
@@ -490,7 +503,8 @@ class CallLog:
         if call.tool_call_id is None:
             self._tool_call_ids.record(call)
         if call.repeatable and step is not None and not step.unsent():
-            step = None
+            is_kept = self.kept is not None and step.step_id in self.kept.step_ids
+            step = step if is_kept else None
         return identity, step
 
     def _match_model_call(
@@ -581,7 +595,7 @@ class CallLog:
         step.undo_arguments = event.undo_arguments or step.undo_arguments
         is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
         if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
-            whole = event.payload_digest is None and (step.kept or kept)
+            whole = event.payload_digest is None and (step.kept or kept) and NOT_REPLAYABLE not in event.attributes
             step.payload = _unless_cut(event.output_payload) if whole else None
         if event.status is SUCCEEDED:
             step.present = True

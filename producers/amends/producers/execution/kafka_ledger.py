@@ -32,7 +32,7 @@ from amends.producers.execution.task_reader import CannotAskError, TaskReader
 from amends.producers.flows.lifecycle import brief_wait_ms
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.model.followers import is_answered
-from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten
+from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, KnownJob, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
@@ -202,6 +202,11 @@ class KafkaLedger:
         with _looking_up(workflow_id):
             return self._tasks.find_status(workflow_id, thread, brief_wait_ms(within_ms) if is_brief else within_ms)
         return self.last_status(workflow_id)
+
+    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob | None:
+        with _looking_up(workflow_id):
+            return self._tasks.find_job(workflow_id, within_ms)
+        return None
 
     def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
         with _looking_up(joining):

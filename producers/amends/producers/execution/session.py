@@ -34,6 +34,7 @@ from amends.producers.flows.lifecycle import (
     await_rollback_flow,
     fail_flow,
     leave_flow,
+    leave_for_retry_flow,
     observed_end_flow,
     open_flow,
     succeed_flow,
@@ -61,12 +62,13 @@ from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED
 from amends.schemas.policy import Policy, encode_policy
+from amends.schemas.rules.jobs import UNDONE_TOOLS, describe_skipped_work
 from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
 from amends.schemas.rules.retention import RETENTION, longest_wait_ms, why_wait_too_long
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.durations import DefaultDuration, Duration, duration_ms
-from amends.tools.errors import AmendsError, LedgerUnavailable, NotConfirmed
+from amends.tools.errors import AmendsError, GateRejected, LedgerUnavailable, NotConfirmed, WorkflowTurned
 from amends.tools.runner import Runner, mode, secrets_here
 
 logger = logging.getLogger(__name__)
@@ -111,6 +113,9 @@ class Options(Record):
     tenant: str = ""
     release: str = ""
     retries: bool = False
+    retry_within_ms: int = 0
+    remember_for_ms: int = 0
+    fail_on: tuple[type[Exception], ...] = ()
 
 
 class Joining(Record):
@@ -146,6 +151,7 @@ class Session:
         self.exclusive: Exclusive | None = None
         self.thread = ""
         self.keeps_answer = False
+        self.result = ""  # the `RESULT` to record with a job's success
         self.around_late_start: Callable[[], AbstractContextManager[None]] | None = None  # puts the start off
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
         self.shortens_waits = False  # an adapter sets this, because it must be able to leave any workflow open
@@ -227,6 +233,8 @@ class Session:
         policy = None if options.policy is None else encode_policy(options.policy)
         mark = runtime.next_name(runtime.instance)
         config = self._terms(runtime, self._instance_around(runtime) or mark, outer)
+        if options.retries and not (observe or parent or options.parent):  # a parent decides for its child
+            config = replace(config, retry_within_ms=options.retry_within_ms, remember_for_ms=options.remember_for_ms)
         if (tracer := find_tracer()) is not None:
             attributes = {"amends.workflow.id": self.id, "amends.agent.id": config.agent_id}
             self.span = start_span(tracer, f"workflow {config.agent_id}".strip(), attributes, options.traceparent)
@@ -542,7 +550,8 @@ class Session:
             self.live.runtime.run_outside_collection(self._withdraw_start)
             self.live.runtime.run_outside_collection(functools.partial(self.live.runtime.left, scope))
             return None
-        scope.heartbeats.is_pausing = self.pause_reason is not None
+        awaits_retry = error is not None and self._awaits_retry(error)
+        scope.heartbeats.is_pausing = awaits_retry or self.pause_reason is not None
         if error is not None and not isinstance(error, Exception):
             self._interrupted(error)
             return None
@@ -557,6 +566,8 @@ class Session:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
             paused = self._pause_attributes()
             return leave_flow(scope.terms, self.leave_lease_ms, reason, paused, is_unstarted=bool(scope.late_start))
+        if error is not None and awaits_retry:
+            return leave_for_retry_flow(scope.terms, failure(error, scope.secrets))
         if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
             return succeed_without_effects_flow(scope.terms, status)
         if error is None:
@@ -565,6 +576,7 @@ class Session:
                 undo_abandoned=self._options.undo_abandoned,
                 handled=scope.events.handled(),
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
+                result=self.result,
             )
         else:
             replies_within_ms = None
@@ -572,6 +584,16 @@ class Session:
                 replies_within_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
             ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
         return self._with_rollback(scope, ending)
+
+    def _awaits_retry(self, error: BaseException) -> bool:
+        """Return whether a job that has raised `error` keeps its calls for its next try."""
+        scope = self.scope
+        if not scope.terms.retry_within_ms or scope.has_referred:
+            return False
+        calls = scope.events.call_log
+        has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
+        is_final = BaseExceptionGroup("", [error]).subgroup((GateRejected, WorkflowTurned, *self._options.fail_on))
+        return not (has_diverged or is_final)
 
     def _find_status_of_idle_task(self) -> StatusView | None:
         """Return the status of a protected agent's task that this scope has begun, if it has recorded no work."""
@@ -626,7 +648,7 @@ class Session:
         cause = failure(error, scope.secrets)
         if (
             unplanned
-            and not live.observe
+            and not (live.observe or self._awaits_retry(error))
             and (scope.latest_status is None or scope.latest_status.phase is Phase.RUNNING)
         ):
             logger.warning(
@@ -683,6 +705,8 @@ class Session:
         unchecked_ms = None if self._is_wait_checked else self.leave_lease_ms  # set before the first status record
         if unchecked_ms and (why := self.why_cannot_wait("a pause", unchecked_ms)):
             logger.warning("%s. It has begun all the same.", why)
+        if status is not None and status.phase is Phase.SUCCEEDED and UNDONE_TOOLS in status.attributes:
+            logger.warning("workflow %r: %s.", self.id, describe_skipped_work(status.attributes[UNDONE_TOOLS]))
         if error is None and not self.live.observe:
             self._report_outcome()
 

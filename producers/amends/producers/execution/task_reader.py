@@ -13,9 +13,11 @@ from amends.kafka.settings import KafkaSettings
 from amends.producers.execution.condition import SharedCondition
 from amends.producers.execution.status_reader import StatusReader
 from amends.producers.model.error_messages import no_answer
+from amends.producers.model.ledger import KnownJob
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.keys import partition_for, record_key
-from amends.schemas.rules.lookups import Lookup
+from amends.schemas.rules.jobs import Attempt
+from amends.schemas.rules.lookups import ENDED, Lookup
 from amends.schemas.rules.threads import THREAD_TASKS, decode_tasks, partition_of_thread
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
@@ -41,6 +43,13 @@ class TaskReader:
         own, *index = self._ask(workflow_id, questions, within_ms)
         copy = _read_index(index[0]).get(workflow_id) if index else None
         return parse_answer(own).status or copy or self._find_stored(workflow_id, own)
+
+    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob:
+        """Return a job's remembered end and its status record."""
+        (answer,) = self._ask(workflow_id, [(workflow_id, "")], within_ms)
+        ending = answer.header(ENDED)
+        status = parse_answer(answer).status or self._find_stored(workflow_id, answer)
+        return KnownJob(Attempt[ending.decode()] if ending else None, status)
 
     def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho]:
         """Add the task `joining`, if any, to a thread, and return the current status records of the others."""

@@ -65,6 +65,8 @@ class ScopeConfig(Record):
     release: str = ""
     signed_approvals: bool = False  # an approved call also needs the signed decision in the ledger
     gate: CallGate | None = None
+    retry_within_ms: int = 0  # these two are set only for a job without a parent (`schemas.rules.jobs`)
+    remember_for_ms: int = 0
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return how long an approval request for this tool stays valid, or None if it needs no approval."""
@@ -94,6 +96,8 @@ def build_admit(
         call.unrecorded,
         call.own_key,
         call.is_key_shared,
+        resource_digests(contract, call.arguments) if contract.resources else (),
+        call.rebuilder,
     )
 
 
@@ -133,7 +137,7 @@ def build_started(
         call_digest=admit.call_digest,
         data_flow=RULES,
         uses=bounded((*uses, *values_in(call.arguments, admission.deciding))) if admission.deciding else uses,
-        touches=resource_digests(contract, call.arguments) if contract.resources else (),
+        touches=admit.touches,
         is_request=is_request,
         optional=is_request and call.is_optional,
         shared_key=call.is_key_shared,
@@ -208,4 +212,11 @@ def workflow_event(
         savepoint=savepoint,
         timestamp_ms=wall_ms,
         traceparent=config.traceparent,
+    )
+
+
+def heartbeat(config: ScopeConfig, status: StatusView, instance: str, wall_ms: int) -> WorkflowEvent:
+    """Return a heartbeat that renews the agent's lease."""
+    return workflow_event(
+        config, status, WorkflowStatus.HEARTBEAT, wall_ms, lease_ms=config.lease_ms, instance=instance
     )

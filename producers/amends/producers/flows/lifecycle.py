@@ -28,8 +28,8 @@ from amends.producers.flows.child_workflows import (
     build_child_finished,
     match_child_flow,
 )
-from amends.producers.flows.intent import ScopeConfig, workflow_event
-from amends.producers.flows.next_attempt import next_attempt_flow
+from amends.producers.flows.intent import ScopeConfig, heartbeat, workflow_event
+from amends.producers.flows.next_attempt import look_up_job_flow, next_attempt_flow
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.effects import (
@@ -57,11 +57,11 @@ from amends.producers.model.effects import (
 from amends.producers.model.outcome import failure
 from amends.schemas._record import Record, replace
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, Failure, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEEPS_ANSWER, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
-from amends.schemas.rules.jobs import RETRY
+from amends.schemas.rules.jobs import RESULT, RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, IF_BEGUN_BY, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
@@ -182,17 +182,18 @@ def brief_wait_ms(within_ms: int) -> int:
 
 def owns_workflow(opening: Opening, started_offset: int, status: StatusView) -> bool:
     """Return whether this scope may act for the workflow, because it either started it or resumes it."""
-    if opening.exclusive is not None and status.is_foreign and status.phase is Phase.RUNNING:
+    continues = opening.terms.retry_within_ms > 0
+    if (opening.exclusive is not None or continues) and status.is_foreign and status.phase is Phase.RUNNING:
         return False
     began = status.own or status.workflow_offset == started_offset
-    return began or opening.on_existing is OnExisting.RESUME
+    return began or continues or opening.on_existing is OnExisting.RESUME
 
 
 def require_own_workflow(opening: Opening, started_offset: int, status: StatusView) -> None:
     """Raise `AlreadyRunning` if the workflow already existed and this scope does not resume it, or has lost it."""
     if not owns_workflow(opening, started_offset, status):
         id = opening.terms.workflow_id
-        has_had_it = status.own or opening.on_existing is OnExisting.RESUME
+        has_had_it = status.own or opening.terms.retry_within_ms or opening.on_existing is OnExisting.RESUME
         raise error_messages.has_live_owner(id, has_run=True) if has_had_it else error_messages.exists(id, status)
 
 
@@ -212,6 +213,9 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
         last = yield from _require_open(config.workflow_id)
         if paused_by is None:
             paused_by = (last.owner or last.scope.removesuffix(SALT_SUFFIX)) if PAUSED in last.attributes else ""
+    if config.retry_within_ms or config.remember_for_ms:
+        of_job = yield from look_up_job_flow(config)
+        opening = replace(opening, attributes=tuple(of_job.items()))
     yield Follow()
     met = UNKNOWN_OFFSET if parent is None else (yield from match_child_flow(config, parent))
     announced = None if parent is None or met != UNKNOWN_OFFSET else (yield from announce_flow(config, parent))
@@ -307,7 +311,12 @@ def succeed_without_effects_flow(config: ScopeConfig, status: StatusView) -> End
 
 
 def succeed_flow(
-    config: ScopeConfig, *, undo_abandoned: bool = False, handled: tuple[str, ...] = (), is_prompt: bool = False
+    config: ScopeConfig,
+    *,
+    undo_abandoned: bool = False,
+    handled: tuple[str, ...] = (),
+    is_prompt: bool = False,
+    result: str = "",
 ) -> EndFlow:
     """Report success and wait for the processor's decision. `handled` lists the requests with a handled error.
 
@@ -332,6 +341,8 @@ def succeed_flow(
         claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
         if is_prompt:
             claim = with_reply_time(config, claim, PROMPT_MS)
+    if result:
+        claim = replace(claim, attributes={**claim.attributes, RESULT: result})
     events = [build_child_finished(config, status, now.wall_ms), claim] if status.parent_id else [claim]
     why = (
         ""
@@ -432,6 +443,17 @@ def leave_flow(
     return LeftOpen(reason)
 
 
+def leave_for_retry_flow(config: ScopeConfig, cause: Failure) -> EndFlow:
+    """Report that a job's try has stopped, so that the processor keeps its calls for the next one."""
+    status: StatusView = yield AwaitStatus()
+    now: Instant = yield ReadClock()
+    event = replace(heartbeat(config, status, config.instance, now.wall_ms), error=cause)
+    write: Write | None = (yield WriteEvent(event)) if (yield AwaitPendingWrites()) else None
+    if not isinstance(write, Acknowledged):
+        yield QueueEvent(event)
+    return LeftOpen("waiting for a retry")
+
+
 def observed_end_flow(config: ScopeConfig, error: BaseException | None, secrets: Collection[str] = ()) -> EndFlow:
     """Record the end of a scope in observe mode, without waiting."""
     status_view: StatusView | None = yield ReadStatus()
@@ -459,13 +481,6 @@ def withdrawal(opening: Opening, wall_ms: int) -> WorkflowEvent:
     reason = "no processor confirmed its start in time, so it called nothing"
     attributes = {IF_BEGUN_BY: opening.mark + SALT_SUFFIX}
     return replace(beat, status=WorkflowStatus.FAILED, reason=reason, attributes=attributes)
-
-
-def heartbeat(config: ScopeConfig, status: StatusView, instance: str, wall_ms: int) -> WorkflowEvent:
-    """Return a heartbeat that renews the agent's lease."""
-    return workflow_event(
-        config, status, WorkflowStatus.HEARTBEAT, wall_ms, lease_ms=config.lease_ms, instance=instance
-    )
 
 
 def _build_started_event(

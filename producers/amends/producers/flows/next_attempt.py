@@ -7,22 +7,29 @@ earlier run is undone, and then names that run in its STARTED. The repeats also 
 the lease of a dead agent. It does not wait for a reported outage, which may last for hours.
 
 A live agent answers each refused STARTED with a heartbeat. A silent one may only be slow, so the newcomer does not fail
-its run, and waits for the lease instead.
+its run, and waits for the lease instead. With `retry_within`, it takes the run over, which is safe even then.
+
+A job with `retry_within` or `remember_for` first sends a lookup. After the grace period, a STARTED would begin a new
+run without learning of the earlier one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from typing import Any
 
-from amends.producers.flows.intent import ScopeConfig
+from amends.producers.flows.intent import ScopeConfig, heartbeat
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
     Acknowledged,
     AwaitProcessed,
     AwaitReport,
     Effect,
+    FindJob,
     Instant,
+    LoadHistory,
+    QueueEvent,
     ReadClock,
     ReadHistory,
     ReadLastStatus,
@@ -31,12 +38,26 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import History
+from amends.producers.model.ledger import History, KnownJob
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import Party, StepEvent, WorkflowEvent
-from amends.schemas.rules.jobs import AFTER_RUN, STALLED, UNDONE_IDS, Attempt, judge_attempt
-from amends.schemas.rules.ownership import ANSWER_MS
+from amends.schemas.facts import PAUSED, Party, StepEvent, WorkflowEvent
+from amends.schemas.rules.jobs import (
+    AFTER_RUN,
+    NOW,
+    REMEMBER_FOR,
+    RESULT,
+    RETRY,
+    RETRY_WITHIN,
+    STALLED,
+    TAKEOVER,
+    UNDONE_IDS,
+    UNDONE_TOOLS,
+    Attempt,
+    Status,
+    judge_attempt,
+)
+from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, SILENT_SINCE
 
 LEASES_MAX = 3
 """How many leases an entry waits. By default, a dead agent is detected after one, and a call that it left after two."""
@@ -44,8 +65,40 @@ LEASES_MAX = 3
 _WORTH_WAITING = (Attempt.RUNNING, Attempt.ROLLING_BACK)
 
 
+def look_up_job_flow(config: ScopeConfig) -> Generator[Effect, Any, dict[str, str]]:
+    """Return the attributes that a job's options add to its STARTED.
+
+    Raises:
+        AlreadyEnded: The job's end is remembered. The error has its result if that is still known.
+        LedgerUnavailable: The processor cannot be asked.
+    """
+    known: KnownJob | None = yield FindJob()
+    if known is None and config.remember_for_ms:
+        raise error_messages.cannot_remember(config.workflow_id)
+    ending, status = known or KnownJob()
+    if ending is not None and config.remember_for_ms:
+        result = (yield from _read_result(status)) if status and ending is Attempt.SUCCEEDED else ""
+        raise error_messages.job_refused(config.workflow_id, ending, result)
+    options = {RETRY_WITHIN: config.retry_within_ms, REMEMBER_FOR: config.remember_for_ms}
+    return {name: str(ms) for name, ms in options.items() if ms} | (_list_undone(status) if status else {})
+
+
+def _read_result(success: WorkflowEcho) -> Generator[Effect, Any, str]:
+    history: History = yield ReadHistory(success.workflow_offset, success.folded_to)
+    for _, event in history:
+        if isinstance(event, WorkflowEvent) and RESULT in event.attributes and success.owner in ("", event.instance):
+            return event.attributes[RESULT]
+    return ""
+
+
+def _list_undone(status: Status) -> dict[str, str]:
+    """Return the attributes that an undone run hands on to the next one."""
+    names = (UNDONE_IDS, UNDONE_TOOLS) if status.phase is Phase.COMPENSATED else ()
+    return {name: status.attributes[name] for name in names if name in status.attributes}
+
+
 def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) -> Generator[Effect, Any, int]:
-    """Continue after the scope's first STARTED, at `offset`. Return the offset of the one that begins its run.
+    """Continue after the scope's first STARTED, at `offset`. Return the offset of the one that gives it its run.
 
     Raises:
         AlreadyRunning: The job's latest attempt stands in the way.
@@ -61,25 +114,31 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
             raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
         if status.own or status.workflow_offset == offset:
             return offset
+        if SILENT_SINCE in started.attributes and status.phase is Phase.RUNNING and not status.is_foreign:
+            yield from _continue_run(config, status, offset)
+            return offset
 
         attempt = judge_attempt(status)
-        if attempt is Attempt.RUNNING and asked_offset < offset:
+        if attempt is Attempt.RUNNING and asked_offset < offset and PAUSED not in status.attributes:
             history: History = yield ReadHistory(asked_offset, offset)
             if _has_agent_written(history, status.workflow_offset):
                 raise error_messages.job_refused(config.workflow_id, attempt)
-            if status.incidents_open:  # its agent is gone, but its policy or an approval prevents the rollback
+            if status.incidents_open and TAKEOVER not in status.attributes:
+                # Its agent is gone, but its policy or an approval prevents the rollback.
                 raise error_messages.job_refused(config.workflow_id, Attempt.NEEDS_OPERATOR)
         if attempt in _WORTH_WAITING:
             now: Instant = yield ReadClock()
             if now.elapsed_ms >= until_ms or STALLED in status.attributes:
                 raise error_messages.job_not_undone(config.workflow_id, status, now.elapsed_ms - began.elapsed_ms)
-            yield AwaitReport(offset, lambda seen: judge_attempt(seen) not in _WORTH_WAITING, wait_ms)
+            yield AwaitReport(offset, partial(_ends_wait, config), wait_ms)
             wait_ms = config.lease_ms // 3
 
         latest: StatusView = yield ReadStatus()
         if latest.phase is Phase.SUCCEEDED and (yield from _is_provisional(latest, started)):
             raise error_messages.job_refused(config.workflow_id, Attempt.FINISHING)
-        started = _build_next_start(config, started, latest)
+        if latest.phase is Phase.SUCCEEDED and config.remember_for_ms:
+            yield from look_up_job_flow(config)  # it raises with the result
+        started = _build_next_start(config, started, offset, latest)
         write: Write = yield WriteEvent(started)
         if not isinstance(write, Acknowledged):
             raise error_messages.not_started(config.workflow_id, write)
@@ -87,15 +146,35 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
         offset = write.offset
 
 
-def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, status: StatusView) -> WorkflowEvent:
-    """Return the STARTED that asks again or, if the earlier run is undone, follows it. Raise if neither would help."""
+def _may_take_over(config: ScopeConfig, status: StatusView) -> bool:
+    return config.retry_within_ms > 0 and status.attributes.get(TAKEOVER) == NOW
+
+
+def _ends_wait(config: ScopeConfig, status: StatusView) -> bool:
+    is_free = _may_take_over(config, status) and PAUSED in status.attributes
+    return is_free or judge_attempt(status) not in _WORTH_WAITING
+
+
+def _continue_run(config: ScopeConfig, status: StatusView, offset: int) -> Generator[Effect, Any, None]:
+    """Replace the length of the pause with this agent's lease, and learn the calls of the earlier tries."""
+    now: Instant = yield ReadClock()
+    yield QueueEvent(heartbeat(config, status, config.instance, now.wall_ms))
+    history: History = yield ReadHistory(status.workflow_offset, offset)
+    yield LoadHistory(history, is_kept=True)
+
+
+def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, offset: int, status: StatusView) -> WorkflowEvent:
+    """Return the STARTED that asks again, takes the run over, or follows an undone run. Raise if none would help."""
     attempt = judge_attempt(status)
-    attributes = dict(refused.attributes)
+    attributes = {**refused.attributes, ON_EXISTING: RETRY}
+    attributes.pop(SILENT_SINCE, None)
     named_run = attributes.pop(AFTER_RUN, None)
-    if attempt is Attempt.UNDONE:
+    if _may_take_over(config, status):
+        silent_since = status.folded_to + 1 if PAUSED in status.attributes else offset
+        attributes |= {ON_EXISTING: ACQUIRE, SILENT_SINCE: str(silent_since)}
+    elif attempt is Attempt.UNDONE:
         attributes[AFTER_RUN] = str(status.workflow_offset)
-        if UNDONE_IDS in status.attributes:
-            attributes[UNDONE_IDS] = status.attributes[UNDONE_IDS]
+        attributes |= _list_undone(status)
         was_ignored = attributes[AFTER_RUN] == named_run
         if config.is_beside_0_6 or was_ignored:
             raise error_messages.job_beside_older_release(config.workflow_id)

@@ -72,6 +72,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
+from amends.producers.model.job_results import mark_unless_replayable
 from amends.producers.model.outcome import (
     OUTCOME_REDUCERS,
     Call,
@@ -234,6 +235,8 @@ def _result_without_call(
         raise error_messages.already_done(subject, admission.step_id, output)
     if isinstance(admission, IdTaken):
         raise error_messages.id_taken(subject, admission)
+    if isinstance(admission, Diverged) and admission.why:
+        raise error_messages.retry_diverged(config.workflow_id, admission.why)
     if isinstance(admission, Diverged):
         raise error_messages.diverged(config.workflow_id)
     if isinstance(admission, Closed):
@@ -315,6 +318,8 @@ def _write_outcome(
             # The task is being cancelled or the process is exiting. Any further wait could be interrupted again.
             yield QueueEvent(outcome)
             return
+        if config.retry_within_ms:
+            outcome = mark_unless_replayable(outcome, call, result)
         if call.secrets and outcome.output_payload:
             warn_of_secret(call, "result", outcome.output_payload)
         if call.capture is not None and started.written is None:
@@ -331,6 +336,8 @@ def _write_outcome(
         outcome = build_outcome(started, call, result, config.limits, wall_ms)
         if outcome.status is not StepStatus.FAILED:  # the agent gets the interruption instead, and may retry
             outcome = replace(outcome, attributes={**outcome.attributes, LATE: "true"})
+        if config.retry_within_ms:
+            outcome = mark_unless_replayable(outcome, call, result)
         yield QueueEvent(outcome)
         raise
     if not isinstance(write, Acknowledged):

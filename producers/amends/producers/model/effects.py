@@ -153,6 +153,8 @@ class IdTaken(Record):
 class Diverged(Record):
     """The request is new, but the resumed agent is midway through the replay of a rollback."""
 
+    why: str = ""  # set if, instead, a job's retry cannot continue its earlier tries (`kept_calls`)
+
 
 NotMade = Diverged | Recorded | Pending | Repeated | Closed | IdTaken
 Admission = Admitted | NotMade
@@ -221,6 +223,10 @@ class ReadLastStatus(Record):
     workflow_id: str = ""  # by default, the scope's own
 
 
+class FindJob(Record):
+    """Ask the processor about this workflow's job. Result: `KnownJob`, or None if it cannot be asked."""
+
+
 class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""
 
@@ -286,6 +292,8 @@ class Admit(Record):
     unrecorded: Unrecorded = NOTHING_UNRECORDED
     own_key: str | None = None  # see `RequestOptions`; None for other calls
     is_key_shared: bool = False  # the program chose `own_key`, so another workflow may use it too
+    touches: tuple[str, ...] = ()  # digests of its declared resources
+    rebuild: Callable[[bytes | None], object] | None = None  # see `Call.result`
 
 
 class AdmitAgain(Record):
@@ -394,6 +402,7 @@ class LoadHistory(Record):
     """Add the events of other scopes of this workflow to the call log. Result: None."""
 
     history: tuple[tuple[int, Fact], ...]
+    is_kept: bool = False  # the events are those of a job's earlier tries (`kept_calls`)
 
 
 class KnowsCall(Record):
@@ -414,6 +423,7 @@ Effect = (
     | ListResults
     | ListAbandoned
     | ReadLastStatus
+    | FindJob
     | MatchSavepoint
     | KeepSavepoint
     | DoubtSavepoint

@@ -11,7 +11,7 @@ from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import FINAL, STALLED, Attempt
+from amends.schemas.rules.jobs import FINAL, STALLED, TAKEOVER, Attempt
 from amends.tools.errors import (
     AlreadyDone,
     AlreadyEnded,
@@ -189,6 +189,19 @@ def diverged(workflow_id: str) -> AmendsError:
     return error
 
 
+def retry_diverged(workflow_id: str, why: str) -> AmendsError:
+    error = Rejected(f"workflow {workflow_id!r} cannot continue its earlier try, because {why}.", which="retry")
+    error.what_to_do = "The job's calls are undone. Retry it, and it starts afresh."
+    return error
+
+
+def cannot_remember(workflow_id: str) -> AmendsError:
+    return still_waiting(
+        f"workflow {workflow_id!r} was not run, because remember_for needs the status topic to ask whether it has "
+        "ended. Run `amends topics create`, and grant the ACLs that `amends acls` lists for agents."
+    )
+
+
 def rollback_unfinished(workflow_id: str, name: str, waited_ms: int) -> AmendsError:
     return NotConfirmed(
         f"workflow {workflow_id!r}: the rollback to savepoint {name!r} was requested but did not finish within "
@@ -223,10 +236,12 @@ def exists(workflow_id: str, status: StatusView) -> AmendsError:
     return error
 
 
-def job_refused(workflow_id: str, attempt: Attempt) -> AmendsError:
+def job_refused(workflow_id: str, attempt: Attempt, result: str = "") -> AmendsError:
     message = f"workflow {workflow_id!r} was not run again, because its earlier attempt {attempt.value}."
     if attempt in FINAL:
-        return AlreadyEnded(message, has_succeeded=attempt is Attempt.SUCCEEDED)
+        ended = AlreadyEnded(message, has_succeeded=attempt is Attempt.SUCCEEDED)
+        ended._result = result
+        return ended
     error = AlreadyRunning(message)
     error.what_to_do = "Try again later: the job runs again if that attempt ends up undone."
     return error
@@ -241,6 +256,11 @@ def inner_job_ended(workflow_id: str, inner: Exception) -> AmendsError:
 
 def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> AmendsError:
     why = f"has {status.open_undos} undos in progress and {status.incidents_open} open incidents"
+    if TAKEOVER in status.attributes:
+        return still_waiting(
+            f"workflow {workflow_id!r} was not run again yet. Its earlier try's calls are kept, and a retry with "
+            "retry_within continues it once their outcomes are known."
+        )
     if STALLED in status.attributes:
         return still_waiting(
             f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone yet. That rollback "

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from amends.producers.model.effects import Write
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
+from amends.schemas.rules.jobs import Attempt
 from amends.tools.errors import LedgerUnavailable
 
 OnWritten = Callable[[Write], None]
@@ -69,6 +70,22 @@ class AsksProcessors(Protocol):
 
     def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
         """See `TaskLookup.list_thread`. Return None if the processors keep no complete index of threads."""
+        ...
+
+
+class KnownJob(NamedTuple):
+    """What the processor knows of a job."""
+
+    ending: Attempt | None = None  # set if it has ended for good, and `remember_for` has not passed
+    status: WorkflowEcho | None = None  # of its latest run; after an eviction, only if that was rolled back
+
+
+@runtime_checkable
+class FindsJobs(Protocol):
+    """A ledger client that can ask the processor about a job without starting it."""
+
+    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob | None:
+        """Return None if the installation answers no lookups. Blocks, and raises `LedgerUnavailable`."""
         ...
 
 

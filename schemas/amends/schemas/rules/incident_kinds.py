@@ -151,7 +151,8 @@ _KINDS = {
         at_stake="Running the undo could destroy that newer work.",
         check="Find out what has changed, and how much of the call's effect is still there.",
         press="If the change has been reverted, press `retry`. If the data is right as it is, press `accept-loss`. If "
-        "the change is unwanted too, press `undo-anyway`. Otherwise repair the data yourself and press `mark-undone`.",
+        "the change is unwanted too, press `undo-anyway`. Otherwise repair the data yourself and press `mark-undone`. "
+        "`accept-loss` ends a queued job for good, whereas `mark-undone` lets it run again.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
@@ -314,11 +315,13 @@ _KINDS = {
         is_notice=True,
     ),
     "failed_after_success": IncidentKind(
-        title="An agent failed after it succeeded",
+        title="A successful workflow may be incomplete",
         happened="The agent reported a failure after the workflow's success was confirmed. Or a chat has given its "
-        "answer, and a service has since refused a call that it had accepted.",
+        "answer, and a service has since refused a call that it had accepted. Or a job has succeeded without "
+        "redoing work that was undone after its earlier run, such as a payment.",
         at_stake="Nothing was undone.",
-        check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user.",
+        check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
+        "a job, check whether the skipped work is still needed, and whether the job's own records call it done.",
         press="To take the work back, press `undo` on the workflow. Press `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,

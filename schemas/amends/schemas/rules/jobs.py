@@ -7,6 +7,10 @@ the earlier attempt is undone.
 `judge_attempt` is that rule for `on_existing="retry"`, for the web and Celery middleware, and for `answering`, which
 the gateway uses too. Only the first keeps its id. The others derive an id for each attempt, by which the processes of
 older releases find it as well.
+
+With `retry_within`, a run has several *tries*, and is undone only when the job is given up. The processor keeps it open
+between them (`processors.transitions.waiting_jobs`), and a try gets the results of the earlier ones
+(`producers.deduplication.kept_calls`). With `remember_for`, its end outlasts its state (`processors.store.ended_jobs`).
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from enum import Enum
 from typing import Protocol
 
 from amends.schemas.commands import Phase
+from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import PAUSED
 
 RETRY = "retry"
@@ -26,6 +31,29 @@ AFTER_RUN = "after_run"
 
 Of several retries that name one run, the first in the ledger wins, and a late copy of the event begins nothing.
 Processors of 0.6.0 and older would replay it as a refused start, so it is not written while `RECORDS_OF` names them.
+"""
+
+RETRY_WITHIN = "retry_within_ms"
+"""Attribute of a STARTED: how long the run waits for a retry after each error or kill."""
+
+REMEMBER_FOR = "remember_for_ms"
+"""Attribute of a STARTED: how long lookups are told that the job has ended for good."""
+
+TAKEOVER = "takeover"
+"""Attribute of a status record: a retry can continue the run, `NOW` or once amends has resolved its calls."""
+NOW = "now"
+LATER = "later"
+
+NOT_REPLAYABLE = "not_replayable"
+"""Attribute of a call's SUCCEEDED: its recorded output would not give a retry the value that the tool has returned."""
+
+RESULT = "job_result"
+"""Attribute of a workflow's SUCCEEDED: the payload that the job's function has returned."""
+
+UNDONE_TOOLS = "undone_tools"
+"""Attribute of a status record: the tools whose calls the job's rollbacks have undone, one on each line.
+
+A retry's STARTED hands the list on to its run. After a success, it has only those that the run has skipped.
 """
 
 REVOKED = "revoked"
@@ -51,11 +79,24 @@ def name_undone_call(generated_id: str, call_digest: str) -> str:
     return f"{generated_id}/{call_digest[:8]};"
 
 
+def is_run_again(tool_name: str) -> bool:
+    """Whether a retry makes such a step anew. A transaction's SQL has run before amends could replay its COMMIT."""
+    return tool_name in (POSTGRES_TRANSACTION, "postgres.unprotected")
+
+
+def describe_skipped_work(undone_tools: str) -> str:
+    """Return the report of a success whose status has `UNDONE_TOOLS`."""
+    return (
+        f"the job has succeeded without calling {', '.join(undone_tools.splitlines())}, which was undone after its "
+        "earlier run. Its own records may still count that work as done"
+    )
+
+
 class Attempt(Enum):
     """What has become of a job's latest attempt. A value describes that attempt in an error."""
 
     UNDONE = "has failed and is undone"  # only now may the job run again
-    RUNNING = "is running"  # or its agent has died, and the lease has yet to expire
+    RUNNING = "is running"  # or its agent has stopped, and the lease or `retry_within` has yet to expire
     ROLLING_BACK = "is still being rolled back"
     PAUSED = "is paused"
     FINISHING = "has reported a success that is not final yet"
@@ -99,5 +140,7 @@ def judge_attempt(status: Status) -> Attempt:
             return Attempt.ROLLING_BACK
         case Phase.COMPENSATED:
             return Attempt.UNDONE
+        case _ if PAUSED in status.attributes and TAKEOVER not in status.attributes:
+            return Attempt.PAUSED
         case _:
-            return Attempt.PAUSED if PAUSED in status.attributes else Attempt.RUNNING
+            return Attempt.RUNNING

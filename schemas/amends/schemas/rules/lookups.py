@@ -56,6 +56,10 @@ CHILD_SKIPS_CHARACTERS_MAX = 4_000
 
 ARCHIVED_AT = "amends-archived-at"
 """The header of an answer without a value: the `timestamp_ms` of the workflow's archived status record."""
+ENDED = "amends-ended"
+"""The header of an answer about a job whose end is remembered: the name of that `jobs.Attempt`."""
+FORGOTTEN_EARLY = "amends-forgotten-early-ms"
+"""The header of an answer from a partition whose limit on ids has shortened a job's `remember_for` by so much."""
 TRUST = "amends-trust"
 """The header of an answer from a processor that verifies decisions: the fingerprint of the trust that is in force."""
 

@@ -19,6 +19,7 @@ class PauseKind(StrEnum):
 
     RESUME = "resume"  # for example after an interrupt or an approval
     NEXT_MESSAGE = "next_message"  # a chat's task is kept open
+    RETRY = "retry"  # a job's try has stopped, and its calls are kept for the next one
 
 
 def is_kept_open(attributes: Mapping[str, str]) -> bool:

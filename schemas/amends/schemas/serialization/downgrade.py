@@ -86,6 +86,7 @@ from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.placeholders import Reference
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
 from amends.schemas.rules.incident_decisions import DESTROYED_NOTHING
+from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_TOOLS
 from amends.schemas.rules.late_requests import DOUBTED, LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.pauses import PAUSE_KIND
@@ -205,8 +206,9 @@ class _Translation:
         self._omitted = _ATTRIBUTES_OF_0_6 if self._is_before_0_6 else frozenset[str]()
         if _number(version) < [0, 7]:  # such a parent withholds its undos after any loss of a child
             self._omitted |= {DESTROYED_NOTHING}
-        if _number(version) < [0, 8]:
-            self._omitted |= {DOUBTED}
+        self._is_before_0_8 = _number(version) < [0, 8]
+        if self._is_before_0_8:
+            self._omitted |= {DOUBTED, UNDONE_TOOLS}
         schemas = released(version)
         self._fields: dict[str, frozenset[str]] = {}
         for schema in schemas.values():
@@ -227,6 +229,9 @@ class _Translation:
             raise NewerThanRelease(f"a {name} is a record that release {self._version} does not know")
         if self._is_before_0_6 and isinstance(record, Resolution) and action_of(record) is Action.BLOCK:
             raise self._newer("the action block")  # an older processor would skip it
+        is_newer_job = isinstance(record, WorkflowEvent) and record.attributes.keys() & {RETRY_WITHIN, REMEMBER_FOR}
+        if self._is_before_0_8 and is_newer_job:
+            raise self._newer("retry_within or remember_for")
         record = _without_origin(record) if self._is_before_0_4 else record
         converted = self._convert(self._as_in_0_2(record) if self._is_before_0_3 else record, name)
         body = BytesIO()

@@ -34,6 +34,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET, int_attribute
+from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
 from amends.schemas.text import shell_command
 
 UNREADABLE = "unreadable record"
@@ -244,7 +245,8 @@ def _to_do(status: WorkflowEcho | None, incidents: Sequence[Incident]) -> list[s
 def _pause(status: WorkflowEcho) -> list[str]:
     if PAUSED not in status.attributes:
         return []
-    advice = resume_advice(status.workflow_id)
+    is_job = status.attributes.get(PAUSE_KIND) == PauseKind.RETRY
+    advice = "its queue's next retry does that" if is_job else resume_advice(status.workflow_id)
     lines = [f"it is paused, and fails unless it is resumed by {paused_until(status)} UTC: {advice}"]
     if tools := status.attributes.get(OUTLASTED):
         lines.append(f"warning: the pause outlasts the undo window of {tools}")

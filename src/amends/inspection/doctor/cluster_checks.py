@@ -5,7 +5,9 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 
+from amends.common.errors import SettingsWrong
 from amends.console.operations.processor_settings import load_processor_settings
 from amends.inspection.doctor.findings import Finding, Status
 from amends.kafka.admin.audit_topic import find_audit_backlog
@@ -18,12 +20,14 @@ from amends.kafka.errors import KafkaFault, LedgerReplaced
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing import check as signing
-from amends.kafka.signing.processors import Verification, compare_processors
+from amends.kafka.signing.processors import Verification, ask_processors, compare_processors
 from amends.kafka.signing.settings import TRUST_FILE
 from amends.schemas.commands import Incident
+from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.incident_decisions import PAUSED_KIND, UNDO_CHECK_FAILED
 from amends.schemas.rules.incident_kinds import INCIDENT_KINDS
 from amends.schemas.rules.lane_reports import FAILURES, check_incident_id
+from amends.schemas.rules.lookups import FORGOTTEN_EARLY
 from amends.schemas.rules.operator_actions import target_of
 from amends.schemas.undo_checks import COMPENSATORS_MAX, Reports, combine_reports, parse_reports
 
@@ -153,6 +157,20 @@ def check_signing(kafka: KafkaSettings, *, has_processors: bool = True) -> Findi
     if found.unknown:
         return Finding("signing", Status.WARNING, f"this process has a valid trust file, but {found.unknown}")
     return Finding("signing", Status.OK, f"{status.summary}, and every processor verifies with this trust file")
+
+
+def check_remembered_jobs(kafka: KafkaSettings) -> list[Finding]:
+    """Return a warning if the processors' limit on ids shortens a job's `remember_for`."""
+    with suppress(KafkaFault, SettingsWrong):  # the other checks report why the processors cannot be asked
+        answers = ask_processors(kafka, FORGOTTEN_EARLY, ANSWER_S).values()
+        if early_ms := max(int(each or 0) for each in answers):
+            detail = (
+                f"the limit on ids is reached, so finished jobs are forgotten up to {spell_duration(early_ms)} early"
+            )
+            return [
+                Finding("jobs", Status.WARNING, detail, "Shorten the longest remember_for, or set it on fewer jobs.")
+            ]
+    return []
 
 
 def find_pauses(open_incidents: Sequence[Incident]) -> set[tuple[str, str]]:

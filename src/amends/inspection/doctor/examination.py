@@ -128,6 +128,8 @@ def _examine_services(
     yield from _examine_undo_credentials(kafka, incidents)
     has_processors = processors.result().status is not Status.FAILED
     yield run_check("signing", partial(cluster_checks.check_signing, kafka, has_processors=has_processors))
+    if has_processors:
+        yield from cluster_checks.check_remembered_jobs(kafka)
 
     def run_canary(compensators: Finding) -> Finding:
         lane = compensators.lane

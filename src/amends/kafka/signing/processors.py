@@ -43,7 +43,7 @@ class Verification:
 def compare_processors(kafka: KafkaSettings, trust: Trust | None, within_s: float) -> Verification:
     """Ask the processors, and compare their answers with `trust`."""
     try:
-        answers = _ask(kafka, within_s)
+        answers = ask_processors(kafka, TRUST, within_s)
     except KafkaFault as error:
         return Verification(unknown=f"the processors could not be asked what they verify: {error}")
     verifies = any(answers.values())
@@ -69,8 +69,8 @@ def compare_processors(kafka: KafkaSettings, trust: Trust | None, within_s: floa
     return Verification(tuple(problems), f"{subject(silent)} {why}" if silent else "", verifies)
 
 
-def _ask(kafka: KafkaSettings, within_s: float) -> dict[int, str | None]:
-    """Return each partition's fingerprint: "" if its processor verifies nothing, and None without an answer."""
+def ask_processors(kafka: KafkaSettings, header: str, within_s: float) -> dict[int, str | None]:
+    """Return a header of each partition's answer: "" if the answer lacks it, and None without an answer."""
     topics = kafka.topics
     if kafka.is_beside_0_3:
         raise KafkaFault("AMENDS_KAFKA__RECORDS_OF names 0.3.0 or older")
@@ -96,7 +96,7 @@ def _ask(kafka: KafkaSettings, within_s: float) -> dict[int, str | None]:
         while waiting and time.monotonic() < give_up_at:
             for record in reader.poll_batch(50).records:
                 if record.key in waiting:
-                    answers[waiting.pop(record.key)] = (record.header(TRUST) or b"").decode(errors="replace")
+                    answers[waiting.pop(record.key)] = (record.header(header) or b"").decode(errors="replace")
             if failure := next((each for each in written if isinstance(each, WriteError)), None):
                 raise failure
     return answers

@@ -37,6 +37,7 @@ from amends.producers.model.effects import (
     AwaitRollback,
     AwaitStatus,
     Effect,
+    FindJob,
     Follow,
     Invoke,
     LoadHistory,
@@ -54,7 +55,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import ChecksOffsets, History
+from amends.producers.model.ledger import ChecksOffsets, FindsJobs, History
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
@@ -65,7 +66,7 @@ from amends.tools.errors import ContractError
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
 _LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
 _ALWAYS_LATER = frozenset(
-    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus}
+    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus, FindJob}
     | {AwaitEnd, AwaitRollback, AwaitApproval, AwaitReport}
 )
 EVENT_EFFECTS = (WriteEvent, QueueEvent)
@@ -165,7 +166,7 @@ class Scope:
         if isinstance(effect, AdmitAgain):
             return self.events.admit_again(effect)
         if isinstance(effect, LoadHistory):
-            return self.events.load(effect.history)
+            return self.events.load(effect.history, is_kept=effect.is_kept)
         with self._lock:
             return self.events.apply(effect)
 
@@ -195,6 +196,10 @@ class Scope:
             return self.events.read_others(effect)
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
+        if isinstance(effect, FindJob):
+            if not isinstance(self._ledger, FindsJobs):
+                return None
+            return self._ledger.find_job(self.terms.workflow_id, self.standing_within_ms)
         assert isinstance(effect, ReadLastStatus), effect
         return self._read_last_status(effect)
 
@@ -220,8 +225,8 @@ class Scope:
             return await asyncio.to_thread(self.events.read_others, effect)
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect.check)
-        if isinstance(effect, ReadLastStatus):
-            return await in_own_thread(lambda: self._read_last_status(effect))
+        if isinstance(effect, ReadLastStatus | FindJob):
+            return await in_own_thread(lambda: self.perform(effect))
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
 

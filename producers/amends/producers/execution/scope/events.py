@@ -18,9 +18,9 @@ from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.execution.start_limit import StartLimit
+from amends.producers.flows.intent import heartbeat
 from amends.producers.flows.lifecycle import (
     Opening,
-    heartbeat,
     with_reply_time,
 )
 from amends.producers.model.call_results import CallResults, Tracking
@@ -247,7 +247,7 @@ class EventTracker:
             self.queue(replace(beat, attributes={KEPT if keep else ABANDONED: step_id}))
         return True
 
-    def load(self, history: History) -> None:
+    def load(self, history: History, *, is_kept: bool = False) -> None:
         """Learn the calls that other scopes of this run have made."""
         status = self._status.latest
         history = history if status is None else filter_by_run(history, status.workflow_offset)
@@ -257,6 +257,8 @@ class EventTracker:
             if self._results is not None:
                 self._results.remember(history)
             self.call_log.remember(history)
+            if is_kept and status is not None:
+                self.call_log.keep(history, status)
         for _, event in history:
             if isinstance(event, StepEvent):
                 self._tree_undos.note(event)

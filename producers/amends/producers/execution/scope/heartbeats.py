@@ -22,7 +22,8 @@ from msgspec import Struct
 from amends.producers.execution import clock
 from amends.producers.execution.outbox import OutboxEvent
 from amends.producers.execution.scope.status import StatusTracker
-from amends.producers.flows.lifecycle import Opening, heartbeat, owns_workflow, unanswered_heartbeat
+from amends.producers.flows.intent import heartbeat
+from amends.producers.flows.lifecycle import Opening, owns_workflow, unanswered_heartbeat
 from amends.producers.model.effects import Acknowledged, Write
 from amends.producers.model.outcome import build_step_heartbeat
 from amends.schemas.commands import Phase

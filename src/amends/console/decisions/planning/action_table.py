@@ -175,7 +175,9 @@ _ROWS = {
         "name.",
         for_kind={
             "changed_since": Wording(
-                "Keeps the data as it is now. amends will not undo {call}.", "Keep the newer value"
+                "Keeps the data as it is now. amends will not undo {call}. A queued job is then never run again; "
+                'to allow its retry, choose "Mark as undone".',
+                "Keep the newer value",
             ),
             "irreversible": Wording("Records under your name that {call} stays in effect.", "Leave it in effect"),
         },

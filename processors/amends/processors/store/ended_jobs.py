@@ -1,0 +1,111 @@
+"""Remember how evicted jobs have ended, so that a late delivery does not run one again (`remember_for`).
+
+Only lookups read this. Routing does not, so replays and the console decide as they would without it.
+
+An entry has 16 bytes: a digest of the id, the ending, and the second until which it counts. The digest's first byte
+chooses a bucket, which holds its entries in order of arrival. The changelog stores a bucket in numbered pages. When a
+bucket grows, it drops its oldest pages if they have expired, or if it has exceeded its share of the limit.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from hashlib import blake2b
+from struct import Struct
+
+from amends.processors.model.state import Header
+from amends.processors.store.changelog import ENDED_PREFIX
+from amends.schemas.commands import Phase
+from amends.schemas.rules.jobs import Attempt
+
+IDS_MAX = 16_000_000
+"""Over all partitions."""
+
+_ENTRY = Struct(">11sBI")
+_PAGE_BYTES = 16 * _ENTRY.size
+_BUCKETS = 256
+_SECOND_MAX = 2**32 - 1
+_ENDINGS = (Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT)  # stored by position
+_ENDING_OF_PHASE = {Phase.SUCCEEDED: Attempt.SUCCEEDED, Phase.CLOSED_WITH_LOSS: Attempt.LEFT_EFFECT}
+
+
+class EndedJobs:
+    """The ended jobs of one partition.
+
+    Attributes:
+        forgotten_until_ms: Until when the entries that this owner has dropped were to count. If that is in the future,
+            the limit has shortened their period.
+    """
+
+    def __init__(self, ids_max: int) -> None:
+        self.forgotten_until_ms = 0
+        self._bucket_bytes_max = ids_max * _ENTRY.size // _BUCKETS + _PAGE_BYTES
+        self._buckets = defaultdict[int, bytearray](bytearray)
+        self._first_pages = defaultdict[int, int](int)  # by bucket
+        self._changed: dict[tuple[int, int], bytes | None] = {}  # by bucket and page
+
+    def find(self, workflow_id: str, held: Header | None, now_ms: int) -> Attempt | None:
+        """Return how a job has ended, if that still counts. `held` is its newest run, unless that is evicted."""
+        if held is not None and (ending := _find_ending(held)):
+            return ending if now_ms < _find_expiry_ms(held) else None
+        digest = _digest(workflow_id)
+        bucket = self._buckets[digest[0]]
+        at = bucket.rfind(digest)
+        if at < 0:
+            return None
+        _, index, until_s = _ENTRY.unpack_from(bucket, at)
+        return _ENDINGS[index] if now_ms < until_s * 1000 else None
+
+    def add(self, header: Header, now_ms: int) -> None:
+        """Note a run that is being evicted."""
+        if (ending := _find_ending(header)) is None:
+            return
+        digest = _digest(header.workflow_id)
+        number = digest[0]
+        bucket = self._buckets[number]
+        last_page = len(bucket) // _PAGE_BYTES
+        bucket += _ENTRY.pack(digest, _ENDINGS.index(ending), min(_SECOND_MAX, _find_expiry_ms(header) // 1000))
+        self._changed[number, self._first_pages[number] + last_page] = bytes(bucket[last_page * _PAGE_BYTES :])
+
+        while len(bucket) > _PAGE_BYTES:
+            until_ms = 1000 * max(until_s for _, _, until_s in _ENTRY.iter_unpack(bucket[:_PAGE_BYTES]))
+            if until_ms > now_ms and len(bucket) <= self._bucket_bytes_max:
+                break
+            self.forgotten_until_ms = max(self.forgotten_until_ms, until_ms)
+            del bucket[:_PAGE_BYTES]
+            self._changed[number, self._first_pages[number]] = None
+            self._first_pages[number] += 1
+
+    def restore(self, key: bytes, value: bytes | None) -> None:
+        """Load one changelog record."""
+        number, page = map(int, key.removeprefix(ENDED_PREFIX).split())
+        self._changed[number, page] = value
+
+    def restored(self) -> None:
+        """Finish the restore. An engine may load the records in any order."""
+        for (number, page), entries in sorted(self._changed.items()):
+            if entries:
+                self._first_pages.setdefault(number, page)
+                self._buckets[number] += entries
+        self._changed = {}
+
+    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the changelog records of the pages that changed since the last call."""
+        while self._changed:
+            name, entries = self._changed.popitem()
+            yield ENDED_PREFIX + b"%d %d" % name, entries
+
+
+def _find_ending(header: Header) -> Attempt | None:
+    if not header.remember_for_ms:
+        return None
+    return Attempt.REVOKED if header.is_revoked else _ENDING_OF_PHASE.get(header.phase)
+
+
+def _find_expiry_ms(header: Header) -> int:
+    return max(header.closed_at_ms, header.rollback_at_ms) + header.remember_for_ms
+
+
+def _digest(workflow_id: str) -> bytes:
+    return blake2b(workflow_id.encode(), digest_size=11).digest()

@@ -1,0 +1,89 @@
+"""Keep the run of a job with `retry_within` open for its next try.
+
+Suppose that a job charges a card, and then finds the warehouse down or is killed. Its queue will retry it, so a refund
+would be needless. The run is paused instead, and is rolled back only if that pause expires. A retry takes it over with
+`acquire` (`schemas.rules.ownership`), which never takes a run from an owner that answers.
+
+A call may have lost its answer. If its service is idempotent, the retry sends it again. Otherwise the retry waits until
+the probe has answered.
+
+A run with a child workflow is rolled back at once, because a retry could do the child's work again under another id.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.retried_calls import later_equal_calls
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop, Step, StopKind, replace
+from amends.processors.model.step_notes import with_notes
+from amends.processors.model.step_queries import is_doubted_refusal
+from amends.schemas.contract import Idempotency
+from amends.schemas.facts import Origin
+from amends.schemas.keys import is_attempt_of
+from amends.schemas.rules.jobs import LATER, NOW, is_run_again
+from amends.schemas.rules.pauses import PauseKind
+
+
+def is_waiting(workflow: Workflow) -> bool:
+    """Whether the run is paused until its job's retry."""
+    return workflow.header.pause is not None and workflow.header.pause_kind == PauseKind.RETRY
+
+
+def may_wait(workflow: Workflow) -> bool:
+    """Whether the run would wait for a retry if its try stopped now."""
+    header = workflow.header
+    if not header.retry_within_ms or header.phase is not RUNNING or header.pause is not None:
+        return False
+    return not header.is_vacant and all(step.child is None for step in workflow.steps)
+
+
+def wait_for_retry(workflow: Workflow, cause: str, offset: int, at_ms: int) -> None:
+    """Pause the run, and probe the calls that its retry could not send again."""
+    stop = AgentStop(StopKind.PAUSE, f"waiting for a retry after {cause}").truncated()
+    header = replace(workflow.header.with_stop(stop), pause_kind=PauseKind.RETRY.value)
+    workflow.put_header(replace(header, lease_ms=header.retry_within_ms, armed_offset=offset, armed_at_ms=at_ms))
+    for step in _list_unrepeatable(workflow):
+        workflow.put(with_notes(step, outcome_wanted=True))
+
+
+def find_takeover(workflow: Workflow) -> str:
+    """Return the value of `TAKEOVER`, or "" if no retry can continue the run."""
+    if may_wait(workflow):
+        unresolved = _list_unrepeatable(workflow)  # they are probed once the owner's lease has expired
+    elif is_waiting(workflow):
+        steps = _list_unrepeatable(workflow)
+        unresolved = [step for step in steps if step.number in workflow.live or workflow.is_probed_for_agent(step)]
+    else:
+        return ""
+    return LATER if unresolved or workflow.outstanding - workflow.abandoned else NOW
+
+
+def adopt_findings(workflow: Workflow) -> None:
+    """At a takeover, accept the effects that were found behind refusals, because the new try gets them as results."""
+    for step in workflow.steps:
+        if step.present and is_doubted_refusal(step) and not later_equal_calls(workflow, step):
+            workflow.put(replace(step, is_doubted=False, origin=Origin.OWN))
+
+
+def keep_earlier_calls(workflow: Workflow) -> None:
+    """At a report of success, let the unanswered calls that only earlier tries have sent stay as they are.
+
+    The last try has skipped or replayed them, or has run their SQL again, so they neither fail it nor need an operator.
+    """
+    for step in workflow.steps:
+        is_awaited = any(each.accepted or is_attempt_of(each.name, workflow.header.instance) for each in step.attempts)
+        had_no_answer = step.handled or step.outcome_offset == NOWHERE
+        if had_no_answer and not is_awaited and step.child is None:
+            workflow.put(replace(step, handled=True, optional=True))
+
+
+def _list_unrepeatable(workflow: Workflow) -> list[Step]:
+    """Return the calls with an unknown outcome that a retry must not send again."""
+    found = []
+    for number in sorted(workflow.unsure):
+        step = workflow.steps[number]
+        contract = workflow.contract_of(step)
+        is_idempotent = contract is not None and contract.call.idempotency is not Idempotency.NEITHER
+        if not (is_idempotent or step.effect is NO_EFFECT or is_run_again(step.tool_name)):
+            found.append(step)
+    return found

@@ -1,0 +1,45 @@
+"""Decide whether a recorded result can stand in for the real one when a job is delivered again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from amends.producers.model.effects import Result, Returned
+from amends.producers.model.outcome import Call, Reported
+from amends.schemas._record import replace
+from amends.schemas.contract import Idempotency
+from amends.schemas.facts import StepEvent
+from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
+from amends.schemas.rules.jobs import NOT_REPLAYABLE
+
+RESULT_BYTES_MAX = 64 * 1024
+
+
+def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> StepEvent:
+    """Return a call's outcome, with `NOT_REPLAYABLE` if a retry would get a placeholder or another type."""
+    if not isinstance(result, Returned) or outcome.output_payload is None:
+        return outcome
+    if isinstance(result.value, Reported):
+        # Nearly every Stripe payment has a redacted `client_secret`, and its key is not trusted for a second request.
+        has_untrusted_key = call.own_key and call.contract.call.idempotency is Idempotency.NEITHER
+        is_replayable = has_untrusted_key or not contains_not_kept(decode_payload(outcome.output_payload))
+    else:
+        is_replayable = _is_rebuilt(result.value, outcome.output_payload, call.result)
+    return outcome if is_replayable else replace(outcome, attributes={**outcome.attributes, NOT_REPLAYABLE: "true"})
+
+
+def encode_result(value: object, rebuild: Callable[[bytes], object]) -> str:
+    """Return the `RESULT` of a job's function, or "" if it is too large or would not come back as it is."""
+    with suppress(Exception):  # the job has succeeded regardless
+        payload = encode_payload(value)
+        if len(payload) <= RESULT_BYTES_MAX and _is_rebuilt(value, payload, rebuild):
+            return payload.decode()
+    return ""
+
+
+def _is_rebuilt(value: object, payload: bytes, rebuild: Callable[[bytes], object]) -> bool:
+    with suppress(Exception):  # some types, such as arrays, cannot be compared like this
+        rebuilt = rebuild(payload)
+        return type(rebuilt) is type(value) and bool(rebuilt == value)
+    return False
