@@ -12,10 +12,10 @@ from amends.kafka.settings import KafkaSettings
 
 @pytest.mark.kafka
 @pytest.mark.redis
-def test_the_job_is_refunded_retried_and_not_repeated(tmp_path, kafka, redis_url, topic_prefix, request):
+def test_the_job_is_continued_and_not_repeated(tmp_path, kafka, redis_url, topic_prefix, request):
     cluster = KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=topic_prefix)
     request.addfinalizer(lambda: delete_topics(cluster))
-    replaced = {"redis://localhost:6379": redis_url, "1800}": f'1800, "global_keyprefix": "{topic_prefix}"}}'}
+    replaced = {"redis://localhost:6379": redis_url, "900}": f'900, "global_keyprefix": "{topic_prefix}"}}'}
     reader = Reader("../guide/jobs.md", tmp_path, replaced)
     assert reader.commands.pop(0)[0].startswith("pip install")
     reader.env |= {"AMENDS_KAFKA__TOPIC_PREFIX": topic_prefix, "AMENDS_COMPENSATOR__PROCESSES": "1"}
@@ -30,4 +30,4 @@ def test_the_job_is_refunded_retried_and_not_repeated(tmp_path, kafka, redis_url
             reader.commands = list(delivery)
             reader.follow(until="call")
             eventually(lambda expected=deliveries: log.read_text().count(" succeeded in ") == expected, DEADLINE_S)
-            assert reader.follow().count("\n") == 3
+            assert reader.follow().count("\n") == 1

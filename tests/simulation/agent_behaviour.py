@@ -15,7 +15,7 @@ from tests.simulation.scripts import Child, Independence, Script
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.child_workflows import Announced, ParentReference, announce_flow
-from amends.producers.flows.lifecycle import LeftOpen, Outcome, fail_flow, open_flow, succeed_flow
+from amends.producers.flows.lifecycle import LeftOpen, Outcome, fail_flow, leave_for_retry_flow, open_flow, succeed_flow
 from amends.producers.flows.savepoints import savepoint_flow, undo_to_flow
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.flows.verdict import resolve_flow
@@ -28,7 +28,7 @@ from amends.producers.model.effects import (
     Returned,
     WriteEvent,
 )
-from amends.producers.model.outcome import Call
+from amends.producers.model.outcome import Call, failure
 from amends.producers.model.rollback_report import Story
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
@@ -175,18 +175,29 @@ class Agent:
             if to is not None:
                 number = yield from self._roll_back_to(to, number)
             elif not good and script.on_failure != "skip":
-                self._ended((yield from fail_flow(scope.terms, RuntimeError("a call failed"))))
+                self._ended((yield from self._stop(RuntimeError("a call failed"))))
                 return
             else:
                 number += 1
-        if script.fails_at_the_end:
-            self._ended((yield from fail_flow(scope.terms, RuntimeError("changed its mind"))))
+        if (kept := scope.events.call_log.kept) is not None:
+            kept.finish()
+        if script.fails_at_the_end or (kept is not None and kept.divergence):
+            self._ended((yield from self._stop(RuntimeError("changed its mind"))))
         else:
             if script.resolves:
                 with suppress(LedgerUnavailable, LedgerUncertain):
                     yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
             claim = succeed_flow(scope.terms, undo_abandoned=script.abandons, is_prompt=True)
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
+
+    def _stop(self, error: Exception) -> Generator[Any, Any, Outcome]:
+        """Leave a job to its retry, as a session would, or give the work up."""
+        scope, calls = self._scope, self._scope.events.call_log
+        has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
+        if not scope.terms.retry_within_ms or scope.has_referred or has_diverged or self._pipeline.happens(0.2):
+            return fail_flow(scope.terms, error)
+        scope.heartbeats.is_pausing = True
+        return leave_for_retry_flow(scope.terms, failure(error, ()))
 
     def _open(self) -> AgentFlow:
         """Open the scope as a child, as an independent workflow, or as one that is declared detached."""

@@ -51,6 +51,7 @@ _BLOCKING_REQUESTS = frozenset(
         effects.AwaitProcessed,
         effects.AwaitApproval,
         effects.AwaitReport,
+        effects.FindJob,
         effects.Follow,
         effects.ReadHistory,
         effects.ReadLastStatus,
@@ -109,12 +110,13 @@ class AgentProcess(Process):
             approval_within_ms=WITHIN_MS,
             instance=name,
             is_beside_0_5=not pipeline.mix.lands_late,
+            retry_within_ms=pipeline.mix.retry_within_ms if parent is None else 0,
         )
         policy = None if script.policy is None else encode_policy(script.policy)
         opening = Opening(
             terms, name, existing, deadline_ms=script.deadline_ms, policy=policy, undo_abandoned=script.abandons
         )
-        if pipeline.mix.acquires and parent is None:
+        if pipeline.mix.acquires and parent is None and not terms.retry_within_ms:
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
         if pipeline.mix.retries_jobs:
             opening = replace(opening, retries=True, mark=name)
@@ -252,7 +254,13 @@ class AgentProcess(Process):
                 self._waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
                 pipeline.schedule.after(within_ms, self._look, self)
                 self._look()
-            case effects.Follow() | effects.ReadHistory() | effects.ReadLastStatus() | effects.ReadOthers():
+            case (
+                effects.FindJob()
+                | effects.Follow()
+                | effects.ReadHistory()
+                | effects.ReadLastStatus()
+                | effects.ReadOthers()
+            ):
                 try:
                     found = scope.perform(effect)
                 except LedgerUnavailable as error:

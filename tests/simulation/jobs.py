@@ -1,7 +1,8 @@
-"""A queue that retries jobs under their ids, and the check that no retry overlaps an earlier attempt's effects."""
+"""A queue that retries jobs under their ids, and the checks that no retry overlaps or repeats earlier effects."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -15,6 +16,7 @@ from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 
 from amends.producers.flows.lifecycle import Succeeded
+from amends.schemas.commands import Phase
 from amends.tools.errors import AlreadyEnded
 
 CALM_DELIVERIES_MAX = 6
@@ -66,4 +68,19 @@ def check_retries(case: Case, world: World, workflow_id: str, grace_ms: int) -> 
             gone_ms = gone_at_ms(case, world, earlier, effect)
             if gone_ms is None or gone_ms > start.appended_at_ms + JITTER_MS:
                 violations.append(Violation(4, f"{workflow_id} was retried while effect {effect.number} remained"))
+    return violations
+
+
+def check_kept_calls(case: Case, world: World, workflow_id: str) -> list[Violation]:
+    """Check that the tries of a successful run have together left at most one effect of each call."""
+    violations = []
+    for run in case.runs(workflow_id):
+        if not run.header.retry_within_ms or run.header.phase is not Phase.SUCCEEDED:
+            continue
+        made = Counter()
+        for effect in world.effects:
+            step_id, _ = case.attempted.get(effect.attempt, ("", 0))
+            is_kept = effect.remains and run.find(step_id) is not None and not case.is_rolled_back(run, step_id)
+            made[effect.tool] += is_kept and effect.attempt not in world.late_senders  # each call has its own tool
+        violations += [Violation(4, f"the tries of {workflow_id} repeated {tool}") for tool in made if made[tool] > 1]
     return violations

@@ -632,3 +632,8 @@ def retries_do_not_wait_for_the_rollback(patch: pytest.MonkeyPatch) -> None:
 def every_retry_begins_a_run(patch: pytest.MonkeyPatch) -> None:
     """Let two workers that have seen the same undone run both follow it."""
     patch.setattr(routing, "_follows_undone_run", lambda slots, key, started, at: jobs.AFTER_RUN in started.attributes)
+
+
+def retries_forget_the_kept_calls(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(CallLog, "remember", lambda *given: None)
+    patch.setattr(CallLog, "keep", lambda *given: None)

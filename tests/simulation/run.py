@@ -27,7 +27,7 @@ from tests.simulation.invariants import (
     check_processor_state,
     check_replay_after_expiry,
 )
-from tests.simulation.jobs import JobQueue, check_retries
+from tests.simulation.jobs import JobQueue, check_kept_calls, check_retries
 from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
@@ -115,7 +115,7 @@ LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadl
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
-LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4}
+LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -130,7 +130,7 @@ SINCE |= dict.fromkeys(("stored", "shards"), 400_000_000)
 SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 1_100_000_000}
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 SINCE |= {"retried jobs": 1_300_000_000}
-SINCE |= dict.fromkeys(("broken undos", "retrying clients"), 3_000_000_000)
+SINCE |= dict.fromkeys(("broken undos", "retrying clients", "continued jobs"), 3_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -138,7 +138,7 @@ Start a new layer above all regression seeds, so that they keep their runs.
 ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
-BESIDE_PROGRESS |= {"retried jobs", "broken undos"}
+BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -273,6 +273,8 @@ def draw_scenario(
     if "shards" in layers:
         mix.status_shards = Random(f"{seed} shards").choice((1, 3))
     mix.retries_jobs = "retried jobs" in layers
+    if mix.retries_jobs and "continued jobs" in layers:
+        mix.retry_within_ms = Random(f"{seed} continued jobs").choice((4_000, 30_000, 30_000))
     mix.pauses = "pausing" in layers
     mix.acquires = "acquiring" in layers
     if mix.acquires:  # a request that arrives again meets a live owner
@@ -651,6 +653,7 @@ class Run:
                 violations.extend(check_late_requests(case, pipeline.world, partition_knowledge))
             for workflow_id in partition_knowledge if mix.retries_jobs and mix.keeps_a1 else ():
                 violations.extend(check_retries(case, pipeline.world, workflow_id, mix.grace_ms))
+                violations.extend(check_kept_calls(case, pipeline.world, workflow_id))
             if mix.pauses:
                 violations.extend(check_pauses(case.ledger, pipeline.world.reached))
             if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats

@@ -163,6 +163,7 @@ MUTATIONS = (
     Mutation(m.jobs_are_never_retried, NO_PROGRESS, "compensators", 0, JOBS + PROGRESS),
     Mutation(m.retries_do_not_wait_for_the_rollback, 4, "compensators", 0, JOBS),
     Mutation(m.every_retry_begins_a_run, 4, "agents", 0, JOBS),
+    Mutation(m.retries_forget_the_kept_calls, 4, "agents", 0, (*JOBS, "continued jobs")),
 )
 
 

@@ -194,6 +194,9 @@ class CallLog:
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._identify(call, resent)
+        if self.kept is not None and step is not None and self.kept.may_be_overwritten(call, step):
+            identity += f"/{attempt}"
+            step = None
         if step is not None and (step is resent or _retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made its objects anew
         tool_name = call.contract.tool_name

@@ -10,7 +10,8 @@ rejected, the run is rolled back, and the next try starts afresh.
     charges with other arguments, such as a new timestamp       diverges
     charges for other `resources`, or under its own id or key   stays, because that is other work
 
-Setting a value is never a second effect, so a job may move its cursor on.
+Setting a value is never a second effect, so a job may move its cursor on. If a try has set a status to "active" and
+then to "failed", a replay of "active" would be untrue, so a value that was set more than once is set again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from collections.abc import Iterable
 
 from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
-from amends.schemas.contract import Contract, Idempotency, find_reads, is_restorable
+from amends.schemas.contract import Contract, Idempotency, Reads, find_reads, is_restorable
+from amends.schemas.rules.data_flow import RECORD
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Give the tool `resources`, or each call a `call_id`"
@@ -43,8 +45,14 @@ class KeptCalls:
         self._equal_calls = Counter(step.call_digest for step in self._unrepeated.values())
         self._by_tool = Counter(step.tool_name for step in self._unrepeated.values())
         self._by_resources = Counter((step.tool_name, step.touches) for step in self._unrepeated.values())
-        self._once_refused: list[Admit] = []
+        self._writes = self._by_resources.copy()  # with those of this try
+        self._alternatives: list[Admit] = []  # calls that an earlier try may have replaced with another
         self._ambiguous_tool = ""
+
+    def may_be_overwritten(self, call: Admit, step: KnownStep) -> bool:
+        """Return whether a call must be a new step, because its kept step's value may have been replaced since."""
+        is_kept_value = step.present and step.step_id in self.step_ids and call.contract.captures
+        return is_kept_value and _sets_value(call) and self._writes[step.tool_name, step.touches] > 1
 
     def decide(self, call: Admit, step: KnownStep | None, known: NotMade | None, wall_ms: int) -> NotMade | None:
         """Return what a call gets instead of being sent, or None to send it.
@@ -54,9 +62,10 @@ class KeptCalls:
             known: What a resumed agent would get.
         """
         tool_name = call.contract.tool_name
-        is_distinct = call.call_id or call.is_key_shared or _sets_value(call.contract)
+        is_distinct = call.call_id or call.is_key_shared or _sets_value(call)
         problem = ""
         if step is None:
+            self._writes[tool_name, call.touches] += 1
             problem = "" if is_distinct or not self._has_rival(call) else _OTHER_ARGUMENTS
         elif step.step_id in self.step_ids:
             if self._unrepeated.pop(step.step_id, None):
@@ -64,13 +73,15 @@ class KeptCalls:
                 self._by_resources[tool_name, step.touches] -= 1
             if self._equal_calls[step.call_digest] > 1 and not is_distinct:
                 self._ambiguous_tool = tool_name
+            if is_restorable(call.contract) and not is_distinct:
+                self._alternatives.append(call)
             if isinstance(known, Pending) and not step.here:
                 problem = _UNKNOWN
             elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):
                 known = None
                 problem = "" if _can_fetch_result(call.contract, step, wall_ms) else _NO_RESULT
         elif not is_distinct:
-            self._once_refused.append(call)
+            self._alternatives.append(call)
         self.divergence = self.divergence or problem.format(tool_name)
         return Diverged(self.divergence) if self.divergence else known
 
@@ -81,7 +92,7 @@ class KeptCalls:
         the first, the order is paid twice. Or a batch counts each item with an equal call. A retry that has skipped
         some items has then got their recorded calls in place of new ones.
         """
-        if doubled := next(filter(self._has_rival, self._once_refused), None):
+        if doubled := next(filter(self._has_rival, self._alternatives), None):
             self.divergence = _OTHER_ARGUMENTS.format(doubled.contract.tool_name)
         elif self._ambiguous_tool and self._unrepeated:
             self.divergence = _AMBIGUOUS.format(self._ambiguous_tool)
@@ -94,9 +105,13 @@ class KeptCalls:
         return self._by_resources[tool_name, call.touches] + self._by_resources[tool_name, ()] > 0
 
 
-def _sets_value(contract: Contract) -> bool:
-    adds_to_value = contract.writes and find_reads(contract, contract.writes).captured
-    return contract.call.idempotency is Idempotency.NATURAL or (is_restorable(contract) and not adds_to_value)
+def _sets_value(call: Admit) -> bool:
+    """Whether the call is declared to set a value. A before-image does not say so, as the call may add to it."""
+    contract = call.contract
+    if contract.tool_name.endswith((".update", ".replace")) and any(key.startswith(RECORD) for key in call.touches):
+        return True  # of a REST resource
+    writes_input = find_reads(contract, contract.writes or "") == Reads(input=True, output=False, captured=False)
+    return writes_input or contract.call.idempotency is Idempotency.NATURAL
 
 
 def _needs_result(call: Admit) -> bool:

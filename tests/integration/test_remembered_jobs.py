@@ -1,0 +1,97 @@
+"""On Apache Kafka, a finished job is refused after its eviction, a change of processor and a rebuild."""
+
+import subprocess
+import sys
+import time
+from contextlib import closing, contextmanager, suppress
+
+import pytest
+from tests.integration.test_faust import environment
+from tests.integration.test_turns import PATIENT, Pipeline, create_settings
+from tests.integration.undo_tools import charge, lines_of
+from tests.support.kafka_helpers import ROOT, eventually, settings_of
+
+from amends.inspection.doctor.cluster_checks import check_remembered_jobs
+from amends.kafka.admin.topics import create_topics
+from amends.processors.runtime.backlog_metrics import collect_backlog_metrics
+from amends.processors.state_machine import partition
+from amends.processors.store import ended_jobs
+from amends.producers import workflow
+from amends.producers.execution.kafka_ledger import kafka_runtime
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY
+from amends.schemas.rules.ownership import ON_EXISTING
+from amends.schemas.topics import FAUST, TRANSACTIONS
+from amends.tools import AlreadyEnded
+
+pytestmark = pytest.mark.kafka
+
+
+@contextmanager
+def processor(settings, engine, *options):
+    command = [sys.executable, "-m", "bench.short_grace", "3000", *options]
+    with subprocess.Popen(command, cwd=ROOT, env=environment(settings, engine)) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+@pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
+def test_a_job_is_done_once_however_late_it_is_delivered(kafka, topic_prefix, tmp_path, engine):
+    settings = settings_of(kafka, topic_prefix, partitions=1)
+    create_topics(settings, engine)
+    world = str(tmp_path / "world")
+    with closing(kafka_runtime(settings, PATIENT)) as runtime:
+
+        @workflow.run("job", retry_within="10m", remember_for="1d", runtime=runtime)
+        def deliver(stumbles=False):
+            charge(world, "order")
+            if stumbles:
+                raise TimeoutError
+            return "receipt"
+
+        def is_refused():
+            Pipeline(settings).run_others(1)  # only records advance a partition's time
+            try:
+                assert deliver() == "receipt"
+            except AlreadyEnded as ended:  # the result is evicted with the state
+                return ended.has_succeeded
+            return False
+
+        with processor(settings, engine):
+            with suppress(TimeoutError):
+                deliver(stumbles=True)
+            assert deliver() == deliver() == "receipt"
+            eventually(is_refused, interval_s=0.5)
+        for options in ([], ["--refold"]):
+            with processor(settings, engine, *options):
+                eventually(is_refused, interval_s=0.5)
+    assert lines_of(world) == ["do order"]
+
+
+def test_the_metric_and_the_doctor_say_when_the_limit_shortens_the_period(kafka, monkeypatch):
+    monkeypatch.setattr(partition, "IDS_MAX", 1)
+    monkeypatch.setattr(ended_jobs, "_PAGE_BYTES", 16)
+    pipeline = Pipeline(create_settings(kafka))
+    attributes = {ON_EXISTING: RETRY, REMEMBER_FOR: "86400000"}
+
+    def read_metric():
+        *_, family = collect_backlog_metrics(pipeline._running[0].progress, int(time.time() * 1000))
+        assert family.name == "amends_processor_jobs_forgotten_early_seconds"
+        return max((sample.value for sample in family.samples), default=0)
+
+    def is_reported():
+        pipeline.run_others(10)
+        return 80_000 < read_metric() <= 86_400
+
+    pipeline.start()
+    try:
+        assert (check_remembered_jobs(pipeline.settings), read_metric()) == ([], 0)
+        for status in (WorkflowStatus.STARTED, WorkflowStatus.SUCCEEDED):
+            pipeline.write(*(WorkflowEvent(f"job-{n}", 0, status, attributes=attributes) for n in range(200)))
+        eventually(is_reported, interval_s=0.5)
+        (finding,) = check_remembered_jobs(pipeline.settings)
+        assert "finished jobs are forgotten up to" in finding.detail
+    finally:
+        pipeline.stop()

@@ -1,0 +1,401 @@
+"""A job with `retry_within` stumbles. The bank's statement must show each charge once, and no needless refund."""
+
+import asyncio
+import re
+import threading
+import uuid
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pytest
+from tests.support.payment_rig import payment_rig
+from tests.support.payment_service import KEYED, LOSE_REQUEST, LOSE_RESPONSE, REPLAYING, probe
+from tests.support.upgrade_shop import BrokenError, Shop
+
+from amends.producers import current_run_id, workflow
+from amends.schemas.serialization.codec import encode
+from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import (
+    KEY,
+    Absent,
+    AlreadyEnded,
+    AlreadyRunning,
+    LedgerUnavailable,
+    Present,
+    Rejected,
+    Step,
+    compensable,
+    current_step,
+)
+
+
+class DeclinedError(Exception):
+    pass
+
+
+class Bank:
+    def __init__(self, *, has_keys=True, wrap=dict, **options):
+        self.statement = []
+        self.payments = {}  # by key
+        self.declined = set()
+        self.is_down = False
+
+        @compensable("bank.charge", refused_by=(DeclinedError,), **options)
+        def charge(order: int, note: str = "", key: str = KEY if has_keys else ""):
+            key = key or current_step().key
+            if note in self.declined:
+                raise DeclinedError
+            if not (has_keys and key in self.payments):
+                self.payments[key] = str(uuid.uuid4())
+                self.statement.append(order)
+            return wrap(id=self.payments[key])
+
+        @charge.undo(arguments={"id": "output.id", "order": "input.order"})
+        def refund(id: str, order: int) -> None:
+            self.statement.append(-order)
+
+        @charge.probe
+        def find(step: Step):
+            if self.is_down:
+                raise ConnectionError
+            return (
+                Present({"id": self.payments[step.key]}, evidence=step.key) if step.key in self.payments else Absent()
+            )
+
+        self.charge = charge
+
+
+@dataclass
+class Receipt:
+    id: str
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as sandbox:
+        yield sandbox
+
+
+def job(**options):
+    return workflow("job", retry_within="30m", **options)
+
+
+def stumble(work, error=BrokenError, **options):
+    with pytest.raises(error), job(**options):  # noqa: PT012 - the block is the job
+        work()
+        raise BrokenError
+
+
+def assert_statement(sandbox, bank, *lines):
+    sandbox.advance("45m")
+    assert (bank.statement, sandbox.incidents()) == (list(lines), [])
+
+
+# --- continuing -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_each_try_gets_the_first_result_and_restarts_the_time(sandbox, has_keys):
+    bank = Bank(has_keys=has_keys)
+    seen = []
+    for _ in range(3):
+        stumble(lambda: seen.append((bank.charge(7), current_run_id())))
+        sandbox.advance("25m")
+    assert re.match("waiting for a retry after .*BrokenError", sandbox.status("job").attributes["paused"])
+    with job():
+        assert seen == [(bank.charge(7), current_run_id())] * 3
+    assert_statement(sandbox, bank, 7)
+
+
+@pytest.mark.parametrize("delay", ["1s", "20m"])
+@pytest.mark.parametrize("has_keys", [True, False])
+@pytest.mark.parametrize("fault", ["lose_answer", "lose_request", "killed before", "killed after"])
+def test_a_call_without_an_answer_takes_effect_once(sandbox, fault, has_keys, delay):
+    bank = Bank(has_keys=has_keys)
+    if fault.startswith("killed"):
+        sandbox.kill_in(bank.charge, after_effect=fault == "killed after")
+    else:
+        getattr(sandbox, fault)(bank.charge)
+    stumble(lambda: bank.charge(7), (AgentKilled, OSError))
+    sandbox.advance(delay)
+    with job():
+        assert bank.charge(7)["id"] in bank.payments.values()
+    assert_statement(sandbox, bank, 7)
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_a_skipped_call_stays_even_if_its_answer_was_lost(sandbox, has_keys):
+    bank = Bank(has_keys=has_keys, resources=["input.order"])
+    sandbox.lose_answer(bank.charge)
+    stumble(lambda: bank.charge(1), OSError)
+    with job():
+        bank.charge(2)
+    assert_statement(sandbox, bank, 1, 2)
+
+
+def test_retries_keep_the_job_alive_while_its_probe_is_down_for_an_hour(sandbox):
+    bank = Bank(has_keys=False)
+    sandbox.lose_answer(bank.charge)
+    bank.is_down = True
+    stumble(lambda: bank.charge(7), OSError)
+    for _ in range(6):
+        stumble(lambda: pytest.fail("the job ran"), LedgerUnavailable)
+        sandbox.advance("10m")
+    bank.is_down = False
+    sandbox.advance("10m")
+    with job():
+        bank.charge(7)
+    assert_statement(sandbox, bank, 7)
+
+
+def test_parallel_calls_of_a_cancelled_job_are_matched_in_any_order(sandbox):
+    bank = Bank(has_keys=False, resources=["input.order"])
+
+    @workflow.run("job", retry_within="30m")
+    async def charge_all(*orders):
+        await asyncio.gather(*(asyncio.to_thread(bank.charge, order) for order in orders))
+        if len(orders) < 4:
+            raise asyncio.CancelledError
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(charge_all(1, 2))
+    asyncio.run(charge_all(4, 2, 3, 1))
+    bank.statement.sort()
+    assert_statement(sandbox, bank, 1, 2, 3, 4)
+
+
+def test_a_repeatable_call_is_replayed_as_often_as_it_was_made(sandbox):
+    bank = Bank(has_keys=False, repeatable=True)
+    stumble(lambda: [bank.charge(7) for _ in range(2)])
+    with job():
+        assert len({bank.charge(7)["id"] for _ in range(3)}) == 3
+    assert_statement(sandbox, bank, 7, 7, 7)
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_a_cursor_in_a_reversible_tool_moves_on_and_is_undone_with_the_work(sandbox, is_given_up):
+    bank = Bank(resources=["input.order"])
+    cursor = Shop()
+    cursor.plan = "0"
+
+    def charge_next():
+        order = int(cursor.plan) + 1
+        bank.charge(order)
+        cursor.set_plan("batch", str(order))
+
+    stumble(charge_next)
+    stumble(charge_next)
+    if not is_given_up:
+        with job():
+            charge_next()
+    assert_statement(sandbox, bank, 1, 2, *((-2, -1) if is_given_up else (3,)))
+    assert cursor.plan == ("0" if is_given_up else "3")
+
+
+def test_a_status_that_each_try_sets_and_resets_ends_as_the_last_try_left_it(sandbox):
+    shop = Shop()
+    stumble(lambda: [shop.set_plan("ada", status) for status in ("active", "failed")])
+    with job():
+        shop.set_plan("ada", "active")
+    assert shop.plan == "active"
+
+
+def test_a_duplicate_does_not_take_the_job_from_a_live_retry(sandbox):
+    bank = Bank()
+    stumble(lambda: bank.charge(7))
+    errors = []
+
+    def deliver():
+        with pytest.raises(AlreadyRunning) as raised, job(detached=True):
+            bank.charge(8)
+        errors.append(raised.type)
+
+    with job():
+        duplicate = threading.Thread(target=deliver)
+        duplicate.start()
+        duplicate.join()
+        bank.charge(7)
+    assert errors == [AlreadyRunning]
+    assert_statement(sandbox, bank, 7)
+
+
+@pytest.mark.parametrize("fault", [None, LOSE_REQUEST, LOSE_RESPONSE])
+@pytest.mark.parametrize(
+    ("declared", "new_key", "asynchronous"),
+    [(KEYED, lambda: None, True), (REPLAYING, lambda: "cart-1", False), (REPLAYING, lambda: str(uuid.uuid4()), False)],
+    ids=["amends' key", "a business key", "an SDK's key"],
+)
+def test_an_intercepted_payment_is_made_once(fault, declared, new_key, asynchronous):
+    with payment_rig(declared, probe=probe(by_key=True)) as rig:
+        rig.service.write_faults.append(fault)
+        stumble(lambda: rig.pay(new_key(), asynchronous=asynchronous), Exception)
+        with job():
+            assert rig.pay(new_key(), asynchronous=asynchronous)["id"] == "ch_1001"
+        rig.sandbox.advance("45m")
+        assert (len(rig.service.payments), rig.service.refunds, rig.incidents("job")) == (1, [], [])
+
+
+# --- a retry that cannot continue -------------------------------------------------------------------------------------
+
+
+def test_other_arguments_roll_the_run_back_even_if_the_job_catches_the_error(sandbox):
+    bank = Bank()
+    stumble(lambda: bank.charge(7, "10:00"))
+    with pytest.raises(Rejected, match="other arguments"), job(), suppress(Rejected):
+        bank.charge(7, "10:01")
+    with job():
+        bank.charge(7, "10:02")
+    assert_statement(sandbox, bank, 7, -7, 7)
+
+
+def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(sandbox):
+    bank = Bank()
+
+    def pay():
+        try:
+            bank.charge(7, "first card")
+        except DeclinedError:
+            bank.charge(7, "second card")
+
+    bank.declined.add("first card")
+    stumble(pay)
+    bank.declined.clear()
+    with pytest.raises(Rejected), job():
+        pay()
+    assert_statement(sandbox, bank, 7, 7, -7, -7)
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_a_result_that_cannot_be_rebuilt_is_fetched_under_its_key_or_else_undone(sandbox, has_keys):
+    bank = Bank(has_keys=has_keys, wrap=Receipt)
+    stumble(lambda: bank.charge(7))
+    if not has_keys:
+        stumble(lambda: bank.charge(7), Rejected)
+    with job():
+        assert bank.charge(7).id in bank.payments.values()
+    assert_statement(sandbox, bank, *((7,) if has_keys else (7, -7, 7)))
+
+
+def test_a_job_with_a_child_is_undone_after_each_try(sandbox):
+    bank = Bank()
+    in_child = workflow.run(lambda: str(uuid.uuid4()))(lambda: bank.charge(7))
+    stumble(in_child)
+    with job():
+        in_child()
+    assert_statement(sandbox, bank, 7, -7, 7)
+
+
+# --- giving up --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_the_work_is_undone_if_no_retry_comes_and_a_later_delivery_starts_afresh(sandbox, is_killed):
+    bank = Bank()
+    if is_killed:
+        sandbox.kill_in(bank.charge)
+    stumble(lambda: bank.charge(7), (BrokenError, AgentKilled))
+    sandbox.advance("29m")
+    assert (bank.statement, sandbox.incidents()) == ([7], [])
+    sandbox.advance("3m")
+    assert bank.statement == [7, -7]
+    with job():
+        bank.charge(7)
+    assert_statement(sandbox, bank, 7, -7, 7)
+
+
+@pytest.mark.parametrize("how", ["fail", "fail_on", "operator"])
+def test_giving_up_undoes_the_earlier_tries_at_once(sandbox, how):
+    bank = Bank()
+    stumble(lambda: bank.charge(7))
+    if how == "fail":
+        with job() as opened:
+            opened.fail("the order was cancelled")
+    elif how == "fail_on":
+        stumble(lambda: None, fail_on=(BrokenError,))
+    else:
+        sandbox.roll_back("job")
+        stumble(lambda: pytest.fail("the job ran"), AlreadyEnded)
+    sandbox.advance("1s")
+    assert bank.statement == [7, -7]
+
+
+@pytest.mark.parametrize("options", [{"retry_within": "30m"}, {"on_existing": "retry"}])
+@pytest.mark.parametrize("does", ["both", "booking", "nothing"])
+def test_a_success_that_skips_undone_work_is_reported(sandbox, caplog, options, does):
+    bank = Bank()
+    with workflow("job", **options) as opened:
+        bank.charge(7)
+        opened.fail("given up")
+    with workflow("job", **options):
+        if does == "both":
+            bank.charge(7)
+        if does != "nothing":
+            Shop().book("ada")
+    assert ("without calling bank.charge" in caplog.text) == (does == "booking")
+    is_incident = does == "booking" and "retry_within" in options
+    assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_incident
+
+
+# --- remembering ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_finished_job_returns_its_result_then_is_refused_and_then_forgotten(sandbox, is_async):
+    bank = Bank()
+
+    def pay() -> Receipt:
+        return Receipt(**bank.charge(7))
+
+    async def pay_async() -> Receipt:
+        return await asyncio.to_thread(pay)
+
+    def deliver():
+        result = workflow.run("job", remember_for="14d")(pay_async if is_async else pay)()
+        return asyncio.run(result) if is_async else result
+
+    first = deliver()
+    assert deliver() == first
+    sandbox.advance("13d")
+    with pytest.raises(AlreadyEnded) as raised:
+        deliver()
+    assert (raised.value.has_succeeded, bank.statement) == (True, [7])
+    sandbox.advance("2d")
+    assert deliver() != first
+
+
+@pytest.mark.parametrize("result", [object(), (1, 2), "x" * 70_000], ids=["opaque", "another type", "too large"])
+def test_a_result_that_would_not_come_back_as_it_was_is_not_returned(sandbox, result):
+    deliver = workflow.run("job", remember_for="1d")(lambda: result)
+    assert deliver() is result
+    with pytest.raises(AlreadyEnded):
+        deliver()
+
+
+def test_a_job_that_an_operator_has_undone_next_day_stays_ended(sandbox):
+    bank = Bank()
+    deliver = workflow.run("job", remember_for="14d")(lambda: bank.charge(7))
+    deliver()
+    sandbox.advance("1d")
+    sandbox.roll_back("job")
+    sandbox.advance("1d")
+    with pytest.raises(AlreadyEnded) as raised:
+        deliver()
+    assert (raised.value.has_succeeded, bank.statement) == (False, [7, -7])
+
+
+def test_without_remember_for_a_nightly_job_may_reuse_its_id(sandbox):
+    bank = Bank()
+    for _ in range(2):
+        with job():
+            bank.charge(7)
+        sandbox.advance("1d")
+    assert_statement(sandbox, bank, 7, 7)
+
+
+@pytest.mark.parametrize("option", ["retry_within", "remember_for"])
+def test_the_options_are_refused_beside_a_processor_that_would_ignore_them(sandbox, option):
+    with workflow("job", **{option: "1h"}):
+        pass
+    with pytest.raises(NewerThanRelease, match=option):
+        downgrader("0.7.0")(encode(sandbox.events()[0]))

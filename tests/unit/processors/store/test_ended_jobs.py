@@ -1,0 +1,69 @@
+"""What a partition remembers of evicted jobs, and what that costs."""
+
+import tracemalloc
+
+from amends.processors.model.state import Header
+from amends.processors.store.ended_jobs import EndedJobs
+from amends.schemas.commands import Phase
+from amends.schemas.rules.jobs import Attempt
+
+DAY_MS = 86_400_000
+
+
+def finish(jobs, numbers, at_ms=0, phase=Phase.SUCCEEDED, **fields):
+    for number in numbers:
+        jobs.add(Header(f"job-{number}", 0, phase=phase, closed_at_ms=at_ms, remember_for_ms=DAY_MS, **fields), at_ms)
+    return dict(jobs.changes())
+
+
+def endings(jobs, numbers, at_ms=0):
+    return {jobs.find(f"job-{number}", None, at_ms) for number in numbers}
+
+
+def restore(changelog):
+    jobs = EndedJobs(1_000_000)
+    for key, value in reversed(changelog.items()):
+        jobs.restore(key, value)
+    jobs.restored()
+    return jobs
+
+
+def test_the_latest_final_ending_counts_for_its_period():
+    jobs = EndedJobs(1_000)
+    finish(jobs, [1, 2])
+    finish(jobs, [2], phase=Phase.COMPENSATED, is_revoked=True)
+    finish(jobs, [3], phase=Phase.CLOSED_WITH_LOSS)
+    finish(jobs, [4], phase=Phase.COMPENSATED)
+    found = [jobs.find(f"job-{number}", None, DAY_MS - 1) for number in (1, 2, 3, 4)]
+    assert found == [Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT, None]
+    assert endings(jobs, [1, 2, 3], DAY_MS) == {None}
+
+
+def test_each_owner_continues_the_pages_and_deletes_the_expired_ones():
+    changelog = {}
+    for day in range(3):
+        today = range(day * 10_000, (day + 1) * 10_000)
+        changelog |= finish(restore(changelog), today, day * DAY_MS)
+        assert endings(restore(changelog), today, day * DAY_MS) == {Attempt.SUCCEEDED}
+    assert sum(len(page or b"") for page in changelog.values()) < 16 * 15_000
+
+
+def test_the_limit_drops_the_oldest_ids_and_says_until_when_they_were_to_count():
+    jobs = EndedJobs(5_000)
+    finish(jobs, range(3_000))
+    assert jobs.forgotten_until_ms == 0
+    finish(jobs, range(3_000, 25_000))
+    assert (endings(jobs, range(1_000)), endings(jobs, range(24_000, 25_000))) == ({None}, {Attempt.SUCCEEDED})
+    assert jobs.forgotten_until_ms == DAY_MS
+
+
+def test_an_id_costs_at_most_32_bytes():
+    jobs = EndedJobs(1_000_000)
+    tracemalloc.start()
+    try:
+        for first in range(0, 20_000, 100):
+            finish(jobs, range(first, first + 100))
+        held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/ended_jobs.py")])
+    finally:
+        tracemalloc.stop()
+    assert 16 <= sum(each.size for each in held.traces) / 20_000 <= 32
