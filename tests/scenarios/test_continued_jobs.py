@@ -6,6 +6,7 @@ import threading
 import uuid
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Annotated
 
 import pytest
 from tests.support.payment_rig import payment_rig
@@ -24,9 +25,11 @@ from amends.tools import (
     LedgerUnavailable,
     Present,
     Rejected,
+    Secret,
     Step,
     compensable,
     current_step,
+    irreversible,
 )
 
 
@@ -201,6 +204,28 @@ def test_a_status_that_each_try_sets_and_resets_ends_as_the_last_try_left_it(san
     assert shop.plan == "active"
 
 
+def test_a_naturally_idempotent_call_is_sent_again_after_another_value(sandbox):
+    values = []
+
+    @irreversible("crm.set_status", idempotency="natural")
+    def set_status(status: str) -> None:
+        values.append(status)
+
+    stumble(lambda: [set_status(status) for status in ("active", "failed")])
+    with job():
+        set_status("active")
+    assert values == ["active", "failed", "active"]
+
+
+def test_a_colleagues_edit_between_the_tries_stays(sandbox):
+    shop = Shop()
+    stumble(shop.upgrade)
+    shop.plan = "gold"
+    with job():
+        shop.upgrade()
+    assert (shop.plan, len(shop.bookings), sandbox.incidents()) == ("gold", 1, [])
+
+
 def test_a_duplicate_does_not_take_the_job_from_a_live_retry(sandbox):
     bank = Bank()
     stumble(lambda: bank.charge(7))
@@ -249,7 +274,8 @@ def test_other_arguments_roll_the_run_back_even_if_the_job_catches_the_error(san
     assert_statement(sandbox, bank, 7, -7, 7)
 
 
-def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(sandbox):
+@pytest.mark.parametrize("stumbles_again", [False, True])
+def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(sandbox, stumbles_again):
     bank = Bank()
 
     def pay():
@@ -261,6 +287,8 @@ def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(s
     bank.declined.add("first card")
     stumble(pay)
     bank.declined.clear()
+    if stumbles_again:
+        stumble(pay)
     with pytest.raises(Rejected), job():
         pay()
     assert_statement(sandbox, bank, 7, 7, -7, -7)
@@ -382,6 +410,30 @@ def test_a_job_that_an_operator_has_undone_next_day_stays_ended(sandbox):
     with pytest.raises(AlreadyEnded) as raised:
         deliver()
     assert (raised.value.has_succeeded, bank.statement) == (False, [7, -7])
+
+
+def test_an_option_that_a_deployment_adds_reaches_a_waiting_job(sandbox):
+    stumble(lambda: None)
+    with job(remember_for="14d"):
+        pass
+    sandbox.advance("1d")
+    stumble(lambda: pytest.fail("the job ran"), AlreadyEnded, remember_for="14d")
+
+
+def test_a_result_that_may_hold_a_declared_secret_is_not_recorded(sandbox):
+    @dataclass
+    class Login:
+        password: Annotated[str, Secret]
+
+    @workflow.run("create", remember_for="1d")
+    def create() -> Login:
+        return Login("swordfish")
+
+    @workflow.run("echo", remember_for="1d")
+    def echo(password: Annotated[str, Secret]) -> str:
+        return password
+
+    assert echo(create().password) not in repr(sandbox.events())
 
 
 def test_without_remember_for_a_nightly_job_may_reuse_its_id(sandbox):

@@ -32,7 +32,7 @@ from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
-from amends.tools.arguments.secrets import redact_secrets
+from amends.tools.arguments.secrets import is_secret, redact_secrets
 from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_ms
 from amends.tools.definition.signature import inspect_callable
@@ -268,7 +268,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                 return bind_generator(function, scope)
             if inspect.isasyncgenfunction(function):
                 return bind_async_generator(function, scope_async)
-            rebuild = inspect_callable(function).result if options.get("remember_for") else None
+            shape = inspect_callable(function) if options.get("remember_for") else None
+            rebuild = None if shape is None or shape.secrets or is_secret(shape.returns) else shape.result
 
             def recall(ended: AlreadyEnded) -> Any:
                 if rebuild is None or not ended._result:

@@ -34,8 +34,8 @@ class EndedJobs:
     """The ended jobs of one partition.
 
     Attributes:
-        forgotten_until_ms: Until when the entries that this owner has dropped were to count. If that is in the future,
-            the limit has shortened their period.
+        forgotten_until_ms: The latest expiry of an entry that this owner has dropped. If that is in the future, the
+            limit has shortened its period.
     """
 
     def __init__(self, ids_max: int) -> None:

@@ -18,10 +18,31 @@ from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Origin
+from amends.schemas.facts import Origin, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
-from amends.schemas.rules.jobs import LATER, NOW, is_run_again
+from amends.schemas.rules.jobs import (
+    LATER,
+    NOW,
+    REMEMBER_FOR,
+    RETRY_WITHIN,
+    UNDONE_IDS_LENGTH_MAX,
+    UNDONE_TOOLS,
+    is_run_again,
+)
+from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.pauses import PauseKind
+
+
+def read_options(workflow: Workflow, started: WorkflowEvent) -> None:
+    """Store the options of a job's newest try. A deployment may have changed them."""
+    workflow.put_header(
+        replace(
+            workflow.header,
+            retry_within_ms=max(0, int_attribute(started, RETRY_WITHIN)),
+            remember_for_ms=max(0, int_attribute(started, REMEMBER_FOR)),
+            undone_tools=started.attributes.get(UNDONE_TOOLS, workflow.header.undone_tools)[:UNDONE_IDS_LENGTH_MAX],
+        )
+    )
 
 
 def is_waiting(workflow: Workflow) -> bool:
@@ -59,7 +80,7 @@ def find_takeover(workflow: Workflow) -> str:
 
 
 def adopt_findings(workflow: Workflow) -> None:
-    """At a takeover, accept the effects that were found behind refusals, because the new try gets them as results."""
+    """At a takeover, count a refused call as made if its probe has found it. The new try gets that result."""
     for step in workflow.steps:
         if step.present and is_doubted_refusal(step) and not later_equal_calls(workflow, step):
             workflow.put(replace(step, is_doubted=False, origin=Origin.OWN))

@@ -58,7 +58,7 @@ from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import KEEPS_ANSWER, RESOLVE, UNDO_ABANDONED
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
-from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY, RETRY_WITHIN, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX, UNDONE_TOOLS
+from amends.schemas.rules.jobs import RETRY, RETRY_WITHIN, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.operator_actions import EARLIER_WRITERS
@@ -89,7 +89,8 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
             _note_interruption(workflow, event)
-            if header.retry_within_ms:
+            if RETRY_WITHIN in event.attributes:
+                waiting_jobs.read_options(workflow, event)
                 waiting_jobs.adopt_findings(workflow)
         elif RETRY_WITHIN in event.attributes and waiting_jobs.is_waiting(workflow):
             workflow.put_header(replace(workflow.header, armed_at_ms=at_ms))  # a retry has come, even if it must wait
@@ -124,14 +125,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
         )
     )
     if event.attributes.get(ON_EXISTING) == RETRY:
-        workflow.put_header(
-            replace(
-                workflow.header,
-                retry_within_ms=max(0, int_attribute(event, RETRY_WITHIN)),
-                remember_for_ms=max(0, int_attribute(event, REMEMBER_FOR)),
-                undone_tools=event.attributes.get(UNDONE_TOOLS, "")[:UNDONE_IDS_LENGTH_MAX],
-            )
-        )
+        waiting_jobs.read_options(workflow, event)
     if (unread := policy_error(workflow.header)) is not None:
         workflow.with_incident("policy_unreadable", f"{unread}; the default policy applies", offset, at_ms)
 

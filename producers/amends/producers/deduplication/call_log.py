@@ -174,11 +174,12 @@ class CallLog:
                     attempts[event.attempt] = StepStatus.UNKNOWN
 
     def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
-        """Take the effects in a remembered history for those of a job's earlier tries."""
-        starts = (event for _, event in history if isinstance(event, StepEvent) and event.contract is not None)
+        """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
+        events = [event for _, event in history if isinstance(event, StepEvent)]
+        starts = (event for event in events if event.contract is not None)
         writes = (self._steps[each.step_id] for each in starts if each.side_effect_classification is not Effect.NONE)
         in_effect = (step for step in writes if step.may_stand() and not step.marked(status))
-        self.kept = KeptCalls(step for step in in_effect if not is_run_again(step.tool_name))
+        self.kept = KeptCalls((step for step in in_effect if not is_run_again(step.tool_name)), events)
 
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
@@ -194,9 +195,6 @@ class CallLog:
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._identify(call, resent)
-        if self.kept is not None and step is not None and self.kept.may_be_overwritten(call, step):
-            identity += f"/{attempt}"
-            step = None
         if step is not None and (step is resent or _retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made its objects anew
         tool_name = call.contract.tool_name
@@ -204,8 +202,13 @@ class CallLog:
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
-        if self.kept is not None and isinstance(known := self.kept.decide(call, step, known, wall_ms), Diverged):
-            return known
+        if self.kept is not None:
+            is_reverted = step is not None and self._self_undos.has_reverted(step, call)
+            if isinstance(known := self.kept.decide(call, step, known, wall_ms, is_reverted=is_reverted), Diverged):
+                return known
+            if step is not None and call.contract.captures and self.kept.must_set_again(call, step):
+                identity += f"/{attempt}"  # its before-image needs a new step
+                step = None
         if step is not None and known is not None:
             self._own_keys.record(call, step)
             self.replay.note(step)

@@ -258,8 +258,8 @@ def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> Amen
     why = f"has {status.open_undos} undos in progress and {status.incidents_open} open incidents"
     if TAKEOVER in status.attributes:
         return still_waiting(
-            f"workflow {workflow_id!r} was not run again yet. Its earlier try's calls are kept, and a retry with "
-            "retry_within continues it once their outcomes are known."
+            f"workflow {workflow_id!r} was not run again yet. Its earlier try's calls are kept. To continue it, a "
+            "worker needs retry_within, and the outcomes of those calls must be known."
         )
     if STALLED in status.attributes:
         return still_waiting(

@@ -152,7 +152,7 @@ _KINDS = {
         check="Find out what has changed, and how much of the call's effect is still there.",
         press="If the change has been reverted, press `retry`. If the data is right as it is, press `accept-loss`. If "
         "the change is unwanted too, press `undo-anyway`. Otherwise repair the data yourself and press `mark-undone`. "
-        "`accept-loss` ends a queued job for good, whereas `mark-undone` lets it run again.",
+        "`accept-loss` ends a queued job permanently, whereas `mark-undone` lets it run again.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
         not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
