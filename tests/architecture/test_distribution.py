@@ -161,6 +161,7 @@ def test_the_wheel_holds_the_consoles_templates_assets_and_their_licences(wheel:
     assert {path.relative_to(ROOT / "src").as_posix() for path in files} <= set(zipfile.ZipFile(wheel).namelist())
 
 
+@pytest.mark.exhaustive
 def test_protect_and_the_guides_programs_pass_type_checkers_with_the_installed_wheel(wheel, tmp_path):
     """The environment borrows the frameworks from this one, but not its editable amends, which needs a `.pth` file."""
     python = str(tmp_path / ".env" / "bin" / "python")

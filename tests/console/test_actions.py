@@ -18,6 +18,8 @@ from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.kafka.produce.publisher import Publisher
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 BOTH = pytest.mark.parametrize("api", [False, True], ids=["kafka", "api"])
 GO = ("--reason", "it is back", "--yes")
 

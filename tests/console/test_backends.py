@@ -22,7 +22,7 @@ from amends.producers import recorder, workflow
 from amends.schemas.commands import Phase
 from amends.tools import Secret, irreversible
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.sampled]
 
 ODD_ID = "../a b/ü?x=1&y#\x1b[31m"
 

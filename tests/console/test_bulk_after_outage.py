@@ -8,6 +8,8 @@ from tests.support.kafka_helpers import eventually
 
 from amends.schemas.keys import partition_for
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.fixture(scope="module")
 def deployment_env():

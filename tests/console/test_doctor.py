@@ -17,6 +17,8 @@ from amends.kafka.admin.groups import describe_group
 from amends.kafka.admin.topics import create_topics
 from amends.schemas.commands import Phase
 
+pytestmark = pytest.mark.sampled
+
 
 @pytest.fixture(scope="module")
 def deployment_env():
@@ -102,6 +104,7 @@ def test_the_canary_is_skipped_where_it_cannot_work(served, arguments, variables
     assert reason in checks[f"canary:{LANE}"]["detail"]
 
 
+@pytest.mark.exhaustive
 def test_the_canary_fails_if_the_lanes_consumer_runs_no_undo(served):
     env = served.env | {"AMENDS_KAFKA__TOPIC_PREFIX": (prefix := f"t{uuid.uuid4().hex[:10]}")}
     env |= {"AMENDS_PROCESSOR__APPLICATION_ID": prefix, "AMENDS_KAFKA__LANES": LANE}
@@ -117,6 +120,7 @@ def test_the_canary_fails_if_the_lanes_consumer_runs_no_undo(served):
     assert (code, with_status("failed", checks)) == (4, {f"canary:{LANE}"})
 
 
+@pytest.mark.exhaustive
 def test_a_paused_lane_is_a_warning_and_gets_no_canary(served):
     assert served.cli("pause", "--lane", LANE, "--reason", "test", "--yes")[0] == 0
     eventually(served.open_incidents, DEADLINE_S)

@@ -7,6 +7,7 @@ import logging
 import time
 import uuid
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from tests.support.console_databases import new_postgres_url
@@ -128,6 +129,7 @@ def test_it_prunes_what_kafka_has_deleted_except_open_workflows(kafka, tmp_path)
         eventually(lambda: current_ids(store) == ["open"], DEADLINE_S)
 
 
+@pytest.mark.exhaustive
 def test_without_kafka_it_serves_its_last_state_and_says_how_old_that_is(own_kafka, tmp_path):
     settings = new_topics(own_kafka)
     start(settings, "before")

@@ -11,7 +11,7 @@ from amends.tools import compensable
 
 __all__ = ["notifier", "receivers"]
 
-pytestmark = pytest.mark.kafka
+pytestmark = [pytest.mark.kafka, pytest.mark.exhaustive]
 
 
 def _charge(port: int, order: str, amount: float, currency: str, note: str = "") -> dict[str, str]:

@@ -13,7 +13,7 @@ from tests.support.kafka_helpers import eventually
 from amends.console.client.local_rewinds import LocalRewinds
 from amends.producers import workflow
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.sampled]
 on_kafka, through_api = (pytest.mark.parametrize("operator", [each], indirect=True) for each in ("kafka", "api"))
 GO = ("--reason", "bad prompt", "--yes")
 

@@ -62,6 +62,7 @@ def test_without_kafka_it_shows_its_last_state_and_its_age(headless_deployment, 
             assert process.wait(60) == 0
 
 
+@pytest.mark.exhaustive
 def test_a_busy_port_is_named(headless_deployment, tmp_path):
     with contextlib.closing(socket.create_server(("127.0.0.1", 0))) as taken:
         port = str(taken.getsockname()[1])
@@ -69,6 +70,7 @@ def test_a_busy_port_is_named(headless_deployment, tmp_path):
     assert (code, f"cannot listen on 127.0.0.1:{port}" in err) == (2, True)
 
 
+@pytest.mark.exhaustive
 def test_an_unwritable_database_is_named(headless_deployment, tmp_path):
     (tmp_path / "file").touch()
     code, err = start(headless_deployment, "--port", "0", "--database", str(tmp_path / "file" / "c.db"))

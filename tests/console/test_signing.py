@@ -34,6 +34,8 @@ from amends.schemas.facts import Decision
 from amends.schemas.rules.incident_decisions import UNVERIFIED_DECISION
 from amends.schemas.serialization.codec import encode
 
+pytestmark = pytest.mark.sampled
+
 AGENT = """
 import sys
 from amends.producers import workflow
@@ -169,6 +171,7 @@ def test_the_console_signs_and_copies_of_its_decisions_are_ignored(site):
         eventually(lambda: "copy" in site.cli("audit", "--json", **login)[1], DEADLINE_S)
 
 
+@pytest.mark.exhaustive
 def test_logged_in_operators_decide_through_a_signing_console_and_an_agent_cannot(site):
     def token(name, role):
         code, out, err = site.cli("tokens", "create", name, "--role", role, **tokens)
@@ -341,6 +344,7 @@ def test_a_component_does_not_start_with_a_wrong_trust_file(site, command, chang
     assert (ended.returncode, message in ended.stderr) == (2, True), ended.stderr
 
 
+@pytest.mark.exhaustive
 def test_doctor_and_the_audit_trail_report_what_the_processors_really_verify(site):
     trust, copy = site.directory / "trust.json", site.directory / "copy.json"
 

@@ -14,7 +14,7 @@ from amends.kafka.produce.publisher import Publisher
 from amends.producers import workflow
 from amends.schemas.commands import Phase
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.sampled]
 both_backends = pytest.mark.parametrize("api", [False, True])
 UNDO = ("workflows", "undo", "--reason", "wrong")
 

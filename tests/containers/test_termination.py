@@ -13,6 +13,8 @@ import pytest
 from tests.architecture.source_roots import ROOT
 from tests.support.processes import left_running, new_mark
 
+pytestmark = pytest.mark.sampled
+
 DOCKER = """#!/bin/sh
 case "$*" in
   "compose version") exit 1;;  # makes the run fall back to docker-compose

@@ -9,6 +9,8 @@ from amends.integrations.catalog.stripe import billing
 from amends.integrations.outgoing import exchange
 from amends.processors.aggregate.safeguards import index
 
+pytestmark = pytest.mark.exhaustive
+
 
 def forget_that_calls_destroy_data(monkeypatch):
     monkeypatch.setattr(index, "destroys_data", lambda *_: False)

@@ -5,6 +5,8 @@ from tests.differential.check import check, report, shrink
 from tests.differential.programs import CALLS, generate
 from tests.differential.vendors.catalog import CONTRACTS, FAMILIES, RESIDUES, read_residue
 
+pytestmark = pytest.mark.sampled
+
 SEEDS = range(2 * len(CALLS))
 
 

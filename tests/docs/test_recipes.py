@@ -52,6 +52,7 @@ def test_the_sql_recipe_restores_the_table(tmp_path, request):
         assert shop.contents() == {"products": ["(mug,900)", "(pen,200)"]}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.kafka
 @pytest.mark.redis
 def test_the_rewind_recipe_revokes_only_the_coupons_of_the_bad_release(

@@ -19,7 +19,7 @@ from tests.support.kafka_helpers import DEADLINE_S, eventually, with_topics
 from amends.schemas.commands import Phase
 from amends.schemas.facts import StepEvent, StepStatus, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.sampled]
 
 SHORT_S = 12
 SHORT = {"lease": f"{SHORT_S}s", "call_lease": f"{SHORT_S}s"}

@@ -7,6 +7,8 @@ from bench.tools import LANE
 from amends.kafka.settings import KafkaSettings
 from amends.local.supervision.components import ManagedProcesses, environment, make_topics
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.mark.kafka
 @pytest.mark.slow

@@ -22,6 +22,7 @@ def settings(kafka, topic_prefix):
     )
 
 
+@pytest.mark.exhaustive
 def test_every_kind_of_turn_goes_through_its_relay(settings, redis_url, monkeypatch):
     monkeypatch.setattr(turns, "EARLIER_TURNS", 1)
     monkeypatch.setattr(turns, "DELAYS_MS", (0, 1))

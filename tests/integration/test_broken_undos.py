@@ -5,8 +5,8 @@ from dataclasses import replace
 from itertools import count, islice
 
 import pytest
+from tests.integration.evicting_pipeline import PARTITIONS, PATIENT, Pipeline, create_settings
 from tests.integration.running_components import compensator
-from tests.integration.test_turns import PARTITIONS, PATIENT, Pipeline, create_settings
 from tests.integration.undo_tools import charge, lines_of
 from tests.support.kafka_helpers import eventually
 

@@ -15,6 +15,8 @@ from amends.schemas.facts import Failure, StepStatus, UndoEvent, UndoStatus, Wor
 from amends.schemas.keys import retry_attempt
 from amends.schemas.serialization.codec import decode, encode
 
+pytestmark = pytest.mark.sampled
+
 FLAG = "--no-effect"
 STARTED = WorkflowEvent("order-1", 0, WorkflowStatus.STARTED)
 

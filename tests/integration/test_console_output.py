@@ -20,6 +20,8 @@ from amends.kafka.admin.topics import create_topics
 from amends.schemas.facts import Failure, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
 
+pytestmark = pytest.mark.sampled
+
 HOSTILE = "\x1b[2J\x9b\u202e\nTo do: forged"
 
 

@@ -18,6 +18,8 @@ from amends.kafka.errors import KafkaFault
 from amends.schemas.facts import StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode
 
+pytestmark = pytest.mark.sampled
+
 WHY = ("--reason", "a bad prompt", "--by", "ann", "--yes")
 
 

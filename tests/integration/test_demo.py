@@ -47,6 +47,7 @@ def test_the_demo_runs_on_the_downloaded_servers_alone() -> None:
     assert "SIGKILL to the agent" in output
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["SIGINT", pytest.param("SIGKILL", marks=pytest.mark.exhaustive)])
 def test_a_demo_that_is_ended_in_the_middle_leaves_nothing_running(name: str) -> None:
     mark, output = new_mark(), ""

@@ -45,6 +45,7 @@ def elsewhere(kafka: KafkaServer, redis_url: str, tmp_path_factory: pytest.TempP
             cast.stop()
 
 
+@pytest.mark.exhaustive
 def test_scenarios_run_one_after_another_against_running_components(elsewhere: Elsewhere) -> None:
     variables, outside = elsewhere
     earlier = {thing.order for thing in outside.world()}

@@ -192,6 +192,7 @@ def test_an_approval_covers_only_its_own_call(settings: KafkaSettings, runtime: 
     assert amends("approvals", "list", "--check")[0] == OK
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("processor")
 def test_a_grant_reaches_an_agent_that_waits_and_a_rejection_too(
     settings: KafkaSettings, runtime: Runtime, amends: Amends

@@ -244,6 +244,7 @@ def test_a_second_engine_on_one_application_id_is_rejected_at_its_start_or_else_
     assert world.exit_code("b") == TwoEnginesError.exit_code, "it says what to change, not to try again"
 
 
+@pytest.mark.exhaustive
 def test_a_worker_that_wakes_in_a_group_of_the_other_engine_exits_with_a_non_retryable_error(
     world: KafkaWorld,
 ) -> None:
@@ -287,6 +288,7 @@ def test_the_engine_is_changed_by_a_refold_there_and_back(world: KafkaWorld) -> 
     check_start(kafka, refold=False, engine=FAUST, application_id=group)
 
 
+@pytest.mark.exhaustive
 def test_a_refold_starts_before_the_groups_offset_and_drops_state_that_is_not_in_the_ledger(
     world: KafkaWorld,
 ) -> None:

@@ -29,6 +29,7 @@ def world(
     made.close()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("world", [TRANSACTIONS, repeated(FAUST)], indirect=True)
 def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     world: KafkaWorld,

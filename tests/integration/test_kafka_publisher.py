@@ -117,6 +117,7 @@ def test_a_broker_that_is_gone_leaves_nothing_in_doubt_and_nothing_unanswered(cl
     assert isinstance(answers[-1], NotWritten | MaybeWritten)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.failure_case("C41")
 def test_a_publisher_goes_on_when_the_broker_is_back(broker: KafkaServer, topic_prefix: str) -> None:
     # This broker comes back without memory: it does not know the client's producer id any more.

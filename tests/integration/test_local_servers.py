@@ -27,6 +27,8 @@ from amends.local.servers.provision import servers
 from amends.local.servers.redis import RedisServer, start_redis
 from amends.local.supervision.child_process import Child, free_port, make_folder
 
+pytestmark = pytest.mark.sampled
+
 
 def make_topic(server: KafkaServer, name: str) -> None:
     admin = AdminClient({"bootstrap.servers": server.bootstrap_servers})
@@ -139,6 +141,7 @@ def killed_data(tmp_path_factory):
     return folder.rename(folder.with_name("moved"))
 
 
+@pytest.mark.exhaustive
 def test_kept_data_survives_a_kill_and_a_move_and_is_served_on_the_given_port(killed_data, tmp_path, request):
     folder, ports = shutil.copytree(killed_data, tmp_path / "ünd here"), (free_port(), free_port())
     broker = start_kafka(data_dir=folder / "kafka", port=ports[0])
@@ -209,6 +212,7 @@ def test_a_taken_port_is_refused_before_anything_is_written(start, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.kafka
 def test_kafka_starts_although_another_process_has_taken_its_controller_port(tmp_path, monkeypatch, request):
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -220,6 +224,7 @@ def test_kafka_starts_although_another_process_has_taken_its_controller_port(tmp
     assert (len(admin.list_topics(timeout=60).brokers), ports) == (1, [])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.kafka
 def test_two_processes_that_fetch_the_jars_at_once_both_get_them_whole(tmp_path: Path) -> None:
     program = (

@@ -95,6 +95,7 @@ def health():
     return BrokerMonitor(lambda: True).judging(lambda: Health(True))()
 
 
+@pytest.mark.exhaustive
 def test_a_member_rejoins_after_its_only_broker_stalled_and_was_fenced(broker, direct, proxied):
     """The session ends, a late fetch brings a record, and then the metadata lists no brokers."""
     topic = direct.topics.ledger
@@ -117,6 +118,7 @@ def test_a_member_rejoins_after_its_only_broker_stalled_and_was_fenced(broker, d
         poll_until(member, lambda: health().healthy)
 
 
+@pytest.mark.exhaustive
 def test_members_that_start_while_the_broker_is_fenced_join_afterwards(broker, direct):
     """Some of them lose the metadata request on which their join depends."""
     topic = direct.topics.ledger

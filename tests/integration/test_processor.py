@@ -32,7 +32,7 @@ from amends.schemas.contract import CallTerms, Contract, Effect, Idempotency, Un
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
 
-pytestmark = pytest.mark.kafka
+pytestmark = [pytest.mark.kafka, pytest.mark.sampled]
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import time
 from contextlib import closing, contextmanager, suppress
 
 import pytest
-from tests.integration.test_faust import environment
-from tests.integration.test_turns import PATIENT, Pipeline, create_settings
+from tests.integration.evicting_pipeline import PATIENT, Pipeline, create_settings
+from tests.integration.running_components import environment
 from tests.integration.undo_tools import charge, lines_of
 from tests.support.kafka_helpers import ROOT, eventually, settings_of
 
@@ -30,7 +30,8 @@ pytestmark = pytest.mark.kafka
 @contextmanager
 def processor(settings, engine, *options):
     command = [sys.executable, "-m", "bench.short_grace", "3000", *options]
-    with subprocess.Popen(command, cwd=ROOT, env=environment(settings, engine)) as process:
+    variables = {"AMENDS_PROCESSOR__APPLICATION_ID": settings.topic_prefix, "AMENDS_PROCESSOR__ENGINE": engine}
+    with subprocess.Popen(command, cwd=ROOT, env=environment(settings) | variables) as process:
         try:
             yield
         finally:
@@ -39,7 +40,7 @@ def processor(settings, engine, *options):
 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])
 def test_a_job_is_done_once_however_late_it_is_delivered(kafka, topic_prefix, tmp_path, engine):
-    settings = settings_of(kafka, topic_prefix, partitions=1)
+    settings = settings_of(kafka, topic_prefix, partitions=1).model_copy(update={"lanes": ("files",)})
     create_topics(settings, engine)
     world = str(tmp_path / "world")
     with closing(kafka_runtime(settings, PATIENT)) as runtime:

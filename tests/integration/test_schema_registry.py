@@ -173,6 +173,7 @@ def deployment(kafka: KafkaServer, redis_url: str, topic_prefix: str, tmp_path: 
         parts.stop()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("engine", [TRANSACTIONS, pytest.param(FAUST, marks=pytest.mark.exhaustive)])
 def test_the_expiry_s_empty_records_disturb_no_undo_in_either_framing(deployment: Deployment, engine: str) -> None:
     topics, environment = deployment.kafka.topics, {"AMENDS_PROCESSOR__ENGINE": engine}

@@ -32,7 +32,7 @@ from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools.errors import AlreadyRunning, WorkflowTurned
 
-pytestmark = pytest.mark.kafka
+pytestmark = [pytest.mark.kafka, pytest.mark.sampled]
 
 PATIENT = ProducerSettings(standing_within_ms=60_000, confirm_within_ms=60_000)
 PROCESSOR = "from amends.processors.command import app; app()"

@@ -188,6 +188,7 @@ def shared(project: Project, kafka: KafkaServer, redis_url: str) -> Iterator[tup
     delete_topics(KafkaSettings(bootstrap_servers=kafka.bootstrap_servers, topic_prefix=prefix))
 
 
+@pytest.mark.exhaustive
 def test_the_console_keeps_a_chosen_port_at_the_next_start(project: Project, shared: tuple[str, ...]) -> None:
     servers = [option for option in shared if option != "--no-console"]
     # If this process chose the port, its claim would make the port look taken.
@@ -199,6 +200,7 @@ def test_the_console_keeps_a_chosen_port_at_the_next_start(project: Project, sha
         assert project.stop() == 0
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("engine", ["transactions", pytest.param("faust", marks=pytest.mark.exhaustive)])
 def test_a_killed_up_resumes_its_ledger_but_leaves_it_to_another_processor_that_joins(
     project: Project, shared: tuple[str, ...], engine: str, request: pytest.FixtureRequest
@@ -229,6 +231,7 @@ def test_a_killed_up_resumes_its_ledger_but_leaves_it_to_another_processor_that_
     assert "has been served by another processor" in project.refusal(*shared)
 
 
+@pytest.mark.exhaustive
 def test_the_refusal_of_an_unknown_ledger_gives_a_command_that_finishes_its_undos(
     project: Project, shared: tuple[str, ...], request: pytest.FixtureRequest
 ) -> None:

@@ -38,7 +38,7 @@ from amends.schemas.keys import forward_key, partition_for, record_key
 from amends.schemas.rules.lane_reports import lane_report_key
 from amends.schemas.serialization.codec import decode, encode
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.asyncio(loop_scope="module"), pytest.mark.sampled]
 
 
 @pytest.fixture

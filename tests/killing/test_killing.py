@@ -16,6 +16,8 @@ from amends.local.servers.provision import Servers
 from amends.local.servers.redis import RedisServer
 from amends.schemas.topics import FAUST
 
+pytestmark = pytest.mark.exhaustive
+
 RUNS = 4
 
 

@@ -24,6 +24,7 @@ def contents(folder):
     return {path.name.partition(".undone-")[1] or path.name: path.read_bytes() for path in list(folder.iterdir())}
 
 
+@pytest.mark.exhaustive
 def test_a_killed_client_has_its_files_restored_and_a_newer_edit_is_kept(deployment, folder):
     before = {"notes": b"one\r\ntwo\r\n", "large": "é{x}\n".encode() * 20_000, "empty": b"", "old": b"moved"}
     for name, content in {**before, "shared": b"theirs"}.items():
@@ -133,6 +134,7 @@ def test_entities_that_existed_or_that_others_use_are_kept(deployment):
     assert ["theirs" in str(shared), unused["name"] in str(shared)] == [True, False]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("part", ["observation", "relation"])
 def test_what_the_workflow_added_and_deleted_is_kept_if_another_client_adds_it_again(deployment, part):
     meta, name = {WORKFLOW: uuid.uuid4().hex}, uuid.uuid4().hex
@@ -178,6 +180,7 @@ def test_the_listing_is_unchanged_and_every_tool_has_a_contract(deployment, name
     assert "WARNING" not in capfd.readouterr().err
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("before_kb", "added_kb"), [pytest.param(300, 0, marks=pytest.mark.exhaustive), (900, 0), (100, 400)]
 )

@@ -6,6 +6,8 @@ from tests.postgres.databases import commit
 
 from amends.integrations.postgres.installation import build_uninstall
 
+pytestmark = pytest.mark.sampled
+
 UPDATE = "update items set n = n + 100"
 WIDEN = "alter table items alter n type bigint"
 DELETE = "delete from items where id = 1"

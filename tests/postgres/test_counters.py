@@ -7,6 +7,8 @@ from tests.postgres.databases import column, commit
 
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 SELL = "update stock set quantity = quantity - 1"
 WARNING = ", with a counter that another writer had written"
 

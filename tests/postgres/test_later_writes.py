@@ -13,6 +13,8 @@ from amends.producers import workflow
 from amends.schemas.facts import UndoEvent, UndoStatus
 from amends.schemas.later_updates import read_warnings, read_warnings_of_0_5
 
+pytestmark = pytest.mark.sampled
+
 SHOP = """
 create table orders (id int primary key, state text, note text, stock int, updated_at int);
 insert into orders select g, 'open', null, 10, 0 from generate_series(1, 3) g;

@@ -11,6 +11,8 @@ from amends.integrations.postgres.installation import Options, build_install
 from amends.integrations.postgres.undo.migrations import is_wider
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 ITEMS = """
 create table items (id int {key}, name varchar(10) unique, n int, price numeric(6, 2), tags varchar(5)[]);
 insert into items select g, 'item' || g, g, g + 0.5, '{{a}}' from generate_series(1, 5) g

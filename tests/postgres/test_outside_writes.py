@@ -14,6 +14,8 @@ from tests.support.sandbox_console import read_into_console, read_page
 
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 SHOP = """
 create table orders (id int primary key, state text, note text, stock int, updated_at int);
 insert into orders select g, 'open', null, 10, 0 from generate_series(1, 3) g;

@@ -14,6 +14,8 @@ from tests.postgres.clients import DRIVERS, ITEMS, connect, numbers, open_transa
 from amends.integrations.postgres import recording
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 READY_FOR_QUERY = b"Z\0\0\0\5"
 
 

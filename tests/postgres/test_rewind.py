@@ -36,7 +36,7 @@ from amends.schemas.keys import partition_for
 from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools.calling.exemption import exempt
 
-pytestmark = [pytest.mark.kafka, pytest.mark.redis]
+pytestmark = [pytest.mark.kafka, pytest.mark.redis, pytest.mark.exhaustive]
 
 DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")

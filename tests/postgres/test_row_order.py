@@ -9,6 +9,8 @@ from amends.console.rewind.preview import build_members
 from amends.console.rewind.selection import Retention, find_candidates, scan_others
 from amends.producers import workflow
 
+pytestmark = pytest.mark.sampled
+
 SHOP = """
 create table people (id int primary key, email text unique, name text, visits int, seen int, zone int,
     unique (zone, id));

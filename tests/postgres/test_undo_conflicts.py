@@ -18,6 +18,8 @@ from amends.testing import AgentKilled
 from amends.tools import Step
 from amends.tools.answers import Absent, Present, Unknown
 
+pytestmark = pytest.mark.sampled
+
 SHOP = """
 create table people (id int primary key, email text unique, name text, n int);
 create table orders (id int primary key, person int references people on delete cascade on update cascade);

@@ -7,7 +7,10 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
 from tests.support.environments import CHECKOUT, Environment
+
+pytestmark = pytest.mark.exhaustive
 
 FOLDER = Path(__file__).resolve().parent
 REQUIREMENTS = ["wagtail", "pytest", "pytest-asyncio"]

@@ -34,7 +34,7 @@ from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.serialization.codec import encode
 from amends.tools.errors import LedgerUnavailable
 
-pytestmark = [pytest.mark.kafka]
+pytestmark = [pytest.mark.kafka, pytest.mark.sampled]
 
 WAY = "SCRAM-SHA-512"
 PREFIX = f"r{uuid.uuid4().hex[:8]}"
@@ -187,6 +187,7 @@ def test_topics_are_not_created_without_the_acl(granted: SecuredBroker, topic_pr
         create_topics(granted.settings(WAY, "console", topic_prefix))
 
 
+@pytest.mark.exhaustive
 def test_a_revoked_acl_stops_the_processor_and_nothing_is_lost_once_it_is_granted_again(
     granted: SecuredBroker, without: Callable[[AclRole, str, Operation], str]
 ) -> None:

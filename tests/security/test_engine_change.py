@@ -20,7 +20,7 @@ from amends.processors.service.startup_checks import check_start
 from amends.schemas.topics import FAUST, TRANSACTIONS
 
 pytest.importorskip("faust")
-pytestmark = [pytest.mark.kafka]
+pytestmark = [pytest.mark.kafka, pytest.mark.exhaustive]
 
 WAY = "SCRAM-SHA-512"
 REFUSED = 78

@@ -106,6 +106,7 @@ def test_an_operator_who_cannot_read_the_status_topic_scans(secured, lacking, to
     assert f"{kafka.topics.status} is missing, or this client lacks the Read ACL" in caplog.text
 
 
+@pytest.mark.exhaustive
 def test_a_postgres_console_without_its_group_reads_every_partition(secured, lacking, topic_prefix, caplog):
     kafka = lacking(AclRole.WEB_CONSOLE, "console")
     with processor(secured.settings("SCRAM-SHA-512", AclRole.PROCESSOR.value, topic_prefix)):
@@ -121,6 +122,7 @@ def test_a_postgres_console_without_its_group_reads_every_partition(secured, lac
     assert caplog.text.count("reads every partition") == 1
 
 
+@pytest.mark.exhaustive
 def test_the_commands_and_the_console_only_warn_without_the_audit_topics_acls(secured, lacking, topic_prefix, tmp_path):
     roles = (AclRole.TOPICS, AclRole.CONSOLE, AclRole.WEB_CONSOLE)
     admin, reader, console = (lacking(role, "audit") for role in roles)

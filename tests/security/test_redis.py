@@ -44,7 +44,7 @@ from amends.compensators.service.startup import opened_registry
 from amends.compensators.settings import CompensatorSettings
 from amends.local.supervision.child_process import free_port
 
-pytestmark = [pytest.mark.redis]
+pytestmark = [pytest.mark.redis, pytest.mark.sampled]
 
 ROOT = Path(__file__).resolve().parents[2]
 LEASE_MS = 5_000

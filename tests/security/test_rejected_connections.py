@@ -23,7 +23,7 @@ from amends.producers import workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.tools.errors import LedgerUnavailable
 
-pytestmark = [pytest.mark.kafka]
+pytestmark = [pytest.mark.kafka, pytest.mark.sampled]
 
 WRONG = "not the password"
 

@@ -73,6 +73,7 @@ def test_the_console_shows_everything_and_rolls_a_workflow_back(secured, setting
         eventually(lambda: any(b'"action":"undo"' in record.value for record in entries()), WITHIN_S)
 
 
+@pytest.mark.exhaustive
 def test_without_write_and_the_groups_it_still_reads_but_refuses_to_act(secured, settings, topic_prefix, tmp_path):
     kafka = settings[AclRole.WEB_CONSOLE]
     for right in required_acls(AclRole.WEB_CONSOLE, kafka, application_id=topic_prefix):

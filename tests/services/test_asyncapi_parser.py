@@ -46,6 +46,7 @@ def test_the_parser_finds_no_problem_and_reads_the_avro_schemas(document):
     assert {"step_id", "contract", "undo_arguments"} <= set(parsed["fields"]["StepEvent"])
 
 
+@pytest.mark.exhaustive
 def test_the_parser_notices_an_invalid_operation_and_an_invalid_avro_schema(document):
     document["operations"]["producer.send.ledger"]["action"] = "publish"
     document["components"]["schemas"]["StepEvent"]["schema"]["fields"][0]["type"] = "text"

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.exhaustive
+
 
 class Ingest(BaseHTTPRequestHandler):
     def do_POST(self):

@@ -24,6 +24,8 @@ from amends.schemas.keys import forward_key, partition_for, step_id
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.serialization.registry_framing import frame
 
+pytestmark = pytest.mark.sampled
+
 EXAMPLE = Path("examples/node_producer")
 DEADLINE_S = 180
 PRELUDE = """

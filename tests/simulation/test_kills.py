@@ -7,6 +7,8 @@ from tests.simulation.exhaustive import ROLES, double_kills, orders, play_with, 
 from tests.simulation.external_services import KINDS
 from tests.simulation.tiers import tiered
 
+pytestmark = pytest.mark.sampled
+
 SHARES = 150
 ORDERS_IN_CI = 4
 """The first four orders have every kind of service. The others move the kinds to the other positions."""

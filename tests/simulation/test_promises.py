@@ -184,7 +184,9 @@ REGRESSION_SEEDS = {
 
 
 @pytest.mark.failure_case("C40")
-@pytest.mark.parametrize("first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH), in_make_test=2))
+@pytest.mark.parametrize(
+    "first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS, BATCH), in_make_test=2, in_ci=8)
+)
 def test_every_promise_is_kept_whatever_happens(first: int) -> None:
     for seed in range(first, first + BATCH):
         assert play(seed).violations == [], f"python -m tests.simulation {seed}"

@@ -1,6 +1,11 @@
 """Test parameters that CI leaves to `make test-release`, because they repeat another case."""
 
+from collections import defaultdict
+from zlib import crc32
+
 import pytest
+
+STRIDE = 3
 
 
 def repeated(*values):
@@ -26,3 +31,20 @@ def fewer_in_ci(seeds, count):
         pytest.param(seeds[:count], id="few seeds"),
         pytest.param(seeds, id="all seeds", marks=pytest.mark.exhaustive),
     ]
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(items):
+    """Mark all but every third case of each `sampled` test as `exhaustive`.
+
+    The test's name chooses the first case, so that a file's tests together still cover the variants of its fixtures.
+    """
+    cases_by_test = defaultdict(list)
+    for item in sorted(items, key=lambda item: item.nodeid):
+        if item.get_closest_marker("sampled") and not item.get_closest_marker("exhaustive"):
+            cases_by_test[item.path, item.originalname].append(item)
+    for (_, name), cases in cases_by_test.items():
+        first = crc32(name.encode()) % min(STRIDE, len(cases))
+        for index, case in enumerate(cases):
+            if index % STRIDE != first:
+                case.add_marker("exhaustive")

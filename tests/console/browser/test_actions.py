@@ -13,6 +13,8 @@ from tests.console import shop as tools
 from tests.console.browser.user import DEADLINE_MS, fill_in, incident_path, press, wait_for_update, workflow_path
 from tests.support.kafka_helpers import eventually
 
+pytestmark = pytest.mark.sampled
+
 
 def unique(name):
     return f"{name}-{uuid.uuid4().hex[:8]}"
@@ -29,6 +31,7 @@ def stuck(deployment, **options):
     return order, incident_path(deployment, order)
 
 
+@pytest.mark.exhaustive
 def test_one_bulk_retry_from_the_overview_clears_forty_refunds_and_skips_the_unsafe_one(deployment, visit):
     others = [i for i in deployment.open_incidents() if i.tool_name == "payments.charge"]
     for incident in others:  # left by other tests
@@ -150,6 +153,7 @@ def test_a_call_with_an_unknown_outcome_is_refunded_only_if_it_took_effect(deplo
     assert deployment.shop.refunds(order) == refunds
 
 
+@pytest.mark.exhaustive
 def test_an_acknowledged_incident_stays_open(deployment, visit):
     order, path = stuck(deployment)
     page = visit(path)
@@ -159,6 +163,7 @@ def test_an_acknowledged_incident_stays_open(deployment, visit):
     assert (incident.attributes["acknowledged_by"], deployment.shop.refunds(order)) == ("olga", 0)
 
 
+@pytest.mark.exhaustive
 def test_redrive_refunds_once_and_settles_the_dead_letter(deployment, visit):
     order, _ = stuck(deployment)
     page = visit("/dead-letters")
@@ -169,6 +174,7 @@ def test_redrive_refunds_once_and_settles_the_dead_letter(deployment, visit):
     assert deployment.shop.refunds(order) == 1
 
 
+@pytest.mark.exhaustive
 def test_retry_now_ends_a_backoff_of_an_hour(deployment, visit):
     deployment.shop.fail_refunds()
     order = deployment.order(fail=True, tool=tools.patient_charge)
@@ -198,6 +204,7 @@ def test_a_successful_workflow_with_an_odd_id_is_rolled_back(deployment, visit):
     assert deployment.shop.refunds(order) == 1
 
 
+@pytest.mark.exhaustive
 def test_an_agent_is_contained(deployment, visit):
     agent = unique("rogue")
     spared, *orders = [deployment.order(agent=name) for name in ("other", agent, agent)]
@@ -212,6 +219,7 @@ def test_an_agent_is_contained(deployment, visit):
     assert [deployment.shop.refunds(order) for order in (spared, *orders)] == [0, 1, 1]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("path", "region"), [("/lanes", "Lane payments"), ("/lanes?tool=payments.charge", "Tool payments.charge")]
 )

@@ -8,6 +8,7 @@ import subprocess
 from collections import Counter
 
 import psycopg
+import pytest
 import stripe
 from playwright.sync_api import expect
 from tests.console.browser.user import DEADLINE_MS
@@ -67,6 +68,7 @@ def read_subscriptions(url):
         return {row[0]: row[1:] for row in connection.execute(query)}
 
 
+@pytest.mark.exhaustive
 def test_a_rewind_takes_back_exactly_the_bad_release_although_the_console_is_killed_halfway(browser, tmp_path):
     good, bad = range(1001, 1401, 2), range(1002, 1401, 2)
     with running_demo(tmp_path, "--scene", "rewind") as printed, browser.new_page() as page:

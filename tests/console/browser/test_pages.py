@@ -144,6 +144,7 @@ def test_a_lost_connection_and_an_ended_session_are_shown(visit):
     expect(page.locator("#search")).to_have_value("not lost")
 
 
+@pytest.mark.exhaustive
 def test_without_kafka_the_last_state_is_shown_with_its_age(deployment, visit, tmp_path):
     (order,) = deployment.stuck_refunds(1)
     with running_console(deployment.env, tmp_path) as url:
@@ -177,6 +178,7 @@ def test_a_wrong_address_gets_an_error_page(visit):
         expect(page.get_by_role("link", name="Go to the overview"), path).to_be_visible()
 
 
+@pytest.mark.exhaustive
 def test_unfolded_steps_and_typed_text_survive_live_updates(deployment, visit):
     with workflow("long-import", runtime=deployment.runtime):
         for number in range(30):

@@ -3,6 +3,7 @@
 import codecs
 import uuid
 
+import pytest
 from playwright.sync_api import expect
 from tests.console import shop as tools
 from tests.console.browser.axe import find_violations
@@ -78,6 +79,7 @@ def test_a_large_amount_waits_for_a_second_operator_and_children_go_with_their_p
     assert refunds(deployment, ids) == [1, 1]
 
 
+@pytest.mark.exhaustive
 def test_a_rejected_rewind_undoes_nothing_and_does_not_claim_that_nothing_remains(deployment, visit):
     order = deployment.order(agent=(agent := new_agent()), amount=30_000)
     page = visit(f"/workflows?q={agent}", user="gil")
@@ -134,6 +136,7 @@ def test_a_selection_without_a_period_or_without_a_match_says_so(visit):
     expect(page.locator("#nothing")).to_be_visible()
 
 
+@pytest.mark.exhaustive
 def test_a_refund_that_fails_is_shown_and_the_rewind_finishes_after_its_retry(deployment, visit):
     agent = new_agent()
     order = deployment.order(agent=agent, tool=tools.keyed_charge)
@@ -149,6 +152,7 @@ def test_a_refund_that_fails_is_shown_and_the_rewind_finishes_after_its_retry(de
     assert refunds(deployment, [order]) == [1]
 
 
+@pytest.mark.exhaustive
 def test_after_pause_no_further_rollback_begins_until_the_rewind_is_continued(deployment, visit, tmp_path):
     agent, customer = new_agent(), tmp_path / "customer.json"
     customer.write_text("{}")

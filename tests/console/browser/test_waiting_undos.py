@@ -7,6 +7,8 @@ from tests.console.deployment import DEADLINE_S
 from tests.console.shop import patient_charge
 from tests.support.kafka_helpers import eventually
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.fixture(scope="module")
 def deployment_env():

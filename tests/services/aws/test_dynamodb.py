@@ -18,6 +18,8 @@ from amends.testing import Sandbox
 from amends.tools import Step, contract
 from amends.tools.errors import Rejected
 
+pytestmark = pytest.mark.sampled
+
 SCHEMA = {
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}, {"AttributeName": "n", "KeyType": "RANGE"}],
     "AttributeDefinitions": [

@@ -20,7 +20,7 @@ REGION = "eu-west-1"  # not the compensator's default
 LAUNCH = {"ImageId": "ami-12345678", "MinCount": 2, "MaxCount": 2}
 PORTS = itertools.count(1000)
 
-pytestmark = pytest.mark.filterwarnings("ignore:Could not find AMI")
+pytestmark = [pytest.mark.filterwarnings("ignore:Could not find AMI"), pytest.mark.sampled]
 
 
 @pytest.fixture(autouse=True)

@@ -13,6 +13,8 @@ from amends.integrations.catalog.aws.s3_objects import read_history
 from amends.producers import workflow
 from amends.testing import AgentKilled
 
+pytestmark = pytest.mark.sampled
+
 KEY = "reports/a b+ü.txt"
 PART = 5 * 1024 * 1024
 IN_PARTS = TransferConfig(multipart_threshold=PART, multipart_chunksize=PART)

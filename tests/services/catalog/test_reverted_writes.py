@@ -7,6 +7,8 @@ from tests.services.catalog.slack_mock import CHANNEL
 
 from amends.tools.calling.exemption import exempt
 
+pytestmark = pytest.mark.sampled
+
 
 def setter(write, create):
     """Return a function that creates a record with its first value, and then overwrites the value."""

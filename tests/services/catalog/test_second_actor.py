@@ -13,6 +13,8 @@ from tests.services.catalog.slack_mock import CHANNEL
 from amends.schemas.facts import StepEvent
 from amends.tools.calling.exemption import exempt
 
+pytestmark = pytest.mark.sampled
+
 ORDER = "order-1042"
 
 

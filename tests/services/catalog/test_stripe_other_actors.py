@@ -12,6 +12,8 @@ from amends.integrations.catalog.stripe import CONTRACTS, accounts
 from amends.producers import workflow
 from amends.tools.errors import AmendsError
 
+pytestmark = pytest.mark.sampled
+
 HOLD = {
     **PAID,
     "capture_method": "manual",

@@ -20,6 +20,8 @@ from amends.testing import Sandbox, check_resource
 from amends.tools import Rejected
 from amends.tools.calling.exemption import exempt
 
+pytestmark = pytest.mark.sampled
+
 CONTRACTS = str(Path(__file__).with_name("resources.yaml"))
 
 
@@ -176,6 +178,7 @@ def test_nobodys_work_is_lost_and_nothing_remains_unreported(request, name, dist
     assert unaided, "every rollback has gone to an operator"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("check", ["handlers.find_differences", "resource.Resource.list_references"])
 def test_the_stories_show_a_missing_check(blog, monkeypatch, check):
     monkeypatch.setattr(f"amends.integrations.catalog.rest.{check}", lambda *_: [])

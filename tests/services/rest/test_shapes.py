@@ -12,6 +12,8 @@ from amends.integrations.catalog.leaves import is_same, value_at
 from amends.integrations.catalog.rest import attribution, client
 from amends.testing import Sandbox, check_resource
 
+pytestmark = pytest.mark.sampled
+
 ADA = ("main", "ada")
 TENANTS = ("main", "other")
 UPDATES = {"patch": ("PATCH", JSON), "merge-patch": ("PATCH", MERGE_PATCH), "put": ("PUT", JSON)}
