@@ -55,7 +55,8 @@ endif
 durable-engine-suites: $(STAMP)
 ifneq ($(NAMED_ENGINES)$(if $(NAMED_FRAMEWORKS),,all),)
 	echo $(or $(NAMED_ENGINES),$(ENGINES)) | tr ' ' '\n' | xargs -P $(ENGINES_AT_ONCE) -I NAME \
-	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS))
+	  $(BIN)/python -m tests.engines NAME $(filter-out --newest $(NAMED_FRAMEWORKS) $(ENGINES),$(ARGS)) \
+	  $(if $(filter --,$(ARGS)),,--) -m "$(MARKS)"
 endif
 
 # Locks the frameworks' environments again, for the releases in constraints.txt and the bounds in pyproject.toml.

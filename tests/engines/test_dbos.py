@@ -10,6 +10,8 @@ from tests.engines.orders.warehouse import query
 from amends.integrations import NotProtected
 from amends.integrations.dbos import _hooks, protect
 
+pytestmark = pytest.mark.sampled
+
 WATCHER = """
 import asyncio, sys
 from dbos import DBOSClient

@@ -17,6 +17,8 @@ from amends.integrations.restate import protect
 from amends.integrations.restate._admin import Admin
 from amends.local.supervision.child_process import can_be_bound, free_port
 
+pytestmark = pytest.mark.sampled
+
 
 class Restate(Engine):
     prefix = "restate/shop/"

@@ -16,6 +16,8 @@ from tests.engines.orders.harness import DEADLINE_S, eventually
 
 from amends.producers import look_up
 
+pytestmark = pytest.mark.sampled
+
 PROGRAM = "import asyncio; from tests.engines.orders.temporal_app import main; asyncio.run(main())"
 
 
@@ -176,6 +178,7 @@ def test_with_every_worker_and_watcher_down_nothing_is_undone(temporal, order):
     assert order.releases() == [("cup", 0), ("pot", 0)]
 
 
+@pytest.mark.exhaustive
 def test_an_unreachable_temporal_undoes_nothing(temporal, order):
     handle = temporal.start(order, "reserve:cup", "wait", "reserve:pot")
     eventually(lambda: len(temporal.wait(handle.fetch_history()).events) >= 10)

@@ -27,6 +27,8 @@ from amends.testing import Sandbox
 from amends.tools import KEY, Present, compensable, contract
 from amends.tools.errors import ContractError
 
+pytestmark = pytest.mark.sampled
+
 HELD = {}
 
 

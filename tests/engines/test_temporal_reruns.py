@@ -19,6 +19,8 @@ from amends.integrations.temporal import AmendsPlugin
 from amends.testing import Sandbox
 from amends.tools import compensable
 
+pytestmark = pytest.mark.sampled
+
 WORLD: list[str] = []
 BUGS: set[str] = set()
 WITHIN = timedelta(seconds=90)

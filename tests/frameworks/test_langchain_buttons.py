@@ -26,6 +26,8 @@ from amends.integrations import EarlierTaskOpen, NotProtected, RolledBack, answe
 from amends.integrations.langchain import protect
 from amends.tools import Rejected
 
+pytestmark = pytest.mark.sampled
+
 FIRST, _, LAST = os.environ.get("BUTTON_SEEDS", "0-11").partition("-")
 ASK, THREAD = asking("Book my trip."), in_thread("trip-7")
 APPROVE = Command(resume={"decisions": [{"type": "approve"}]})

@@ -16,6 +16,8 @@ from amends.producers import ProducerSettings
 from amends.testing import Sandbox
 from amends.tools import NotApproved
 
+pytestmark = pytest.mark.sampled
+
 PAYMENTS = pytest.mark.parametrize(("tool", "paid"), [("pay", "payment 5"), ("tip", "tip 5")])
 
 

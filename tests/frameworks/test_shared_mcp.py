@@ -25,7 +25,7 @@ from amends.tools import contract
 
 pytest.importorskip("mcp")
 
-pytestmark = pytest.mark.kafka
+pytestmark = [pytest.mark.kafka, pytest.mark.sampled]
 
 HERE = Path(__file__).parent
 SECRET = {"AMENDS_SERVICES__SECRETS": "a secret that the agent and the proxy share"}
@@ -150,6 +150,7 @@ def test_a_failed_call_rolls_back_the_tasks_other_calls_without_an_incident(run,
     assert sorted(tool for tool, _ in shop.requests()) == ["cancel", *["order"] * 2, *["set_price"] * 4]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("way", ["stdio", "http"])
 def test_a_task_that_recovers_keeps_its_work_after_its_sessions_have_closed(run, shop, way):
     ended, error, script = run(way, price("6"), call("order", item="unicorn"), call("order", item="mug"))
@@ -179,6 +180,7 @@ def test_an_order_that_the_model_has_cancelled_is_not_cancelled_again(run, shop)
     assert [tool for tool, _ in shop.requests()] == ["order", "cancel"]
 
 
+@pytest.mark.core
 def test_an_error_with_an_unknown_outcome_fails_the_task_unless_the_model_recovers(run, shop):
     ended, error, _ = run("http", price("6"), call("order", item="lost"))
     assert ("did not answer" in str(error), shop.state()) == (True, ("5", []))
@@ -187,6 +189,7 @@ def test_an_error_with_an_unknown_outcome_fails_the_task_unless_the_model_recove
     assert (error, type(ended.outcome), shop.state()) == (None, Succeeded, ("5", ["mug"]))
 
 
+@pytest.mark.core
 def test_the_options_name_proxied_tools_as_the_model_sees_them(framework, run, shop):
     def name(tool):
         if framework == "crewai":

@@ -20,6 +20,8 @@ from amends.producers import look_up, workflow
 from amends.schemas.commands import Phase
 from amends.testing import AgentKilled
 
+pytestmark = pytest.mark.sampled
+
 QUESTION = "No cars are left. Shall I book a taxi?"
 
 

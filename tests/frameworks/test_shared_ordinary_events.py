@@ -16,6 +16,8 @@ from amends.integrations.agents.run import context
 from amends.producers.flows import verdict
 from amends.schemas.facts import Resolution, Timeout
 
+pytestmark = pytest.mark.sampled
+
 FIRST, _, LAST = os.environ.get("CONVERSATION_SEEDS", "0-59").partition("-")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
 

@@ -15,6 +15,8 @@ from amends.producers import ProducerSettings
 from amends.testing import Sandbox
 from amends.tools import NotApproved, contract
 
+pytestmark = pytest.mark.sampled
+
 
 def approve_all(backend):
     for incident in backend.incidents():
