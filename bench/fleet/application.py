@@ -42,23 +42,23 @@ def save_order(job: str) -> str:
     return "The order is saved."
 
 
-def charge(job: str) -> Any:
+def charge(job: str, offer: int) -> Any:
     key = make_key(job, Action.CHARGE)
-    return send("POST", f"{CHARGES}/{job}", key, reference=key)
+    return send("POST", f"{CHARGES}/{job}", key, reference=key, offer=offer)
 
 
 def set_plan(job: str) -> Any:
     return send("PATCH", f"{World.current.crm_url}/contacts/{job}", plan="pro")
 
 
-def book(job: str, key: str = "") -> Any:
+def book(job: str, offer: int, key: str = "") -> Any:
     key = key or make_key(job, Action.BOOK)
-    return send("POST", f"{BOOKINGS}/{job}", key, reference=key)
+    return send("POST", f"{BOOKINGS}/{job}", key, reference=key, offer=offer)
 
 
-def send_mail(job: str, reference: str = "") -> Any:
+def send_mail(job: str, offer: int, reference: str = "") -> Any:
     # No rollback takes a mail back, so all runs of a job must share this key.
-    return send("POST", f"{MAILS}/{job}", f"{job}-mail", reference=reference)
+    return send("POST", f"{MAILS}/{job}", f"{job}-mail", reference=reference, offer=offer)
 
 
 TOOLS: Tools = {

@@ -14,10 +14,16 @@ class RunError(Exception):
     """The application or its model has given up on this run."""
 
 
+class FinalError(Exception):
+    """The job has failed permanently, so the queue does not retry it."""
+
+
 @dataclass(frozen=True)
 class Delivery:
     job: Job
     number: int
+    is_last: bool
+    offer: int
     mishap: tuple[Mishap, Action | None] | None
     on_kill: Callable[[], None]
 

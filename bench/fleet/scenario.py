@@ -11,6 +11,7 @@ from random import Random
 
 DAY_MS = 8 * 3_600_000
 OUTAGE_AT_MS = 3 * 3_600_000
+LATE_BY_MS = (2 * 3_600_000, 12 * 3_600_000)
 
 
 class Action(StrEnum):
@@ -21,6 +22,10 @@ class Action(StrEnum):
     PLAN = "set_plan"
     BOOK = "book"
     MAIL = "send_mail"
+
+
+WITH_OFFER = (Action.CHARGE, Action.BOOK, Action.MAIL)
+"""The tools that take the offer which the run has chosen."""
 
 
 class Fate(Enum):
@@ -49,6 +54,7 @@ class Job:
     actions: tuple[Action, ...]
     is_chat: bool = False
     arrives_at_ms: int = 0
+    is_sold_out: bool = False  # only the hotel and the judge may read this
 
 
 @dataclass(frozen=True)
@@ -58,6 +64,12 @@ class Rates:
     throttled: float = 0.01  # of requests, including amends' reads, probes and undos
     lost: float = 0.005  # of the same requests; half of them land
     edited: float = 0.03  # of the orders and contacts that jobs write; a third of the edits change the job's field
+    sold_out: float = 0.03  # of the jobs that book, which is 2% of all
+    late: float = 0.01  # of batch jobs, which are delivered again hours after their end
+    differing: float = 0  # of further deliveries, which choose another offer than the one before
+
+
+CALM = Rates(failed=0, killed=0, throttled=0, lost=0, edited=0, sold_out=0, late=0)
 
 
 @dataclass(frozen=True)
@@ -104,13 +116,25 @@ class Scenario:
             return None
         return dice.choice([field, "note", "note"])
 
+    def changes_offer(self, job: Job, delivery: int) -> bool:
+        return delivery > 1 and self._dice("offer", job.id, delivery).random() < self.rates.differing
+
+    def choose_lateness_ms(self, job: Job) -> int | None:
+        """Return how long after its end the job is delivered again, if it is."""
+        dice = self._dice("late", job.id)
+        if job.is_chat or dice.random() >= self.rates.late:
+            return None
+        return dice.randrange(*LATE_BY_MS)
+
     def _build_job(self, number: int) -> Job:
         dice = self._dice("job", number)
         is_chat = number % 2 == 1
         count = dice.randint(1, 2) if is_chat else len(Action)
         chosen = dice.sample(list(Action), count)
         actions = tuple(action for action in Action if action in chosen)
-        return Job(f"job-{number:06}", actions, is_chat, dice.randrange(DAY_MS))
+        arrives_at_ms = dice.randrange(DAY_MS)
+        is_sold_out = Action.BOOK in actions and dice.random() < self.rates.sold_out
+        return Job(f"job-{number:06}", actions, is_chat, arrives_at_ms, is_sold_out)
 
     def _dice(self, *subject: object) -> Random:
         return Random(repr((self.seed, *subject)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from collections.abc import Collection
 from typing import Any
 
 from httpx import Request, Response
@@ -18,10 +19,11 @@ ACTIONS = {"charges": Action.CHARGE, "contacts": Action.PLAN, "bookings": Action
 class Services:
     """Serves `/contacts/JOB`, and `/COLLECTION/JOB` with its items, so that every request names its job."""
 
-    def __init__(self) -> None:
+    def __init__(self, sold_out: Collection[str]) -> None:
         self.contacts: dict[str, Row] = defaultdict(lambda: {"plan": "basic", "note": "none"})
         self.created: dict[tuple[str, Action], dict[str, Row]] = defaultdict(dict)
         self._replays: dict[str, Row] = {}
+        self._sold_out = sold_out
 
     def answer(self, request: Request) -> Response:
         job, action = find_subject(request)
@@ -31,6 +33,8 @@ class Services:
             return Response(200, json={"id": job, **self.contacts[job]})
         rows = self.created[job, action]
         if request.method == "POST":
+            if action is Action.BOOK and job in self._sold_out:
+                return Response(422, json={"error": "sold out"})
             return self._create(rows, request.headers["Idempotency-Key"], body)
         name = request.url.path.rpartition("/")[2]
         if name == job:

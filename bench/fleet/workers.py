@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
 import httpx
@@ -14,12 +13,14 @@ from amends.integrations.tool_loop import Task, protect
 from amends.producers import workflow
 from amends.tools import AlreadyEnded, AmendsError
 from bench.fleet.application import Tools
-from bench.fleet.delivery import Delivery, RunError
-from bench.fleet.scenario import Action, Job, Mishap
+from bench.fleet.delivery import Delivery, FinalError, RunError
+from bench.fleet.scenario import WITH_OFFER, Action, Mishap
 from bench.fleet.world import World
 
 THINKING_MS = 2_000
 RETRY_DELAYS_MS = (1_000, 4_000)
+REMEMBER_FOR = "14d"
+SOLD_OUT = "422 Unprocessable"  # a model sees only the text of an error
 
 
 class Worker:
@@ -29,17 +30,19 @@ class Worker:
     def run(self, delivery: Delivery) -> None:
         _perform(delivery, self._call)
 
-    def _call(self, job: Job, action: Action) -> bool:
+    def _call(self, delivery: Delivery, action: Action) -> str | None:
+        """Call a tool, and return its error, if any."""
         try:
-            self._tools[action](job.id)
-        except (httpx.HTTPError, AmendsError):
-            return False
-        return True
+            self._tools[action](**_build_arguments(delivery, action))
+        except (httpx.HTTPError, AmendsError) as error:
+            return str(error)
+        return None
 
 
 class ProtectedWorker(Worker):
-    def __init__(self, tools: Tools) -> None:
+    def __init__(self, tools: Tools, retry_within: str | None) -> None:
         super().__init__(tools)
+        self._retry_within = retry_within
         self._chat = protect({each.value: tool for each, tool in tools.items()}, chat=True, unclassified="allow")
         self._call_ids = itertools.count()
 
@@ -50,21 +53,37 @@ class ProtectedWorker(Worker):
                 _perform(delivery, partial(self._call_as_model, task))
                 task.finish("It is done.")
         else:
-            with suppress(AlreadyEnded), workflow(job.id, on_existing="retry"):
+            self._run_batch_job(delivery)
+
+    def _run_batch_job(self, delivery: Delivery) -> None:
+        fail_on = (FinalError,) if self._retry_within else ()
+        try:
+            with workflow(delivery.job.id, retry_within=self._retry_within, remember_for=REMEMBER_FOR, fail_on=fail_on):
                 super().run(delivery)
+        except AlreadyEnded as ended:
+            if not ended.has_succeeded:
+                raise FinalError("the job has ended without success") from ended
 
-    def _call_as_model(self, task: Task, job: Job, action: Action) -> bool:
-        [result] = task.call_tools([(action.value, {"job": job.id}, f"call_{next(self._call_ids)}")])
-        return not result.is_error
+    def _call_as_model(self, task: Task, delivery: Delivery, action: Action) -> str | None:
+        arguments = _build_arguments(delivery, action)
+        [result] = task.call_tools([(action.value, arguments, f"call_{next(self._call_ids)}")])
+        return result.text if result.is_error else None
 
 
-def _perform(delivery: Delivery, call: Callable[[Job, Action], bool]) -> None:
+def _build_arguments(delivery: Delivery, action: Action) -> dict[str, object]:
+    offer = {"offer": delivery.offer} if action in WITH_OFFER else {}
+    return {"job": delivery.job.id, **offer}
+
+
+def _perform(delivery: Delivery, call: Callable[[Delivery, Action], str | None]) -> None:
     for action in delivery.job.actions:
         _think(delivery, action)
         delays_ms = list(RETRY_DELAYS_MS)
-        while not call(delivery.job, action):
+        while (error := call(delivery, action)) is not None:
+            if SOLD_OUT in error:
+                raise FinalError("the hotel is sold out")
             if not delays_ms:
-                raise RunError(f"every try of {action} has failed")
+                raise RunError(f"every try of {action} has failed: {error}")
             World.current.timeline.sleep(delays_ms.pop(0))
         World.current.let_colleague_edit(delivery.job, action)
     _think(delivery, None)

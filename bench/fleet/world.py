@@ -34,7 +34,7 @@ class World:
     def __init__(self, scenario: Scenario, server: PostgresServer, cleanup: ExitStack) -> None:
         self.scenario = scenario
         self.timeline = Timeline()
-        self._services = Services()
+        self._services = Services({job.id for job in scenario.list_jobs() if job.is_sold_out})
         network = Network(scenario, self._services, self.timeline)
         self.http = cleanup.enter_context(httpx.Client(transport=network))
         self.crm_url = cleanup.enter_context(listening(network))
@@ -74,7 +74,10 @@ class World:
         books = Books(stock_error=abs(stock["reserved"] - len(orders)))
         books.effects.update((job, Action.ORDER) for job in orders)
         for subject, rows in self._services.created.items():
-            books.effects[subject] = sum(not row["is_cancelled"] for row in rows.values())
+            offers = [row["offer"] for row in rows.values() if not row["is_cancelled"]]
+            books.effects[subject] = len(offers)
+            books.offers[subject] = set(offers)
+            books.cancelled[subject] = len(rows) - len(offers)
         for job, contact in self._services.contacts.items():
             books.effects[job, Action.PLAN] = int(contact["plan"] == "pro")
             if contact["plan"] == EDITED:

@@ -52,8 +52,8 @@ def check_refund(job: str, id: str) -> Undone | StillThere:
 
 
 @compensable("hotel.book", key_ttl="24h", refused_by=(HttpRefusal,))
-def book(job: str, *, key: str = KEY) -> Any:
-    return application.book(job, key)
+def book(job: str, offer: int, *, key: str = KEY) -> Any:
+    return application.book(job, offer, key)
 
 
 @book.undo(arguments={"job": "input.job", "id": "output.id"}, key_ttl="24h", refused_by=(HttpRefusal,))
@@ -72,8 +72,8 @@ def check_cancellation(job: str, id: str) -> Undone | StillThere:
 
 
 @compensable("mail.send", key_ttl="24h", refused_by=(HttpRefusal,))
-def send_mail(job: str, *, key: str = KEY) -> Any:
-    return application.send_mail(job, reference=key)
+def send_mail(job: str, offer: int, *, key: str = KEY) -> Any:
+    return application.send_mail(job, offer, reference=key)
 
 
 @send_mail.undo(idempotency="natural", commutes=True, residue="the customer has the mail")

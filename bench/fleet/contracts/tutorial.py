@@ -11,8 +11,8 @@ from bench.fleet.scenario import Action
 
 
 @compensable("pay.charge", refused_by=(HttpRefusal,))
-def charge(job: str) -> Any:
-    return application.charge(job)
+def charge(job: str, offer: int) -> Any:
+    return application.charge(job, offer)
 
 
 @charge.undo(arguments={"job": "input.job", "id": "output.id"}, refused_by=(HttpRefusal,))
@@ -21,8 +21,8 @@ def refund(job: str, id: str) -> None:
 
 
 @compensable("hotel.book", refused_by=(HttpRefusal,))
-def book(job: str) -> Any:
-    return application.book(job)
+def book(job: str, offer: int) -> Any:
+    return application.book(job, offer)
 
 
 @book.undo(arguments={"job": "input.job", "id": "output.id"}, refused_by=(HttpRefusal,))
@@ -31,8 +31,8 @@ def cancel(job: str, id: str) -> None:
 
 
 @irreversible("mail.send", refused_by=(HttpRefusal,))
-def send_mail(job: str) -> Any:
-    return application.send_mail(job)
+def send_mail(job: str, offer: int) -> Any:
+    return application.send_mail(job, offer)
 
 
 TOOLS = {**application.TOOLS, Action.CHARGE: charge, Action.BOOK: book, Action.MAIL: send_mail}
