@@ -13,6 +13,8 @@ from tests.support.payment_rig import payment_rig
 from tests.support.payment_service import KEYED, LOSE_REQUEST, LOSE_RESPONSE, REPLAYING, probe
 from tests.support.upgrade_shop import BrokenError, Shop
 
+from amends.console.views.steps import LedgerEntry
+from amends.console.views.timeline import build_workflow_report
 from amends.producers import current_run_id, workflow
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
@@ -305,6 +307,15 @@ def test_a_result_that_cannot_be_rebuilt_is_fetched_under_its_key_or_else_undone
     assert_statement(sandbox, bank, *((7,) if has_keys else (7, -7, 7)))
 
 
+def test_another_order_under_a_kept_payments_key_is_not_taken_for_paid():
+    with payment_rig(REPLAYING, probe=probe(by_key=True)) as rig:
+        stumble(lambda: rig.pay(current_run_id(), body=b"tea"))
+        stumble(lambda: rig.pay(current_run_id(), body=b"coffee"), Rejected)
+        with job():
+            assert rig.pay(current_run_id(), body=b"coffee")["note"] == "coffee"
+        assert (rig.service.held, rig.incidents("job")) == (1, [])
+
+
 def test_a_job_with_a_child_is_undone_after_each_try(sandbox):
     bank = Bank()
     in_child = workflow.run(lambda: str(uuid.uuid4()))(lambda: bank.charge(7))
@@ -410,6 +421,15 @@ def test_a_job_that_an_operator_has_undone_next_day_stays_ended(sandbox):
     with pytest.raises(AlreadyEnded) as raised:
         deliver()
     assert (raised.value.has_succeeded, bank.statement) == (False, [7, -7])
+
+
+def test_an_operator_sees_the_steps_of_an_evicted_job_that_was_retried(sandbox):
+    bank = Bank()
+    stumble(lambda: bank.charge(7))
+    with job():
+        bank.charge(7)
+    entries = [LedgerEntry(offset, 0, event) for offset, event in enumerate(sandbox.events())]
+    assert [step.tool for step in build_workflow_report("job", None, entries, []).steps] == ["bank.charge"]
 
 
 def test_an_option_that_a_deployment_adds_reaches_a_waiting_job(sandbox):

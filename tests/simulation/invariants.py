@@ -584,7 +584,9 @@ def _check_final_state(case: Case, workflow: Workflow) -> list[Violation]:
         violations.append(Violation(6, f"{header.workflow_id} is stuck in {header.phase} without an incident"))
     if header.phase in CLOSED:
         for step in workflow.steps:
-            if _has_open_undo(step) and not _is_late_undo_with_incident(case, workflow, step):
+            if _has_open_undo(step) and not (
+                _is_late_undo_with_incident(case, workflow, step) or _waits_for_later_incident(case, workflow, step)
+            ):
                 violations.append(
                     Violation(6, f"{header.workflow_id} is {header.phase}, but an undo of {step.tool_name} is open")
                 )
@@ -606,6 +608,15 @@ def _has_open_undo(step: Step) -> bool:
     return (
         step.undo.state is not UndoState.DEAD or call_status(step) is not CallStatus.ABSENT or _has_open_incident(step)
     )
+
+
+def _waits_for_later_incident(case: Case, workflow: Workflow, step: Step) -> bool:
+    """Whether a request was found only after a success, and its undo is due after one that an operator must decide."""
+    if workflow.header.phase is not Phase.SUCCEEDED or step.undo.state is not UndoState.DUE:
+        return False
+    was_found_late = _was_absent_at(case, step.step_id, case.succeeded[workflow.header.started_offset] + 1)
+    later = workflow.steps[step.number + 1 :]
+    return was_found_late and any(_is_late_undo_with_incident(case, workflow, each) for each in later)
 
 
 def _is_late_undo_with_incident(case: Case, workflow: Workflow, step: Step) -> bool:

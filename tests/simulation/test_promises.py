@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    3100276029: "the replay of a rollback after a success reported the abandoned calls instead of its own",
+    3100278445: "checker: the undo of a late request waited for an operator's decision on a later call",
     1000004743: "checker: an undo waited for the write of a later call that had landed first",
     1000007475: "checker: an undo that waited for a later write did not block the one before it",
     918282682: "harness: an agent that had lost its workflow crashed while it reported a failure",

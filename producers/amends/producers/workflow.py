@@ -84,8 +84,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         retry_within: Keep a job's calls for this long after each error or kill, so that its retry continues with their
             recorded results. Everything is undone after `fail`, or if no retry comes in time. It implies
             `on_existing="retry"`. A workflow with a parent or a child is still undone after each try.
-        remember_for: Refuse a job that has ended for this long, instead of for one hour. It implies
-            `on_existing="retry"`, and has no effect on a workflow with a parent.
+        remember_for: How long to refuse a job that has succeeded, or that an operator has ended, instead of one hour.
+            It implies `on_existing="retry"`, and has no effect on a workflow with a parent.
         fail_on: With `retry_within`, the exceptions that give the job up at once, as `fail` does.
         lease: How long the agent may go without a heartbeat before the workflow counts as failed.
         deadline: How long the workflow may run, regardless of heartbeats, before it counts as failed. There is no

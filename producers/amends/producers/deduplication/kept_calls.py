@@ -47,6 +47,7 @@ class KeptCalls:
         self._equal_calls = Counter(step.call_digest for step in self._unrepeated.values())
         self._by_tool = Counter(step.tool_name for step in self._unrepeated.values())
         self._by_resources = Counter((step.tool_name, step.touches) for step in self._unrepeated.values())
+        self._by_key = {(each.tool_name, each.key): each.call_digest for each in self._unrepeated.values() if each.key}
         overwrites = {each.step_id for each in events if each.captured is not None}
         self._writes = Counter(  # with those of this try
             _name_value(step.tool_name, step.touches, step.step_id in overwrites) for step in self._unrepeated.values()
@@ -76,7 +77,9 @@ class KeptCalls:
         problem = ""
         if not is_distinct and (call.call_digest in self._refused_calls or is_restorable(call.contract)):
             self._alternatives.append(call)
-        if step is None:
+        if self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest:
+            problem = _OTHER_ARGUMENTS  # the service would refuse it, or replay the earlier request
+        elif step is None:
             self._writes[_name_value(tool_name, call.touches, call.contract.captures)] += 1
             problem = "" if is_distinct or not self._has_rival(call) else _OTHER_ARGUMENTS
         elif step.step_id in self.step_ids:

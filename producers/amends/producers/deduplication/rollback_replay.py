@@ -19,7 +19,7 @@ from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep
 from amends.producers.model.effects import Admit, Diverged, ReplayRollback, StatusView
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas._record import replace
-from amends.schemas.commands import ToldStep
+from amends.schemas.commands import Phase, ToldStep
 from amends.schemas.facts import WorkflowEvent
 
 _EARLIER = "dealt with before the resume"
@@ -138,7 +138,8 @@ def _is_repeated(rollback: _Rollback, since: list[KnownStep], reason: str) -> bo
 def _status_after(rollback: _Rollback, status: StatusView) -> StatusView:
     """Return the status to report. The processor describes only the last rollback, and the steps that are open."""
     request = rollback.request
-    if request.epoch == status.turns[-1].epoch:
+    describes_abandoned_calls = status.phase is not Phase.RUNNING and not status.savepoint
+    if request.epoch == status.turns[-1].epoch and not describes_abandoned_calls:
         return status
     described = {each.step_id: each for each in status.steps}
     steps = tuple(

@@ -592,7 +592,8 @@ class Session:
             return False
         calls = scope.events.call_log
         has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
-        is_final = BaseExceptionGroup("", [error]).subgroup((GateRejected, WorkflowTurned, *self._options.fail_on))
+        final: tuple[type[Exception], ...] = (GateRejected, WorkflowTurned, *self._options.fail_on)
+        is_final = BaseExceptionGroup("", [error]).subgroup(final) is not None
         return not (has_diverged or is_final)
 
     def _find_status_of_idle_task(self) -> StatusView | None:

@@ -168,7 +168,8 @@ def _newest_start(entries: Sequence[LedgerEntry]) -> int:
         and item.fact.status is WorkflowStatus.STARTED
         and item.fact.workflow_offset == UNKNOWN_OFFSET
     ]
-    return starts[-1] if starts else UNKNOWN_OFFSET
+    named = {item.fact.workflow_offset for item in entries if item.fact is not None}
+    return max(named.intersection(starts) or starts, default=UNKNOWN_OFFSET)  # no event names a retry or a resume
 
 
 def _belongs(item: LedgerEntry, begin: int) -> bool:
@@ -235,7 +236,7 @@ def _to_do(status: WorkflowEcho | None, incidents: Sequence[Incident]) -> list[s
             for i in incidents
         ]
     if status is None:
-        return ["no status has been published yet: check that a processor is running, and run `amends topics check`"]
+        return ["it has no status, as is usual an hour after its end. Otherwise check that a processor is running"]
     if status.vacant_since_ms and status.phase not in CLOSED_PHASES:
         since = format_timestamp(status.vacant_since_ms)
         return [f"it has been waiting for an agent since {since} UTC: {resume_advice(status.workflow_id)}"]

@@ -17,6 +17,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import lane_of
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, LANE_UNSERVED, PAUSED_KIND
+from amends.schemas.rules.pauses import PauseKind
 
 Obstacles = Mapping[tuple[str, str], str]
 """What the undos of a ("tool", name) or a ("lane", name) wait for."""
@@ -57,7 +58,8 @@ def describe_workflow_wait(workflow: Workflow) -> str:
         return "an agent to resume and finish it"
     due = _utc(header.armed_at_ms + header.lease_ms)
     if header.pause is not None:
-        return f"an agent to resume it by {due} ({header.pause.text})"
+        awaited = "its queue to retry it" if header.pause_kind == PauseKind.RETRY else "an agent to resume it"
+        return f"{awaited} by {due} ({header.pause.text})"
     if header.phase is not Phase.RUNNING:
         return ""
     wait = f"the agent to report success or failure; its next heartbeat is due by {due}"
