@@ -454,9 +454,8 @@ def _may_overtake(case: Case, workflow: Workflow, effect: AppliedEffect, other: 
     is_declared = all("input.account" in workflow.contract_of(step).resources for step in (earlier, later))
     if earlier.step_id in case.declared[later.step_id] or (is_declared and effect.account == other.account):
         return False
-    stalled = (
-        step for step in workflow.steps if case.outages_ms.get(step.tool_name, math.inf) <= effect.undone[0].at_ms
-    )
+    reported_by_ms = effect.undone[0].at_ms + JITTER_MS  # the undo's own STARTED may be what triggers the report
+    stalled = (step for step in workflow.steps if case.outages_ms.get(step.tool_name, math.inf) <= reported_by_ms)
     return any(
         step.step_id in case.started and case.position_of(step.step_id) >= case.position_of(later.step_id)
         for step in stalled

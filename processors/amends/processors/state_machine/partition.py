@@ -343,7 +343,8 @@ class Partition:
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
             if (again_ms := inquiries.next_ms(slot)) is not None:
                 made.wake(again_ms)
-        workflow.is_stalled = admission.is_stalled(slot, workflow, now_ms)
+        has_outage = bool(admission.down_tools or admission.outages.tools)
+        workflow.is_stalled = has_outage and admission.is_stalled(slot, workflow, now_ms)
         for command in () if made is None else made.commands:
             self._lanes.unserved.commanded(slot, command, now_ms)
         return made

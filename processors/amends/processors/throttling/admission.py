@@ -355,21 +355,28 @@ class Admission:
         for member in command.entries:
             permit = self._build_permit(workflow, member, lane)
             limiter = permit.tool
+            is_open = limiter.breaker.is_open
             if not permits:
-                if not turn.rank and self._may_skip_breaker(workflow, workflow.steps[head], limiter, now_ms):
+                if (
+                    is_open
+                    and not turn.rank
+                    and self._may_skip_breaker(workflow, workflow.steps[head], limiter, now_ms)
+                ):
                     limiter.queue.discard(slot)
                     permits.append(permit)
                     break
                 mine = (slot, permit.number)
                 if not self._passes(limiter, slot, turn, now_ms, mine, has_permit=has_permit):
                     return []
-            elif not _may_extend_batch(limiter, begun.get(limiter, 0), now_ms) or not _may_extend_batch(
-                lane, len(permits), now_ms
+            elif (
+                is_open
+                or not _may_extend_batch(limiter, begun.get(limiter, 0), now_ms)
+                or not _may_extend_batch(lane, len(permits), now_ms)
             ):
                 break
             begun[limiter] = begun.get(limiter, 0) + 1
             permits.append(permit)
-            if limiter.breaker.is_open:
+            if is_open:
                 limiter.begin_trial(slot, permit.number)
                 break
         self._take(slot, permits)
@@ -383,8 +390,7 @@ class Admission:
         The service evidently works for this record. A breaker that wrong credentials have opened lets nothing pass,
         because each try would need an operator.
         """
-        is_outage = limiter.breaker.is_open and self.outages.runs[limiter.name]
-        if not is_outage or not limiter.has_room(now_ms):
+        if not self.outages.runs[limiter.name] or not limiter.has_room(now_ms):
             return False
         contract = workflow.contract_of(step)
         assert contract is not None
@@ -553,10 +559,8 @@ def _heads(workflow: Workflow, commands: Sequence[Command]) -> set[int]:
 def _may_extend_batch(limiter: Limiter, begun: int, now_ms: int) -> bool:
     """Whether a batch that already has `begun` undos at this limiter may include another.
 
-    Once a batch has its first permit at a limiter, only the circuit breaker or the rate limit can shorten it.
+    Once a batch has its first permit at a limiter, the limit on concurrency cannot shorten it.
     """
-    if limiter.breaker.is_open:
-        return False
     if not begun:
         return limiter.lets_through(now_ms, None, has_permit=False)
     return limiter.rate is None or limiter.rate.available(now_ms) > begun

@@ -47,7 +47,7 @@ class WaitQueue:
 
     def __init__(self) -> None:
         self._turns: dict[Slot, QueuePriority] = {}
-        self._heap: list[tuple[QueuePriority, int, Slot]] = []  # may hold stale entries; `_turns` is authoritative
+        self._heap: list[tuple[QueuePriority, int, Slot]] = []  # may hold stale entries, but not at its top
         self._untried: dict[Slot, None] = {}  # in order of arrival
 
     def __len__(self) -> int:
@@ -68,18 +68,16 @@ class WaitQueue:
                 self._untried[slot] = None
 
     def discard(self, slot: Slot) -> None:
-        self._turns.pop(slot, None)
-        self._untried.pop(slot, None)
-        self._tidy()
+        if self._turns.pop(slot, None) is not None:
+            self._untried.pop(slot, None)
+            self._tidy()
 
     def is_before(self, turn: QueuePriority) -> bool:
         """Whether a waiting run comes before this priority."""
-        self._tidy()
         return bool(self._heap) and self._heap[0][0] < turn
 
     def first(self) -> Slot:
         """Return the run with the best priority. The queue must not be empty."""
-        self._tidy()
         return self._heap[0][2]
 
     def choose_trial(self) -> Slot:
@@ -167,7 +165,7 @@ class Limiter:
 
     def has_room(self, now_ms: int) -> bool:
         """Whether the limits allow another undo, whatever the circuit breaker says."""
-        return not self._is_full() and self._has_rate(now_ms)
+        return not self._is_full() and (self.rate is None or self._has_rate(now_ms))
 
     def _is_full(self) -> bool:
         return self.taken >= self.concurrency or (self.grows and self.taken >= SLOW_START_PERMITS + self._grown)

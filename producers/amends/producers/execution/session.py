@@ -550,7 +550,7 @@ class Session:
             self.live.runtime.run_outside_collection(self._withdraw_start)
             self.live.runtime.run_outside_collection(functools.partial(self.live.runtime.left, scope))
             return None
-        awaits_retry = error is not None and self._awaits_retry(error)
+        awaits_retry = error is not None and scope.terms.retry_within_ms > 0 and self._awaits_retry(error)
         scope.heartbeats.is_pausing = awaits_retry or self.pause_reason is not None
         if error is not None and not isinstance(error, Exception):
             self._interrupted(error)
