@@ -125,6 +125,8 @@ def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violat
             given_up = of_child in link.child_case.given_up_at(link.child.header.started_offset, 1 << 62)
             if not known or landed_late or given_up:
                 continue
+            if any(each.undone and each.reference == effect.reference for each in world.next_payments.values()):
+                continue  # a probe by arguments has taken the user's next payment for this effect
             if not effect.undone or effect.undone[0].at_ms > base.undone[0].at_ms:
                 message = f"effect {base.number} was undone before effect {effect.number} of a later child"
                 violations.append(Violation(3, message))

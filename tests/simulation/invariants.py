@@ -454,8 +454,9 @@ def _may_overtake(case: Case, workflow: Workflow, effect: AppliedEffect, other: 
     is_declared = all("input.account" in workflow.contract_of(step).resources for step in (earlier, later))
     if earlier.step_id in case.declared[later.step_id] or (is_declared and effect.account == other.account):
         return False
-    reported_by_ms = effect.undone[0].at_ms + JITTER_MS  # the undo's own STARTED may be what triggers the report
-    stalled = (step for step in workflow.steps if case.outages_ms.get(step.tool_name, math.inf) <= reported_by_ms)
+    stalled = (
+        step for step in workflow.steps if case.outages_ms.get(step.tool_name, math.inf) <= effect.undone[0].at_ms
+    )
     return any(
         step.step_id in case.started and case.position_of(step.step_id) >= case.position_of(later.step_id)
         for step in stalled
@@ -727,6 +728,8 @@ def check_live_agents(case: Case, knowledge_by_id: dict[str, AgentKnowledge]) ->
             or not runs[0].header.rollback_reason.startswith("the agent went silent")  # its own, not its parent's
         ):
             continue
+        if runs[0].header.scope and not runs[0].steps and runs[0].header.armed_offset == runs[0].header.started_offset:
+            continue  # a job sends no heartbeat until its start is confirmed, and here that wait may outlast its lease
         rollback_at_ms = runs[0].header.rollback_at_ms
         if all(
             isinstance(end, lifecycle.Turned | WorkflowTurned) and at_ms > rollback_at_ms - JITTER_MS

@@ -116,7 +116,8 @@ def _waited_for_operator(case: Case, workflow: Workflow) -> bool:
     """Whether only the incidents of abandoned calls hold up a success, or a decision on one has completed it."""
     if workflow.header.phase is Phase.FINISHING:
         waiting = {step.step_id for step in workflow.steps if any(i.closed_at_ms is None for i in step.incidents)}
-        return bool(waiting) and waiting <= case.abandoned.keys()
+        is_halted = workflow.outstanding - workflow.abandoned and any(case.halts(workflow, each) for each in waiting)
+        return bool(waiting) and waiting <= case.abandoned.keys() and not is_halted
     offset = case.succeeded.get(workflow.header.started_offset)
     event = None if offset is None else decoded(case.ledger[offset].value)
     return isinstance(event, Resolution) and event.writer is Party.PERSON and event.step_id in case.abandoned

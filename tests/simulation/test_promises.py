@@ -14,6 +14,10 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    3200273142: "a lagging processor let an undo overtake one whose outage had already ended",
+    3200277775: "checker: a job's lease expired while it waited for the confirmation of its start",
+    3200274122: "checker: a child's probe by arguments took the user's next payment for a late request",
+    3200275858: "checker: the policy `halt` kept another undo, and so the success, behind an abandoned call",
     3100276029: "the replay of a rollback after a success reported the abandoned calls instead of its own",
     3100278445: "checker: the undo of a late request waited for an operator's decision on a later call",
     1000004743: "checker: an undo waited for the write of a later call that had landed first",

@@ -327,7 +327,14 @@ class Partition:
         admission = self._admission
         may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
         if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
-            made = plan(workflow, self.folded_to, now_ms, fresh=sent.commands, down_tools=admission.down_tools)
+            made = plan(
+                workflow,
+                self.folded_to,
+                now_ms,
+                fresh=sent.commands,
+                down_tools=admission.down_tools,
+                appended_at_ms=self._appended_at_ms,
+            )
         admission.look(slot, workflow)
         if made is not None and made.is_held_up:
             admission.give_up_waiting(slot, workflow)
