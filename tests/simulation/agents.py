@@ -335,7 +335,8 @@ class AgentProcess(Process):
                 if not uncertain:
                     schedule.after(pipeline.delay_ms(), lambda: answer(Returned({"status": "pending"})), self)
                 return
-            applied = pipeline.world.call(tool, given, effect.key, effect.attempt, schedule.now_ms, refuse=refuse)
+            is_refused = refuse or effect.key in pipeline.world.first_tries  # a key has at most one effect
+            applied = pipeline.world.call(tool, given, effect.key, effect.attempt, schedule.now_ms, refuse=is_refused)
             what = "is rejected" if applied is None else f"made effect {applied.number}"
             schedule.log("service", f"{tool.name} {given['subject']} {what} ({effect.attempt})")
             result = Raised(Declined("no")) if applied is None else Returned(applied.output)
