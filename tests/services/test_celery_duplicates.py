@@ -64,6 +64,11 @@ def app(redis_url):
             return charge_slowly(what)
 
         with start_worker(made, pool="threads", concurrency=2, perform_ping_check=False, shutdown_timeout=WAIT_S):
+            # A starting worker creates loggers, and pytest iterates over those as the test begins.
+            made.tasks["celery.accumulate"].delay()
+            assert MAY_END.wait(WAIT_S)
+            MAY_END.clear()
+            ENDS.clear()
             yield made
     for signal, handler in handlers.items():
         signal.disconnect(handler)
