@@ -196,7 +196,8 @@ class Limiter:
     def begin_trial(self, slot: Slot, number: int) -> None:
         """Give the open breaker's trial to a step. That uses up its run's turn, or it would take every trial."""
         self.probe = (slot, number)
-        self.put_off = self.called = None
+        self.put_off = None
+        self.called = None
 
     def next_ms(self, now_ms: int) -> int | None:
         """Return when a waiting run can proceed, or None if none is waiting or an undo must end first."""

@@ -91,7 +91,8 @@ class KeptCalls:
             if is_reverted:
                 problem = _REVERTED
             elif self.must_set_again(call, step):
-                known = step.payload = None
+                known = None
+                step.payload = None  # otherwise `admit_again` would replay it
             elif isinstance(known, Pending) and not step.here:
                 problem = _UNKNOWN
             elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):

@@ -80,7 +80,7 @@ def name_undone_call(generated_id: str, call_digest: str) -> str:
 
 
 def is_run_again(tool_name: str) -> bool:
-    """Whether a retry makes such a step anew. A transaction's SQL has run before amends could replay its COMMIT."""
+    """Whether a retry runs such a step again. A transaction's SQL has run before amends could replay its COMMIT."""
     return tool_name in (POSTGRES_TRANSACTION, "postgres.unprotected")
 
 
