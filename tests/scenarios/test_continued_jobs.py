@@ -198,6 +198,98 @@ def test_a_cursor_in_a_reversible_tool_moves_on_and_is_undone_with_the_work(sand
     assert cursor.plan == ("0" if is_given_up else "3")
 
 
+class Batch:
+    """Charges each (order, note), and moves a cursor after each."""
+
+    def __init__(self, bank):
+        self.bank = bank
+        self.cursor = Shop()
+        self.cursor.plan = "0"
+
+    def run(self, invoices, *, follows_cursor=True):
+        for number in range(int(self.cursor.plan) if follows_cursor else 0, len(invoices)):
+            self.bank.charge(*invoices[number])
+            self.cursor.set_plan("batch", str(number + 1))
+
+
+@pytest.mark.parametrize("follows_cursor", [True, False])
+@pytest.mark.parametrize("resources", [[], ["input.order"]])
+def test_a_batch_goes_on_with_another_invoice_of_an_order_that_it_has_passed(sandbox, resources, follows_cursor):
+    batch = Batch(Bank(resources=resources))
+    invoices = [(order, f"invoice {number}") for number, order in enumerate([1, 2, 1, 3, 2])]
+    stumble(lambda: batch.run(invoices[:2]))
+    stumble(lambda: batch.run(invoices[:4], follows_cursor=follows_cursor))
+    with job():
+        batch.run(invoices, follows_cursor=follows_cursor)
+    assert_statement(sandbox, batch.bank, 1, 2, 1, 3, 2)
+
+
+def test_a_batch_that_marks_each_item_goes_on_from_the_call_at_which_it_failed(sandbox):
+    bank = Bank()
+    paid = set()
+
+    @irreversible("orders.mark_paid", idempotency="natural", resources=["input.order"])
+    def mark_paid(order: int) -> None:
+        paid.add(order)
+
+    def charge_unpaid():
+        for order in sorted({1, 2, 3, 4} - paid):
+            bank.charge(order, str(order))
+            mark_paid(order)
+
+    bank.declined.add("3")
+    stumble(charge_unpaid, DeclinedError)
+    bank.declined.clear()
+    with job():
+        charge_unpaid()
+    assert_statement(sandbox, bank, 1, 2, 3, 4)
+
+
+def test_a_record_that_always_fails_does_not_undo_the_others(sandbox):
+    bank = Bank()
+    bank.declined.add("2")
+
+    def charge_unpaid():
+        for order in sorted({1, 2, 3} - set(bank.statement)):
+            with suppress(DeclinedError):
+                bank.charge(order, str(order))
+
+    stumble(charge_unpaid)
+    with job():
+        charge_unpaid()
+    assert_statement(sandbox, bank, 1, 3)
+
+
+@pytest.mark.parametrize("has_undo", [True, False])
+def test_an_email_about_a_delay_is_no_obstacle_to_the_next_email(sandbox, has_undo):
+    bank = Bank()
+    inbox = []
+
+    @(compensable if has_undo else irreversible)("mail.send")
+    def mail(text: str) -> None:
+        inbox.append(text)
+
+    if has_undo:
+        mail.undo(idempotency="natural", commutes=True, residue="the customer has the email")(lambda: None)
+
+    def fulfil():
+        bank.charge(7)
+        try:
+            bank.charge(8, "postage")
+        except DeclinedError:
+            mail("delayed")
+            raise
+        mail("shipped")
+
+    bank.declined.add("postage")
+    stumble(fulfil, DeclinedError)
+    bank.declined.clear()
+    with job():
+        fulfil()
+    assert inbox == ["delayed", "shipped"]
+    assert_statement(sandbox, bank, 7, 8)
+
+
 def test_a_status_that_each_try_sets_and_resets_ends_as_the_last_try_left_it(sandbox):
     shop = Shop()
     stumble(lambda: [shop.set_plan("ada", status) for status in ("active", "failed")])
@@ -276,8 +368,25 @@ def test_other_arguments_roll_the_run_back_even_if_the_job_catches_the_error(san
     assert_statement(sandbox, bank, 7, -7, 7)
 
 
-@pytest.mark.parametrize("stumbles_again", [False, True])
-def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(sandbox, stumbles_again):
+def test_an_item_after_the_cursor_is_not_paid_with_the_charge_of_an_equal_earlier_one(sandbox):
+    batch = Batch(Bank(resources=["input.order"]))
+    invoices = [(1,), (2,), (1,), (3,)]
+    stumble(lambda: batch.run(invoices[:2]))
+    stumble(lambda: batch.run(invoices), Rejected)
+    with job():
+        batch.run(invoices)
+    assert_statement(sandbox, batch.bank, 1, 2, -2, -1, 1, 2, 1, 3)
+
+
+def test_a_progress_display_does_not_hide_a_charge_with_a_new_timestamp(sandbox):
+    batch = Batch(Bank())
+    stumble(lambda: batch.run([(1, "10:00"), (2, "10:00")]))
+    stumble(lambda: batch.run([(1, "10:01"), (2, "10:01")], follows_cursor=False), Rejected)
+    assert_statement(sandbox, batch.bank, 1, 2, 1, -1, -2, -1)
+
+
+@pytest.mark.parametrize(("stumbles_again", "skips"), [(False, False), (True, False), (True, True)])
+def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(sandbox, stumbles_again, skips):
     bank = Bank()
 
     def pay():
@@ -291,8 +400,9 @@ def test_a_card_that_was_declined_at_first_does_not_pay_beside_the_second_card(s
     bank.declined.clear()
     if stumbles_again:
         stumble(pay)
+    last_try = (lambda: None) if skips else pay
     with pytest.raises(Rejected), job():
-        pay()
+        last_try()
     assert_statement(sandbox, bank, 7, 7, -7, -7)
 
 
@@ -374,6 +484,20 @@ def test_a_success_that_skips_undone_work_is_reported(sandbox, caplog, options, 
     assert ("without calling bank.charge" in caplog.text) == (does == "booking")
     is_incident = does == "booking" and "retry_within" in options
     assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_incident
+
+
+def test_a_tool_of_the_error_handling_is_not_missed_in_a_good_run(sandbox):
+    bank = Bank()
+    with job() as opened:
+        bank.charge(7)
+        try:
+            raise BrokenError
+        except BrokenError as error:
+            Shop().set_plan("ada", "delayed")
+            opened.fail(error)
+    with job():
+        bank.charge(7)
+    assert_statement(sandbox, bank, 7, -7, 7)
 
 
 # --- remembering ------------------------------------------------------------------------------------------------------

@@ -205,6 +205,11 @@ class Contract:
     existed_when: str = ""  # JMESPath over `input`, `captured` and `output`: the call found its effect already there.
 
 
+def stays_after_undo(contract: Contract) -> bool:
+    """Whether the undo is declared to leave the effect in place, as that of an email is."""
+    return contract.undo is not None and contract.undo.commutes and bool(contract.undo.residue)
+
+
 def is_restorable(contract: Contract | None) -> bool:
     """Whether the undo puts back what the call replaced, from a before-image in the ledger or in PostgreSQL."""
     if contract is None or contract.undo is None or NO_BEFORE_IMAGE in contract.attributes:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NO_EFFECT, PRESENT
 from amends.processors.model.step_queries import call_status, has_undone_any
+from amends.schemas.contract import stays_after_undo
 
 TOOLS_MAX = 20
 
@@ -17,10 +18,11 @@ TOOLS_MAX = 20
 def list_undone_tools(workflow: Workflow) -> str:
     """Return the `UNDONE_TOOLS` of a run that was rolled back."""
     tools = set(workflow.header.undone_tools.splitlines())
+    regular = {step.tool_name for step in workflow.steps if not step.is_on_error}
     for step in filter(has_undone_any, workflow.steps):
         contract = workflow.contract_of(step)
-        undo = None if contract is None else contract.undo
-        if undo is not None and not (undo.commutes and undo.residue):  # such an undo leaves an email in place
+        is_gone = contract is not None and contract.undo is not None and not stays_after_undo(contract)
+        if is_gone and step.tool_name in regular:
             tools.add(step.tool_name)
     return "\n".join(sorted(tools)[:TOOLS_MAX])
 

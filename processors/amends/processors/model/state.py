@@ -277,6 +277,7 @@ class Step(Record, array_like=True, gc=False):
     overdue_at_ms: int = 0  # when to report that its service is unavailable; 0 if it is not (`steps.outages`)
     excused: int = 0  # how many probes and re-sends in a row have failed because of that
     is_doubted: bool = False  # a refusal may have hidden an earlier try of its client (`doubted_refusals`)
+    is_on_error: bool = False  # its job has made it while handling an exception (`skipped_work`)
 
     @property
     def awaits_review(self) -> bool:

@@ -61,6 +61,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.payload.codec import holds_lost_value
 from amends.schemas.rules.data_flow import IDS_MAX, RULES, bounded
+from amends.schemas.rules.jobs import ON_ERROR
 from amends.schemas.rules.retries import requested_delay_ms
 
 _STARTED: Final = StepStatus.STARTED
@@ -305,6 +306,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 "call_digest": event.call_digest[:DIGEST_KEPT],
                 "destroys": event.destroys,
             }
+            if ON_ERROR in event.attributes:
+                changes["is_on_error"] = True
             if event.is_request or event.shared_key:
                 changes.update(
                     optional=event.optional, shared_key=event.shared_key, finds_existing=event.finds_existing

@@ -32,6 +32,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.producers.deduplication.equivalence import are_equivalent
+from amends.producers.deduplication.job_history import list_calls
 from amends.producers.deduplication.kept_calls import KeptCalls
 from amends.producers.deduplication.known_steps import (
     STARTED,
@@ -92,7 +93,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
-from amends.schemas.rules.jobs import NOT_REPLAYABLE, is_run_again
+from amends.schemas.rules.jobs import NOT_REPLAYABLE
 from amends.tools.step import OWN_KEY
 
 _MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
@@ -175,11 +176,9 @@ class CallLog:
 
     def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
-        events = [event for _, event in history if isinstance(event, StepEvent)]
-        starts = (event for event in events if event.contract is not None)
-        writes = (self._steps[each.step_id] for each in starts if each.side_effect_classification is not Effect.NONE)
-        in_effect = (step for step in writes if step.may_stand() and not step.marked(status))
-        self.kept = KeptCalls((step for step in in_effect if not is_run_again(step.tool_name)), events)
+        calls = list_calls([event for _, event in history if isinstance(event, StepEvent)])
+        steps = (self._steps[each.started.step_id] for each in calls)
+        self.kept = KeptCalls(calls, {it.step_id: it for it in steps if it.may_stand() and not it.marked(status)})
 
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
@@ -246,6 +245,8 @@ class CallLog:
         self._own_keys.record(call, step)
         if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
+        if self.kept is not None:
+            self.kept.made.append(step)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)

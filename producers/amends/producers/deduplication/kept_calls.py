@@ -3,12 +3,12 @@
 A kept call must never be made twice. If the retry could not go on without that risk, it *diverges*: its calls are
 rejected, the run is rolled back, and the next try starts afresh.
 
-    The retry                                                   The kept charge
-    repeats it                                                  is replayed, or sent again under its first key
-    repeats it, and neither is possible                         diverges
-    skips it, having read that the order is paid                stays
-    charges with other arguments, such as a new timestamp       diverges
-    charges for other `resources`, or under its own id or key   stays, because that is other work
+**An equal call is the same call**, so it is replayed or sent under its first key. **A different call is other work,
+unless a kept call of its tool and resources still lies ahead of the retry.** It may then be that call with a new
+timestamp, and the retry diverges. A kept call no longer lies ahead once
+
+- the retry has repeated it, or has repeated such a call from after the job's next recorded progress; or
+- the job's cursor has passed it. The retry's own write of the cursor then shows whether it really began there.
 
 A call that sets a value is like SQL: the retry may set another, as it does to move its cursor on. If a try has set a
 status to "active" and then to "failed", a replay of "active" would be untrue, so such a value is set again.
@@ -17,13 +17,12 @@ status to "active" and then to "failed", a replay of "active" would be untrue, s
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 
+from amends.producers.deduplication.job_history import EarlierCall, find_cursors, find_fallbacks, name_value, sets_value
 from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
-from amends.schemas.contract import Contract, Idempotency, find_reads, is_restorable
-from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.rules.data_flow import RECORD
+from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
@@ -36,31 +35,35 @@ _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has rep
 class KeptCalls:
     """The kept calls of one try. Not thread-safe: the caller holds the scope's lock.
 
+    Args:
+        steps: Those of the earlier calls that may be in effect, by id.
+
     Attributes:
+        made: Those steps. The caller adds each step that this try sends.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
-    def __init__(self, steps: Iterable[KnownStep], events: Sequence[StepEvent]) -> None:
+    def __init__(self, calls: Sequence[EarlierCall], steps: Mapping[str, KnownStep]) -> None:
         self.divergence = ""
-        self._unrepeated = {step.step_id: step for step in steps}
-        self.step_ids = frozenset(self._unrepeated)
-        self._equal_calls = Counter(step.call_digest for step in self._unrepeated.values())
-        self._by_tool = Counter(step.tool_name for step in self._unrepeated.values())
-        self._by_resources = Counter((step.tool_name, step.touches) for step in self._unrepeated.values())
-        self._by_key = {(each.tool_name, each.key): each.call_digest for each in self._unrepeated.values() if each.key}
-        overwrites = {each.step_id for each in events if each.captured is not None}
-        self._writes = Counter(  # with those of this try
-            _name_value(step.tool_name, step.touches, step.step_id in overwrites) for step in self._unrepeated.values()
-        )
-        refused = {each.step_id for each in events if each.status is StepStatus.FAILED}
-        self._refused_calls = {each.call_digest for each in events if each.step_id in refused}
-        self._alternatives: list[Admit] = []  # calls that an earlier try may have replaced with another
-        self._ambiguous_tool = ""
+        self.step_ids = frozenset(steps)
+        self.made = list(steps.values())
+        kept = {each.started.step_id: each for each in calls if each.started.step_id in steps}
+        self._items = {each.started.step_id: each.item for each in reversed(calls)}
+        self._skipped = {id: each for id, each in kept.items() if each.is_work}  # so far
+        self._ahead = dict(self._skipped)
+        self._cursors = find_cursors(kept.values())
+        self._fallbacks = find_fallbacks(calls)
+        self._writes = Counter(each.value for each in kept.values())  # with those of this try
+        self._equal_calls = Counter(step.call_digest for step in self.made)
+        self._by_key = {(step.tool_name, step.key): step.call_digest for step in self.made if step.key}
+        self._replayed: dict[str, Admit] = {}  # by step, the calls that only their arguments have identified
+        self._trusting_tool = ""  # of a call that is other work only if the retry has begun at its cursor
 
     def must_set_again(self, call: Admit, step: KnownStep) -> bool:
         """Return whether the call repeats a kept step whose value may have been overwritten since."""
-        value = _name_value(step.tool_name, step.touches, call.contract.captures)
-        return step.present and step.step_id in self.step_ids and _sets_value(call) and self._writes[value] > 1
+        is_overwritten = self._writes[name_value(call.contract, call.touches)] > 1
+        is_kept = step.present and step.step_id in self.step_ids
+        return is_kept and is_overwritten and sets_value(call.contract, call.touches)
 
     def decide(
         self, call: Admit, step: KnownStep | None, known: NotMade | None, wall_ms: int, *, is_reverted: bool
@@ -73,69 +76,75 @@ class KeptCalls:
             is_reverted: The job has called the undo of that step itself.
         """
         tool_name = call.contract.tool_name
-        is_distinct = call.call_id or call.is_key_shared or _sets_value(call)
-        problem = ""
-        if not is_distinct and (call.call_digest in self._refused_calls or is_restorable(call.contract)):
-            self._alternatives.append(call)
         if self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest:
-            problem = _OTHER_ARGUMENTS  # the service would refuse it, or replay the earlier request
-        elif step is None:
-            self._writes[_name_value(tool_name, call.touches, call.contract.captures)] += 1
-            problem = "" if is_distinct or not self._has_rival(call) else _OTHER_ARGUMENTS
-        elif step.step_id in self.step_ids:
-            if self._unrepeated.pop(step.step_id, None):
-                self._by_tool[tool_name] -= 1
-                self._by_resources[tool_name, step.touches] -= 1
-            if self._equal_calls[step.call_digest] > 1 and not is_distinct:
-                self._ambiguous_tool = tool_name
+            self._diverge(_OTHER_ARGUMENTS, tool_name)  # the service would refuse it, or replay the earlier request
+        if step is None:
+            self._writes[name_value(call.contract, call.touches)] += 1
+        if sets_value(call.contract, call.touches):
+            self._check_cursor(call, is_repeated=step is not None and step.step_id in self.step_ids)
+        elif step is not None:
+            self._advance_to(step, call)
+        elif not call.is_named:
+            self._check_other_work(call)
+        if step is not None and step.step_id in self.step_ids:
             if is_reverted:
-                problem = _REVERTED
+                self._diverge(_REVERTED, tool_name)
             elif self.must_set_again(call, step):
                 known = None
                 step.payload = None  # otherwise `admit_again` would replay it
             elif isinstance(known, Pending) and not step.here:
-                problem = _UNKNOWN
+                self._diverge(_UNKNOWN, tool_name)
             elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):
                 known = None
-                problem = "" if _can_fetch_result(call.contract, step, wall_ms) else _NO_RESULT
-        elif not is_distinct:
-            self._alternatives.append(call)
-        self.divergence = self.divergence or problem.format(tool_name)
+                if not _can_fetch_result(call.contract, step, wall_ms):
+                    self._diverge(_NO_RESULT, tool_name)
         return Diverged(self.divergence) if self.divergence else known
 
     def finish(self) -> None:
-        """Check a try that is about to succeed. Only now is it known which calls it has skipped.
+        """Check a try that is about to succeed. Only now is it known which calls it has skipped."""
+        for step in self.made:  # a card that was declined has paid after all, and so has the second card
+            if step.may_stand() and self._skipped.keys() & self._fallbacks.get(step.call_digest, ()):
+                self._diverge(_OTHER_ARGUMENTS, step.tool_name)
+        for call in self._replayed.values():
+            if is_restorable(call.contract) and self._list_ahead(call):  # a later call may have overwritten it
+                self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
+            if self._equal_calls[call.call_digest] > 1 and self._skipped:  # it may be that of a skipped item
+                self._diverge(_AMBIGUOUS, call.contract.tool_name)
 
-        Suppose that the first try paid with a second card, because the first was refused. If the retry has paid with
-        the first, the order is paid twice. Or a batch counts each item with an equal call. A retry that has skipped
-        some items has then got their recorded calls in place of new ones.
-        """
-        if doubled := next(filter(self._has_rival, self._alternatives), None):
-            self.divergence = _OTHER_ARGUMENTS.format(doubled.contract.tool_name)
-        elif self._ambiguous_tool and self._unrepeated:
-            self.divergence = _AMBIGUOUS.format(self._ambiguous_tool)
+    def _advance_to(self, step: KnownStep, call: Admit) -> None:
+        """Note that the retry has reached a call of an earlier try, which may be the one at which that try failed."""
+        if self._skipped.pop(step.step_id, None) and not call.is_named:
+            self._replayed[step.step_id] = call
+        for id in self._list_ahead(call):
+            if id == step.step_id or self._items[id] < self._items.get(step.step_id, 0):
+                del self._ahead[id]
 
-    def _has_rival(self, call: Admit) -> bool:
-        """Whether a kept call that this try has not repeated may be the same work."""
-        tool_name = call.contract.tool_name
-        if not call.touches:
-            return self._by_tool[tool_name] > 0
-        return self._by_resources[tool_name, call.touches] + self._by_resources[tool_name, ()] > 0
+    def _check_other_work(self, call: Admit) -> None:
+        ahead = self._list_ahead(call)
+        if ahead.difference(*self._cursors.values()):
+            self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
+        elif ahead:
+            self._trusting_tool = call.contract.tool_name
 
+    def _check_cursor(self, call: Admit, *, is_repeated: bool) -> None:
+        value = name_value(call.contract, call.touches)
+        if (passed := self._cursors.get(value)) is None:
+            return
+        if is_repeated:  # the retry began further back, so the value only displays the job's progress
+            del self._cursors[value]
+            if self._trusting_tool:
+                self._diverge(_OTHER_ARGUMENTS, self._trusting_tool)
+            return
+        self._trusting_tool = ""
+        for id in passed & self._replayed.keys():  # the next item has got the result of an equal, earlier one
+            if not passed.isdisjoint(self._skipped):
+                self._diverge(_AMBIGUOUS, self._replayed[id].contract.tool_name)
 
-def _name_value(tool_name: str, touches: tuple[str, ...], captures: bool) -> tuple[str, ...]:
-    """Name what a call writes. All tools that overwrite one resource may write the same value."""
-    return touches if touches and captures else (tool_name, *touches)
+    def _list_ahead(self, call: Admit) -> set[str]:
+        return {id for id, each in self._ahead.items() if each.is_for(call.contract.tool_name, call.touches)}
 
-
-def _sets_value(call: Admit) -> bool:
-    """Whether the call is declared to set a value. A before-image does not say so, as the call may add to it."""
-    contract = call.contract
-    if contract.tool_name.endswith((".update", ".replace")) and any(key.startswith(RECORD) for key in call.touches):
-        return True  # of a REST resource
-    reads = find_reads(contract, contract.writes)
-    is_absolute = bool(contract.writes) and not (reads.output or reads.captured)
-    return is_absolute or contract.call.idempotency is Idempotency.NATURAL
+    def _diverge(self, why: str, tool_name: str) -> None:
+        self.divergence = self.divergence or why.format(tool_name)
 
 
 def _needs_result(call: Admit) -> bool:

@@ -26,6 +26,7 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator
 from typing import Any
 
@@ -85,7 +86,7 @@ from amends.schemas._record import replace
 from amends.schemas.facts import FENCE, LATE, ApprovalTerms, StepEvent, StepStatus
 from amends.schemas.keys import digest, forward_key
 from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
-from amends.schemas.rules.jobs import UNDONE_IDS
+from amends.schemas.rules.jobs import NAMED, ON_ERROR, UNDONE_IDS
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AmendsError, Rejected
 
@@ -130,6 +131,9 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         yield from run_preflight(call, admission, config.preflight, subject)
         asked = yield ReadClock()  # a slow check must not count against the half lease
     started = build_started(call, config, status, admit, admission, payload, asked.wall_ms)
+    if config.retry_within_ms:
+        marks = {NAMED: admit.is_named, ON_ERROR: sys.exception() is not None}
+        started = replace(started, attributes={**started.attributes, **{name: "true" for name in marks if marks[name]}})
     if encrypted:
         started = replace(started, attributes={**started.attributes, **encrypted})
     if approval_ms is not None:

@@ -295,6 +295,11 @@ class Admit(Record):
     touches: tuple[str, ...] = ()  # digests of its declared resources
     rebuild: Callable[[bytes | None], object] | None = None  # see `Call.result`
 
+    @property
+    def is_named(self) -> bool:
+        """Whether the program says which call this is."""
+        return bool(self.call_id) or self.is_key_shared
+
 
 class AdmitAgain(Record):
     """Check again whether another process is making this call, after its STARTED was written at `offset`.

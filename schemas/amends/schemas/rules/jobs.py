@@ -47,6 +47,12 @@ LATER = "later"
 NOT_REPLAYABLE = "not_replayable"
 """Attribute of a call's SUCCEEDED: its recorded output would not give a retry the value that the tool has returned."""
 
+NAMED = "named"
+"""Attribute of a job's call's STARTED: the program has given it an id or a key."""
+
+ON_ERROR = "on_error"
+"""Attribute of a job's call's STARTED: the program was handling an exception, so a good try need not make the call."""
+
 RESULT = "job_result"
 """Attribute of a workflow's SUCCEEDED: the payload that the job's function has returned."""
 
