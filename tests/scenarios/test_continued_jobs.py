@@ -213,9 +213,8 @@ class Batch:
 
 
 @pytest.mark.parametrize("follows_cursor", [True, False])
-@pytest.mark.parametrize("resources", [[], ["input.order"]])
-def test_a_batch_goes_on_with_another_invoice_of_an_order_that_it_has_passed(sandbox, resources, follows_cursor):
-    batch = Batch(Bank(resources=resources))
+def test_a_batch_goes_on_with_another_invoice_of_an_order_that_it_has_passed(sandbox, follows_cursor):
+    batch = Batch(Bank(resources=["input.note"]))
     invoices = [(order, f"invoice {number}") for number, order in enumerate([1, 2, 1, 3, 2])]
     stumble(lambda: batch.run(invoices[:2]))
     stumble(lambda: batch.run(invoices[:4], follows_cursor=follows_cursor))
@@ -260,17 +259,15 @@ def test_a_record_that_always_fails_does_not_undo_the_others(sandbox):
     assert_statement(sandbox, bank, 1, 3)
 
 
-@pytest.mark.parametrize("has_undo", [True, False])
-def test_an_email_about_a_delay_is_no_obstacle_to_the_next_email(sandbox, has_undo):
+def test_an_email_about_a_delay_is_no_obstacle_to_the_next_email(sandbox):
     bank = Bank()
     inbox = []
 
-    @(compensable if has_undo else irreversible)("mail.send")
+    @compensable("mail.send")
     def mail(text: str) -> None:
         inbox.append(text)
 
-    if has_undo:
-        mail.undo(idempotency="natural", commutes=True, residue="the customer has the email")(lambda: None)
+    mail.undo(idempotency="natural", commutes=True, residue="the customer has the email")(lambda: None)
 
     def fulfil():
         bank.charge(7)
@@ -372,17 +369,18 @@ def test_an_item_after_the_cursor_is_not_paid_with_the_charge_of_an_equal_earlie
     batch = Batch(Bank(resources=["input.order"]))
     invoices = [(1,), (2,), (1,), (3,)]
     stumble(lambda: batch.run(invoices[:2]))
-    stumble(lambda: batch.run(invoices), Rejected)
+    with pytest.raises(Rejected), job():
+        batch.run(invoices)
     with job():
         batch.run(invoices)
-    assert_statement(sandbox, batch.bank, 1, 2, -2, -1, 1, 2, 1, 3)
+    assert_statement(sandbox, batch.bank, 1, 2, 3, -3, -2, -1, 1, 2, 1, 3)
 
 
 def test_a_progress_display_does_not_hide_a_charge_with_a_new_timestamp(sandbox):
     batch = Batch(Bank())
     stumble(lambda: batch.run([(1, "10:00"), (2, "10:00")]))
     stumble(lambda: batch.run([(1, "10:01"), (2, "10:01")], follows_cursor=False), Rejected)
-    assert_statement(sandbox, batch.bank, 1, 2, 1, -1, -2, -1)
+    assert_statement(sandbox, batch.bank, 1, 2, -2, -1)
 
 
 @pytest.mark.parametrize(("stumbles_again", "skips"), [(False, False), (True, False), (True, True)])

@@ -10,7 +10,7 @@ from amends.producers.deduplication.known_steps import decoded_contract
 from amends.schemas.contract import Contract, Effect, Idempotency, find_reads, stays_after_undo
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.data_flow import RECORD
-from amends.schemas.rules.jobs import NAMED, ON_ERROR, is_run_again
+from amends.schemas.rules.jobs import NAMED, is_run_again
 
 Value = tuple[str, ...]
 
@@ -19,12 +19,12 @@ class EarlierCall(NamedTuple):
     """One attempt at a side effect.
 
     Attributes:
-        item: How often the job had recorded progress before it, by setting a value or committing a transaction.
+        progress: Grows whenever the job sets a value or commits a transaction.
     """
 
     started: StepEvent
     contract: Contract
-    item: int
+    progress: int
     is_refused: bool
 
     @property
@@ -33,9 +33,8 @@ class EarlierCall(NamedTuple):
 
     @property
     def is_work(self) -> bool:
-        """Whether it must not stay beside a changed repeat. A fresh start would also send a second email."""
-        is_alarm = self.contract.undo is None and ON_ERROR in self.started.attributes
-        return not (is_alarm or stays_after_undo(self.contract) or sets_value(self.contract, self.started.touches))
+        """Whether a changed repeat would double it. A value is overwritten, and no rollback takes an email back."""
+        return not (stays_after_undo(self.contract) or sets_value(self.contract, self.started.touches))
 
     def is_for(self, tool_name: str, touches: tuple[str, ...]) -> bool:
         """Whether it is a call of this tool, and no declared resource tells the two apart."""
@@ -47,34 +46,15 @@ def list_calls(events: Sequence[StepEvent]) -> list[EarlierCall]:
     """Return the attempts that a retry can repeat."""
     refused = {each.attempt for each in events if each.status is StepStatus.FAILED}
     calls = []
-    item = 0
+    progress = 0
     for event in events:
         contract = decoded_contract(event.contract)
         if is_run_again(event.tool_name):
-            item += 1
+            progress += 1
         elif contract is not None and contract.effect is not Effect.NONE:
-            calls.append(EarlierCall(event, contract, item, event.attempt in refused))
-            item += sets_value(contract, event.touches)
+            calls.append(EarlierCall(event, contract, progress, event.attempt in refused))
+            progress += sets_value(contract, event.touches)
     return calls
-
-
-def find_cursors(calls: Iterable[EarlierCall]) -> dict[Value, set[str]]:
-    """Return each value that was set in turns with a tool's calls, and the steps of that tool which it has passed."""
-    cursors: dict[Value, set[str]] = defaultdict(set)
-    steps_of: dict[str, list[str]] = defaultdict(list)
-    first: dict[tuple[Value, str], int] = {}  # how many calls of a tool the value's first write after one has followed
-    last: dict[tuple[Value, str], int] = {}
-    for call in calls:
-        if call.is_work:
-            steps_of[call.started.tool_name].append(call.started.step_id)
-        elif sets_value(call.contract, call.started.touches) and ON_ERROR not in call.started.attributes:
-            for tool_name, steps in steps_of.items():
-                first.setdefault((call.value, tool_name), len(steps))
-                last[call.value, tool_name] = len(steps)
-    for (value, tool_name), count in last.items():
-        if count > first[value, tool_name]:
-            cursors[value].update(steps_of[tool_name][:count])
-    return dict(cursors)
 
 
 def find_fallbacks(calls: Iterable[EarlierCall]) -> dict[str, set[str]]:

@@ -5,10 +5,8 @@ rejected, the run is rolled back, and the next try starts afresh.
 
 **An equal call is the same call**, so it is replayed or sent under its first key. **A different call is other work,
 unless a kept call of its tool and resources still lies ahead of the retry.** It may then be that call with a new
-timestamp, and the retry diverges. A kept call no longer lies ahead once
-
-- the retry has repeated it, or has repeated such a call from after the job's next recorded progress; or
-- the job's cursor has passed it. The retry's own write of the cursor then shows whether it really began there.
+timestamp, and the retry diverges. A kept call no longer lies ahead once the retry has repeated it, or has repeated such
+a call from after the job's next recorded progress. Progress alone proves nothing, because the job may never read it.
 
 A call that sets a value is like SQL: the retry may set another, as it does to move its cursor on. If a try has set a
 status to "active" and then to "failed", a replay of "active" would be untrue, so such a value is set again.
@@ -19,7 +17,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from amends.producers.deduplication.job_history import EarlierCall, find_cursors, find_fallbacks, name_value, sets_value
+from amends.producers.deduplication.job_history import EarlierCall, find_fallbacks, name_value, sets_value
 from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas.contract import Contract, Idempotency, is_restorable
@@ -48,16 +46,16 @@ class KeptCalls:
         self.step_ids = frozenset(steps)
         self.made = list(steps.values())
         kept = {each.started.step_id: each for each in calls if each.started.step_id in steps}
-        self._items = {each.started.step_id: each.item for each in reversed(calls)}
-        self._skipped = {id: each for id, each in kept.items() if each.is_work}  # so far
-        self._ahead = dict(self._skipped)
-        self._cursors = find_cursors(kept.values())
+        self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
+        self._unrepeated = {id: each for id, each in kept.items() if each.is_work}
+        self._ahead = dict(self._unrepeated)
         self._fallbacks = find_fallbacks(calls)
         self._writes = Counter(each.value for each in kept.values())  # with those of this try
         self._equal_calls = Counter(step.call_digest for step in self.made)
         self._by_key = {(step.tool_name, step.key): step.call_digest for step in self.made if step.key}
         self._replayed: dict[str, Admit] = {}  # by step, the calls that only their arguments have identified
-        self._trusting_tool = ""  # of a call that is other work only if the retry has begun at its cursor
+        self._last_step_id = ""
+        self._before_cursor: set[str] = set()  # the steps after whose replay the retry has moved a value on
 
     def must_set_again(self, call: Admit, step: KnownStep) -> bool:
         """Return whether the call repeats a kept step whose value may have been overwritten since."""
@@ -79,13 +77,10 @@ class KeptCalls:
         if self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest:
             self._diverge(_OTHER_ARGUMENTS, tool_name)  # the service would refuse it, or replay the earlier request
         if step is None:
-            self._writes[name_value(call.contract, call.touches)] += 1
-        if sets_value(call.contract, call.touches):
-            self._check_cursor(call, is_repeated=step is not None and step.step_id in self.step_ids)
-        elif step is not None:
+            self._check_new(call)
+        else:
             self._advance_to(step, call)
-        elif not call.is_named:
-            self._check_other_work(call)
+        self._last_step_id = "" if step is None else step.step_id
         if step is not None and step.step_id in self.step_ids:
             if is_reverted:
                 self._diverge(_REVERTED, tool_name)
@@ -103,42 +98,34 @@ class KeptCalls:
     def finish(self) -> None:
         """Check a try that is about to succeed. Only now is it known which calls it has skipped."""
         for step in self.made:  # a card that was declined has paid after all, and so has the second card
-            if step.may_stand() and self._skipped.keys() & self._fallbacks.get(step.call_digest, ()):
+            if step.may_stand() and self._unrepeated.keys() & self._fallbacks.get(step.call_digest, ()):
                 self._diverge(_OTHER_ARGUMENTS, step.tool_name)
-        for call in self._replayed.values():
+        for id, call in self._replayed.items():
+            tool_name = call.contract.tool_name
             if is_restorable(call.contract) and self._list_ahead(call):  # a later call may have overwritten it
+                self._diverge(_OTHER_ARGUMENTS, tool_name)
+            # A batch that has skipped items may have got the call of one of them for a later, equal item.
+            later = (each for each in self._unrepeated.values() if each.progress > self._progress[id])
+            is_behind_cursor = id in self._before_cursor and any(each.is_for(tool_name, ()) for each in later)
+            if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
+                self._diverge(_AMBIGUOUS, tool_name)
+
+    def _check_new(self, call: Admit) -> None:
+        value = name_value(call.contract, call.touches)
+        if not sets_value(call.contract, call.touches):
+            if not call.is_named and self._list_ahead(call):
                 self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
-            if self._equal_calls[call.call_digest] > 1 and self._skipped:  # it may be that of a skipped item
-                self._diverge(_AMBIGUOUS, call.contract.tool_name)
+        elif self._writes[value] > 1:
+            self._before_cursor.add(self._last_step_id)
+        self._writes[value] += 1
 
     def _advance_to(self, step: KnownStep, call: Admit) -> None:
         """Note that the retry has reached a call of an earlier try, which may be the one at which that try failed."""
-        if self._skipped.pop(step.step_id, None) and not call.is_named:
+        if self._unrepeated.pop(step.step_id, None) and not call.is_named:
             self._replayed[step.step_id] = call
         for id in self._list_ahead(call):
-            if id == step.step_id or self._items[id] < self._items.get(step.step_id, 0):
+            if id == step.step_id or self._progress[id] < self._progress.get(step.step_id, 0):
                 del self._ahead[id]
-
-    def _check_other_work(self, call: Admit) -> None:
-        ahead = self._list_ahead(call)
-        if ahead.difference(*self._cursors.values()):
-            self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
-        elif ahead:
-            self._trusting_tool = call.contract.tool_name
-
-    def _check_cursor(self, call: Admit, *, is_repeated: bool) -> None:
-        value = name_value(call.contract, call.touches)
-        if (passed := self._cursors.get(value)) is None:
-            return
-        if is_repeated:  # the retry began further back, so the value only displays the job's progress
-            del self._cursors[value]
-            if self._trusting_tool:
-                self._diverge(_OTHER_ARGUMENTS, self._trusting_tool)
-            return
-        self._trusting_tool = ""
-        for id in passed & self._replayed.keys():  # the next item has got the result of an equal, earlier one
-            if not passed.isdisjoint(self._skipped):
-                self._diverge(_AMBIGUOUS, self._replayed[id].contract.tool_name)
 
     def _list_ahead(self, call: Admit) -> set[str]:
         return {id for id, each in self._ahead.items() if each.is_for(call.contract.tool_name, call.touches)}
