@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    3300272724: "after a breaker closed, queued runs held all permits for their lost commands",
     3200273142: "a lagging processor let an undo overtake one whose outage had already ended",
     3200277775: "checker: a job's lease expired while it waited for the confirmation of its start",
     3200274122: "checker: a child's probe by arguments took the user's next payment for a late request",

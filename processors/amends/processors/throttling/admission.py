@@ -82,7 +82,7 @@ class Admission:
         self.down_tools: set[str] = set()
         """The tools with an open breaker and an open incident. A rollback goes on around their steps."""
         self.replanned: list[Slot] = []
-        """The runs that wait for a tool that has just been added to `down_tools`. The caller drains this list."""
+        """The waiting runs whose tool has just gone down or come back. The caller drains this list."""
         self.inquiries = ReconciliationLimits(terms, partial(self._passes, mine=None, has_permit=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
@@ -206,6 +206,9 @@ class Admission:
     def _set_breaker(self, limiter: Limiter, breaker: Breaker) -> None:
         if breaker is limiter.breaker:
             return
+        if limiter.breaker.is_open and not breaker.is_open:
+            # These wait to repeat a lost command. Their permits may fill the slow start, and then no run gets a turn.
+            self.replanned += [slot for slot in self._held if slot in limiter.queue]
         self._with_breaker(limiter, breaker)
         self._changed[limiter] = None
 
