@@ -696,9 +696,35 @@ def test_a_tool_that_a_node_calls_itself_is_named_in_a_warning(backend, caplog):
     assert "'postcards'" in caplog.text
 
 
-def test_a_graph_without_a_tool_node_is_refused():
+def test_a_graph_of_which_nothing_would_be_recorded_is_refused():
     with pytest.raises(NotProtected, match="has no ToolNode"):
-        protected(chain_of(ask_user))
+        protect(chain_of(ask_user))
+
+
+def test_a_graph_without_a_tool_node_is_undone(backend, world):
+    booking = tool(travel.book_flight)
+
+    def book(state):
+        booking.invoke({"city": "Rome"})
+        raise ModelDown
+
+    graph = protected(chain_of(book))
+    with pytest.raises(ModelDown):
+        graph.invoke(ASK)
+    assert (world.cancelled(), graph.protection.list_tools()[0][0]) == (["flight Rome"], "book_flight")
+
+
+def test_a_copy_of_a_chat_is_told_of_the_originals_rollback(backend, world):
+    saver = InMemorySaver()
+    agent = protected(agent_of(flight(), ModelDown(), checkpointer=saver), chat=True)
+    with pytest.raises(ModelDown):
+        agent.invoke(ASK, THREAD)
+    saved = saver.get_tuple(THREAD)
+    copy = {"configurable": {"thread_id": "copy", "checkpoint_ns": ""}}
+    saver.put(copy, saved.checkpoint, saved.metadata, saved.checkpoint["channel_versions"])
+    backend.advance("1d")
+    agent = protected(agent_of("Sorry.", "Sorry.", checkpointer=saver), chat=True)
+    assert any("book_flight: undone" in each.text for each in agent.invoke(ASK, copy)["messages"])
 
 
 def test_only_an_unprotected_compiled_graph_is_accepted():

@@ -117,7 +117,6 @@ def test_another_worker_notices_an_edit(trip, world, monkeypatch, is_streamed):
     send(trip, "Thanks.", "Welcome.", session=stored, is_streamed=is_streamed)
     stored.items.clear()
     for text in ("A train.", "A bus."):
-        monkeypatch.setattr("amends.integrations._tasks._last", {})
         trip.rebuild()
         send(trip, text, "There is none.", session=stored, is_streamed=is_streamed)
         assert '- book_flight {"city": "Rome"}' in trip.script.requests[-1]

@@ -11,9 +11,6 @@ from agents import RunConfig, Runner, SQLiteSession
 from tests.frameworks.drivers.openai_agents import DRIVER
 from tests.frameworks.trips import ModelDown, Trip, flight, hotel
 
-from amends.integrations import _tasks
-from amends.integrations.agents.conversation import earlier_tasks
-
 
 @pytest.fixture
 def trip(backend):
@@ -23,11 +20,9 @@ def trip(backend):
 @pytest.fixture
 def send(trip, backend, tmp_path, monkeypatch):
     """A function that streams an answer as a new process would, when no status record is recent any more."""
-    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
+    monkeypatch.setattr("amends.producers.extension.TaskLookup.list_thread", lambda *_: [])
 
     async def stream():
-        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
-        monkeypatch.setattr(_tasks, "_last", {})
         with closing(SQLiteSession("chat", tmp_path / "sessions.db")) as session:
             async for _ in Runner.run_streamed(trip.agent, "Go on.", session=session).stream_events():
                 pass

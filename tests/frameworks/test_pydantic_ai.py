@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import aclosing, nullcontext
+from copy import deepcopy
 
 import pytest
 
@@ -29,10 +30,8 @@ from tests.frameworks.driver import Script
 from tests.frameworks.drivers.pydantic_ai import ShowErrors, scripted_model
 from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
-from amends.integrations import NotProtected, RolledBack, _tasks, answering
-from amends.integrations.agents.conversation import earlier_tasks
+from amends.integrations import NotProtected, RolledBack, answering
 from amends.integrations.pydantic_ai import protect
-from amends.tools import compensable, contract
 from amends.tools.errors import Rejected
 
 
@@ -150,13 +149,24 @@ def test_a_tool_can_ask_for_an_approval(backend, world):
     assert [backend.phase(workflow) for workflow in backend.workflows()] == ["SUCCEEDED"]
 
 
-def test_a_history_without_metadata_cannot_be_resumed(backend, world):
+def test_a_history_without_metadata_is_resumed_once_and_only_in_its_thread(backend, world):
     agent, paused, approvals = paused_inside_a_tool()
     for message in paused.all_messages():
         message.metadata = None
+
+    def approve(**options):
+        asyncio.run(
+            agent.run(message_history=deepcopy(paused.all_messages()), deferred_tool_results=approvals, **options)
+        )
+
     with pytest.raises(NotProtected, match="metadata"):
-        asyncio.run(agent.run(message_history=paused.all_messages(), deferred_tool_results=approvals))
+        approve(conversation_id="another")
     assert world.requests() == ["flight Rome"]
+    approve()
+    with pytest.raises(Rejected):
+        approve()
+    backend.advance("2d")
+    assert (world.booked(), backend.incidents()) == (["flight Rome", "taxi Cab"], [])
 
 
 def test_overridden_capabilities_and_tools_are_protected(backend, world):
@@ -292,9 +302,7 @@ def test_captured_messages_continue_an_open_task_much_later_and_in_a_stream(back
     async def converse():
         with capture_run_messages() as messages, pytest.raises(ModelDown):
             await agent.run("Book.")
-        monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
-        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
-        monkeypatch.setattr(_tasks, "_last", {})
+        monkeypatch.setattr("amends.producers.extension.TaskLookup.list_thread", lambda *_: [])
         script.turns[:] = "A hotel too?", hotel(), "Booked."
         async with agent.run_stream("Try again.", message_history=messages) as stream:
             await stream.get_output()
@@ -327,11 +335,10 @@ def test_an_open_task_that_no_message_names_is_found_on_a_busy_cluster(backend, 
     def read_when_busy(self, prefix, *, however_many=False):
         return read(self, prefix) if however_many else []
 
+    monkeypatch.setattr(ledger, "has_thread_index", False)
     monkeypatch.setattr(ledger, "recent_statuses", read_when_busy)
     with pytest.raises(ModelDown):
         asyncio.run(with_open_errors(flight(), ModelDown()).run("Book.", conversation_id="busy"))
-    monkeypatch.setattr(earlier_tasks, "_unfinished", {})
-    monkeypatch.setattr(_tasks, "_last", {})
     asyncio.run(with_open_errors(flight(), "Booked.").run("Book.", conversation_id="busy"))
     backend.advance("1h")
     assert (world.requests(), world.booked()) == (["flight Rome"], ["flight Rome"])

@@ -7,8 +7,7 @@ import pytest
 from tests.frameworks.payments import paying_trip, payment
 from tests.frameworks.trips import ModelDown, Team, Trip, call, car, fails_with, flight, hotel
 
-from amends.integrations import RolledBack, _tasks, answering
-from amends.integrations.agents.conversation import earlier_tasks
+from amends.integrations import RolledBack, answering
 from amends.tools.errors import Rejected
 
 # These frameworks raise an exception for a new message while a call waits.
@@ -28,8 +27,6 @@ def kept(backend, world):
 
 
 def move_to_another_process(trip):
-    _tasks._last.clear()
-    earlier_tasks._unfinished.clear()
     trip.rebuild()
 
 

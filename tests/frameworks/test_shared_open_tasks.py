@@ -14,7 +14,7 @@ from tests.frameworks.servers import ROOT
 from tests.frameworks.trips import ModelDown, Trip, call, car, caused_by, flight, hotel
 from tests.frameworks.world import VARIABLE, World
 
-from amends.integrations import EarlierTaskOpen, RolledBack, _tasks
+from amends.integrations import EarlierTaskOpen, RolledBack
 from amends.integrations.agents.conversation import earlier_tasks
 from amends.producers import look_up, workflow
 from amends.schemas.commands import Phase
@@ -88,9 +88,7 @@ def new_chat(driver, needs, backend, monkeypatch):
     needs("threads")
 
     def forget():
-        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
         monkeypatch.setattr(earlier_tasks, "_running", {})
-        monkeypatch.setattr(_tasks, "_last", {})
 
     return lambda **options: Chat(driver, forget, **options)
 
@@ -103,7 +101,7 @@ def chat(new_chat):
 @pytest.fixture
 def _only_stored_state(backend, monkeypatch):
     """The next message comes so late that the thread's status records are no longer recent."""
-    monkeypatch.setattr(type(backend.runtime.ledger), "recent_statuses", lambda self, prefix, **_: [])
+    monkeypatch.setattr("amends.producers.extension.TaskLookup.list_thread", lambda *_: [])
 
 
 def notes_of(error):

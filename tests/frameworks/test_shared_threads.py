@@ -17,7 +17,7 @@ from tests.frameworks.servers import ROOT
 from tests.frameworks.trips import Trip, call, car, caused_by, flight, hotel
 from tests.frameworks.world import VARIABLE, World
 
-from amends.integrations import EarlierTaskOpen, RolledBack, _tasks
+from amends.integrations import EarlierTaskOpen, RolledBack
 from amends.integrations.agents.conversation import earlier_tasks
 from amends.schemas.policy import FailedBy, Policy
 from amends.testing import AgentKilled
@@ -81,9 +81,7 @@ def move(monkeypatch):
     """A function that continues a chat in a new process, which has the framework's storage only if it was `saved`."""
 
     def to_another_process(chat, *, saved):
-        monkeypatch.setattr(earlier_tasks, "_unfinished", {})
         monkeypatch.setattr(earlier_tasks, "_running", {})
-        monkeypatch.setattr(_tasks, "_last", {})
         if not saved:
             chat.blueprint.storage.clear()
         chat.rebuild()

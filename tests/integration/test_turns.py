@@ -19,7 +19,7 @@ from amends.integrations.agents.conversation import earlier_tasks
 from amends.integrations.tool_loop import protect
 from amends.kafka.consume import base
 from amends.producers import ProducerSettings, Succeeded, look_up, workflow
-from amends.producers.execution import kafka_ledger
+from amends.producers.execution import task_lookup
 from amends.producers.execution.kafka_ledger import RECENT_RECORDS, kafka_runtime
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
@@ -53,7 +53,6 @@ class Chat:
 
     @contextlib.contextmanager
     def turn(self, message=None):
-        earlier_tasks._unfinished.clear()
         with answering(message or uuid.uuid4()), self.tools.task(thread=self.thread) as task:
             yield task
             task.finish("Done.")
@@ -160,7 +159,7 @@ def test_the_task_of_an_older_agent_is_found(pipeline, open_chat, monkeypatch, i
     older = open_chat(lease="10m")
     with monkeypatch.context() as patch:
         patch.setattr("amends.producers.flows.lifecycle.THREAD", "unknown")
-        patch.setattr(type(older.runtime.ledger), "list_tasks", lambda *_: None)
+        patch.setattr(older.runtime.ledger, "has_thread_index", False)
         older.cancel_after("room")
     newer = open_chat(pipeline.settings.model_copy(update={"records_of": "0.6.0"} if is_announced else {}))
     newer.thread = older.thread
@@ -174,7 +173,7 @@ def outage(pipeline, monkeypatch):
 
     def begin():
         pipeline.stop()
-        monkeypatch.setattr(kafka_ledger, "brief_wait_ms", lambda _: 200)
+        monkeypatch.setattr(task_lookup, "brief_wait_ms", lambda _: 200)
 
     return begin
 

@@ -550,7 +550,7 @@ def test_an_operator_sees_the_steps_of_an_evicted_job_that_was_retried(sandbox):
     stumble(lambda: bank.charge(7))
     with job():
         bank.charge(7)
-    entries = [LedgerEntry(offset, 0, event) for offset, event in enumerate(sandbox.events())]
+    entries = [LedgerEntry(each.offset, 0, each.event) for each in sandbox._parts.processor.records()]
     assert [step.tool for step in build_workflow_report("job", None, entries, []).steps] == ["bank.charge"]
 
 

@@ -35,7 +35,6 @@ from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
 from amends.integrations._notes import is_asked_once
 from amends.integrations._patching import patch
-from amends.integrations._tasks import swap_last
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import (
     Adapter,
@@ -281,6 +280,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         if isinstance(output := getattr(agent_run.result, "output", None), DeferredToolRequests):
             with suppress(AmendsError):  # The end of the run raises it.
                 await run.decline_async(*run.find_left_out([call.tool_call_id for call in output.approvals]))
+            run.note_waiting(call.tool_call_id for call in (*output.approvals, *output.calls))
             run.pause("approval or deferred tool call")
         elif reason := recorder.swallowed or self._explain_messages(recorder, agent_run.new_messages()):
             run.give_up(reason)
@@ -293,7 +293,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             is_dropped = isinstance(part, ToolReturnPart) and str(part.content).startswith(_DROPPED)
             if is_dropped and self.protection.is_essential(name := cast("ToolReturnPart", part).tool_name):
                 return f"the run ended before it made the model's call of {name}"
-        response = next((each for each in reversed(messages) if isinstance(each, ModelResponse)), None)
+        response = _last_response(messages)
         if response is None or response.tool_calls:
             return ""
         is_read = recorder.answer is None or recorder.answer.is_complete
@@ -306,8 +306,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         is_named = any(options.get(name) is not None for name in ("conversation_id", "conversation"))
         has_history = any(options.get(name) is not None for name in ("message_history", "conversation"))
         messages = agent_run.all_messages()
-        earlier = _last_marker(messages)
         thread = agent_run.conversation_id
+        if results is not None and not self._is_child:
+            await self._restore_marker(thread, messages)
+        earlier = _last_marker(messages)
         if self._is_child:  # A tool may pass on its own conversation, whose tasks are those of the outer agents.
             parent = self.protection.current().workflow_id
             thread = None
@@ -337,13 +339,13 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             elif not continuing:
                 await _retry(recorder.run, agent_run, earlier["task"])
         else:
-            previous = swap_last(thread, agent_run.run_id)
             has_response = any(isinstance(each, ModelResponse) for each in messages)
             is_blank = self.protection.is_chat and has_history and not has_response
             recorder.run = self.protection.run(
                 thread=thread,
                 task=agent_run.run_id,
-                previous=None if is_blank else earlier.get("task", previous),
+                previous=earlier.get("task"),
+                previous_id=earlier.get("workflow_id"),
                 is_first=not (is_named or messages),
                 may_be_unsaved=True,  # A run that raises returns no messages.
             )
@@ -359,11 +361,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
                 recorder.run.allow_regenerating(lambda: is_asked_once(prompts))
         if not recorder.is_captured:
             recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
-        try:
-            await recorder.run.start_async()
-        finally:
-            recorder.task = recorder.run.task or ""
-            swap_last(thread, recorder.task)
+        await recorder.run.start_async()
+        recorder.task = recorder.run.task or ""
         if earlier.get("task") == recorder.task:
             recorder.run.note_unsaved("")  # The history names the task already.
         elif lacks_results:  # A new task has begun, so the waiting calls will never run.
@@ -373,6 +372,15 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
         if recorder.run.note:
             agent_run.enqueue(recorder.run.note)
+
+    async def _restore_marker(self, thread: str, messages: Sequence[ModelMessage]) -> None:
+        """Name the task of a paused response that has lost its metadata, as it does in the AG-UI protocol."""
+        response = _last_response(messages)
+        if response is None or _last_marker([response]):
+            return
+        ids = [call.tool_call_id for call in response.tool_calls]
+        if found := await asyncio.to_thread(self.protection.find_pause, thread, ids):
+            _mark(response, *found[0], found[1])
 
     async def _has_succeeded(self, marker: dict[str, str]) -> bool:
         """Return whether a chat's task has succeeded, so that a run from its middle asks for another answer."""
@@ -449,6 +457,15 @@ def _turn(ctx: RunContext[Any]) -> str | None:
     return marker.get("turn") if marker else f"{ctx.run_id}/{ctx.run_step}"
 
 
+def _last_response(messages: Sequence[ModelMessage]) -> ModelResponse | None:
+    return next((each for each in reversed(messages) if isinstance(each, ModelResponse)), None)
+
+
+def _mark(response: ModelResponse, workflow_id: str, task: str | None, turn: str) -> None:
+    marker = {"workflow_id": workflow_id, "task": task, "turn": turn}
+    response.metadata = {**(response.metadata or {}), _METADATA_KEY: marker}
+
+
 def _last_marker(messages: Sequence[ModelMessage]) -> dict[str, str]:
     markers = (message.metadata.get(_METADATA_KEY) for message in reversed(messages) if message.metadata)
     return next(filter(None, markers), {})
@@ -507,9 +524,9 @@ class _Recorder(AbstractCapability[Any]):
     async def after_model_request(self, ctx: RunContext[Any], *, request_context: Any, response: ModelResponse) -> Any:
         if response.model_name is not None:  # A hook's substitute for a response names no model.
             self.swallowed = ""
-        marker = {"workflow_id": self.run.workflow_id, "task": self.task, "turn": f"{ctx.run_id}/{ctx.run_step}"}
-        self.run.note_response(marker["turn"])
-        response.metadata = {**(response.metadata or {}), _METADATA_KEY: marker}
+        turn = f"{ctx.run_id}/{ctx.run_step}"
+        self.run.note_response(turn)
+        _mark(response, self.run.workflow_id, self.task, turn)
         return response
 
     # The innermost capability sees each error first, before another can replace it with a result.

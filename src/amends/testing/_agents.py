@@ -9,13 +9,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn, TypeVar
 
+from amends.processors.model.messages import OutputRecord
 from amends.producers.extension import HostedRuntime, HostedWorkflow, SharedCondition, ToolBody, WorkflowHandle
-from amends.producers.extension.model import Acknowledged, History, KnownJob, Listener, OnWritten, Unwritten, Write
+from amends.producers.extension.model import Acknowledged, History, Listener, OnWritten, Unwritten, Write
 from amends.producers.settings import ProducerSettings
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.rules.approvals import ApprovalState
+from amends.schemas.rules.lookups import Lookup
 from amends.testing._clock import SkippingClock
 from amends.testing._compensator import SeenTools, encode_secret
 from amends.testing._faults import OF_CALLS, AgentKilled, Fault, FaultPlan
@@ -31,6 +33,8 @@ _DOWN = "the sandbox's ledger is down"
 
 class _Connection:
     """One agent process's `Ledger`. Once it is closed the process is dead, and nothing that it writes arrives."""
+
+    has_thread_index = True
 
     def __init__(self, processor: Processor, down: threading.Event) -> None:
         self.is_closed = False
@@ -59,22 +63,24 @@ class _Connection:
         return self.follow(workflow_id, listener)
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
-        if self._down.is_set():
-            raise LedgerUnavailable(f"workflow {workflow_id!r}: its history cannot be read, because {_DOWN}.")
-        return self._processor.history(workflow_id, from_offset, to_offset)
+        return self._reach(workflow_id, "history").history(workflow_id, from_offset, to_offset)
 
     def last_status(self, workflow_id: str) -> WorkflowEcho | None:
-        if self._down.is_set():
-            raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read, because {_DOWN}.")
-        return self._processor.statuses().get(workflow_id)
+        return self._reach(workflow_id).statuses().get(workflow_id)
 
-    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob:
-        return self._processor.find_job(workflow_id, self.last_status(workflow_id))
+    def ask(self, questions: list[tuple[str, str]], within_ms: int) -> list[OutputRecord]:
+        return [self._reach(id).ask(Lookup(id, 0, "sandbox", thread)) for id, thread in questions]
+
+    def read_archived(self, workflow_id: str, at_ms: int) -> WorkflowEcho | None:
+        return self.last_status(workflow_id)
 
     def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
+        return [status for id, status in self._reach(prefix).statuses().items() if id.startswith(prefix)]
+
+    def _reach(self, workflow_id: str, what: str = "status") -> Processor:
         if self._down.is_set():
-            raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read, because {_DOWN}.")
-        return [status for id, status in self._processor.statuses().items() if id.startswith(prefix)]
+            raise LedgerUnavailable(f"workflow {workflow_id!r}: its {what} cannot be read, because {_DOWN}.")
+        return self._processor
 
     def close(self) -> None:
         self.is_closed = True

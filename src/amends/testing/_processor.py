@@ -9,15 +9,17 @@ from dataclasses import dataclass
 from typing import cast
 
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.messages import Headers
+from amends.processors.model.messages import Headers, OutputRecord
 from amends.processors.state_machine.partition import Partition
-from amends.producers.extension.model import Acknowledged, History, KnownJob, Listener
-from amends.schemas.commands import Command, Incident, Phase, WorkflowEcho
+from amends.producers.extension.model import Acknowledged, History, Listener
+from amends.schemas.commands import Command, Incident, WorkflowEcho
 from amends.schemas.facts import Fact
-from amends.schemas.rules.lookups import ranges_to_read
+from amends.schemas.rules.lookups import LOOKUP_KEY, Lookup, ranges_to_read
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.topics import Topics
 from amends.testing._clock import SkippingClock
+
+_EVICT_EVERY_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +41,7 @@ class _EveryLane(frozenset[str]):
 
 def take_outputs(
     partition: Partition, records: Sequence[Record], now_ms: int
-) -> Iterator[WorkflowEcho | Incident | Command | Fact]:
+) -> Iterator[WorkflowEcho | Incident | Command | Fact | OutputRecord]:
     """Serve the partition's replays from `records`, as an engine does, and yield its decoded outputs.
 
     Events for the ledger come last, because appending them produces newer outputs.
@@ -52,6 +54,9 @@ def take_outputs(
         partition.refolded(replay)
     events: list[Fact] = []
     for output in partition.outputs(now_ms):
+        if output.topic == Topics().status:  # the answer to a lookup
+            yield output
+            continue
         sent = None if output.value is None else decode(output.value)
         if isinstance(sent, WorkflowEcho | Incident | Command):
             yield sent
@@ -70,7 +75,9 @@ class Processor:
     def __init__(self, clock: SkippingClock) -> None:
         self.on_command: Callable[[Command], None] = lambda _: None
         self._clock = clock
-        self._partition = Partition(0, PartitionConfig(lanes=_EveryLane()))
+        self._partition = Partition(0, PartitionConfig(lanes=_EveryLane(), status_shards=1))
+        self._answers: list[OutputRecord] = []
+        self._evicted_at_ms = clock.wall_ms()
         self._lock = threading.RLock()
         self._records: list[Record] = []
         self._statuses: dict[str, WorkflowEcho] = {}
@@ -81,7 +88,7 @@ class Processor:
         """Write an event, by default under its workflow's id. It is encoded and decoded as it is on Kafka."""
         value = encode(event)
         with self._lock:
-            key = key or event.workflow_id.encode()
+            key = key or event.workflow_id.encode() or LOOKUP_KEY
             read = cast("Fact", decode(value))
             record = Record(len(self._records), self._clock.wall_ms(), key, value, read)
             self._records.append(record)
@@ -106,6 +113,8 @@ class Processor:
                 self._incidents[sent.incident_id] = sent
             elif isinstance(sent, Command):
                 self.on_command(sent)
+            elif isinstance(sent, OutputRecord):
+                self._answers.append(sent)
             else:
                 self.append(sent)
 
@@ -132,20 +141,24 @@ class Processor:
             held = self._partition.workflow(workflow_id)
             return None if held is None else held.header.lease_ms
 
-    def find_job(self, workflow_id: str, status: WorkflowEcho | None) -> KnownJob:
-        """Return what a processor would answer, given the job's last status record."""
-        now_ms = self._clock.wall_ms()
-        if status and status.phase is Phase.SUCCEEDED and now_ms > status.timestamp_ms + PartitionConfig().grace_ms:
-            status = None  # in production, other workflows' events have caused its eviction
+    def ask(self, lookup: Lookup) -> OutputRecord:
+        """Write a lookup, and return the processor's answer."""
         with self._lock:
-            return KnownJob(self._partition.find_ending(workflow_id, now_ms), status)
+            if self._clock.wall_ms() > self._evicted_at_ms + _EVICT_EVERY_MS:
+                self._evicted_at_ms = self._clock.wall_ms()
+                # In production, other records have caused evictions by now. No shard takes its answer.
+                self.append(Lookup("", 1, "idle").as_event(0))
+                self._partition.changes()  # a checkpoint expires the threads
+            self.append(lookup.as_event(self._clock.wall_ms()))
+            return self._answers.pop()
 
     def event(self, offset: int) -> Fact:
         return self._records[offset].event
 
     def records(self, workflow_id: str | None = None) -> list[Record]:
         with self._lock:
-            return [each for each in self._records if workflow_id in (None, each.event.workflow_id)]
+            events = (each for each in self._records if each.key != LOOKUP_KEY)
+            return [each for each in events if workflow_id in (None, each.event.workflow_id)]
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         """Return a workflow's events in an inclusive offset range."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, UNDONE, Step
+from amends.processors.model.state import NO_EFFECT, NOWHERE, UNDONE, Step
 from amends.processors.model.step_queries import find_residue
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
 from amends.processors.transitions import approvals, child_side
 from amends.schemas.commands import EndedEpoch, Phase, Resumption, ToldApproval, ToldStep, WorkflowEcho
 from amends.schemas.facts import UNDONE_STEPS, Origin
-from amends.schemas.rules.threads import ROLLED_BACK_AT
+from amends.schemas.rules.threads import NO_EFFECTS, ROLLED_BACK_AT
 
 STEPS_MAX = 200
 """How many steps a status record lists after a rollback."""
@@ -67,6 +67,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     attributes = status_attributes(workflow)
     if header.thread and header.rollbacks:
         attributes[ROLLED_BACK_AT] = str(header.rollback_at_ms)
+    if header.thread and header.phase is Phase.SUCCEEDED and all(each.effect is NO_EFFECT for each in workflow.steps):
+        attributes[NO_EFFECTS] = "true"
     lists_steps = goes_on or (header.rollbacks and not open_undos)
     steps: tuple[ToldStep, ...] = ()
     if reported and lists_steps:

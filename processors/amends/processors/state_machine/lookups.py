@@ -83,7 +83,7 @@ class Lookups:
             return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, ((THREAD_TASKS, b"true"),))
         key = record_key(lookup.workflow_id)
         found: list[tuple[str, bytes]] = []
-        if ending := self.find_ending(lookup.workflow_id, folded_to, now_ms):
+        if ending := self._find_ending(lookup.workflow_id, folded_to, now_ms):
             found.append((ENDED, ending.name.encode()))
         if (early_ms := self._ended.forgotten_until_ms - now_ms) > 0:
             found.append((FORGOTTEN_EARLY, b"%d" % early_ms))
@@ -101,7 +101,7 @@ class Lookups:
             topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, *found, (SKIPS, skips)]
         )
 
-    def find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Attempt | None:
+    def _find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Attempt | None:
         """Return how a job has ended, if that is still remembered."""
         slot = find_newest_run(self._slots, record_key(workflow_id), folded_to)
         return self._ended.find(workflow_id, None if slot is None else self._slots.hot(slot).header, now_ms)

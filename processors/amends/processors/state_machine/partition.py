@@ -50,7 +50,6 @@ from amends.processors.store.workflow_store import Slot, WorkflowStore, is_settl
 from amends.processors.throttling.admission import Admission
 from amends.processors.throttling.circuit_breaker import Breaker
 from amends.schemas.commands import Incident, Phase
-from amends.schemas.rules.jobs import Attempt
 from amends.schemas.rules.lookups import LOOKUP_KEY
 
 _FINISHING: Final = Phase.FINISHING
@@ -542,10 +541,6 @@ class Partition:
         held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.parked is None]
         begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.unborn]
         return begun[-1] if begun else None
-
-    def find_ending(self, workflow_id: str, now_ms: int) -> Attempt | None:
-        """Return what a lookup would be told of a job's end."""
-        return self._lookups.find_ending(workflow_id, self.folded_to, now_ms)
 
     def workflow_ids(self) -> list[str]:
         return [key.decode() for key in self._slots.workflow_keys()]

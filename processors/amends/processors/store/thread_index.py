@@ -2,7 +2,7 @@
 
 A thread is kept for at least 15 minutes after its last change, and then while there is room. Threads whose last change
 was a rollback or left a task open have room of their own, so that a busy fleet's successes do not displace what a
-conversation has yet to be told.
+conversation has yet to be told. Of a thread's tasks, and of the threads, those without effects are forgotten first.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from contextlib import suppress
 
 from amends.processors.store.changelog import THREAD_PREFIX
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.rules.threads import Task, decode_tasks, encode_tasks
+from amends.schemas.rules.threads import NO_EFFECTS, Task, decode_tasks, encode_tasks
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 ROOM_BYTES = 64_000_000
-"""For each of the two kinds of thread, over all partitions. A turn takes about 200 bytes."""
+"""For the successful threads, and again for the others, over all partitions. A turn takes about 240 bytes."""
 THREAD_OVERHEAD_BYTES = 300
 KEPT_AT_LEAST_MS = 15 * 60_000
 CLOSED_TASKS_MAX = 20
@@ -51,11 +51,13 @@ class ThreadIndex:
         self._kept_ms = period_ms // 2  # once for a thread, and once for its oldest entry
         self._succeeded = _Threads()
         self._others = _Threads()
+        self._idle = _Threads()  # without effects; they get the room that `_succeeded` leaves
+        self._kinds = self._idle, self._succeeded, self._others
         self._changed: dict[str, None] = {}
 
     def find(self, thread: str) -> bytes | None:
         """Return a thread's encoded entries, or None if it is unknown."""
-        found = self._succeeded.get(thread) or self._others.get(thread)
+        found = self._succeeded.get(thread) or self._others.get(thread) or self._idle.get(thread)
         return None if found is None else found[1]
 
     def add(self, thread: str, task: Task, *, is_joining: bool = False) -> None:
@@ -71,26 +73,31 @@ class ThreadIndex:
         recent = [each for each in tasks.values() if each.changed_at_ms > since_ms] + [task]
         closed = [each for each in recent if each.status]
         opened = [each for each in recent if not each.status]
-        displaced = {*closed[:-CLOSED_TASKS_MAX], *opened[:-OPEN_TASKS_MAX]}
+        displaced = opened[:-OPEN_TASKS_MAX]
+        if len(closed) > CLOSED_TASKS_MAX:  # the newest stays, because it shows what the conversation has been told
+            displaced.append(next(filter(_is_idle, closed[:-1]), closed[0]))
         self._put(thread, [each for each in recent if each not in displaced])
         self._changed[thread] = None
 
     def _put(self, thread: str, tasks: list[Task]) -> None:
         self._remove(thread)
-        threads = self._succeeded if _has_succeeded(tasks[-1]) else self._others
+        threads = self._others
+        if (last := _read_status(tasks[-1])) and last.phase is Phase.SUCCEEDED:
+            threads = self._idle if all(map(_is_idle, tasks)) else self._succeeded
         threads.put(thread, tasks[-1].changed_at_ms, encode_tasks(tasks))
 
     def _remove(self, thread: str) -> None:
-        self._succeeded.discard(thread)
-        self._others.discard(thread)
+        for threads in self._kinds:
+            threads.discard(thread)
 
     def expire(self, now_ms: int) -> None:
         """Drop the threads that are too old or exceed the limit."""
-        for threads in (self._succeeded, self._others):
+        for threads in self._kinds:
+            room_bytes = self._room_bytes - (self._succeeded.size_bytes if threads is self._idle else 0)
             while threads:
                 thread = next(iter(threads))
                 age_ms = now_ms - threads[thread][0]
-                is_displaced = threads.size_bytes > self._room_bytes and age_ms > KEPT_AT_LEAST_MS
+                is_displaced = threads.size_bytes > room_bytes and age_ms > KEPT_AT_LEAST_MS
                 if age_ms <= self._kept_ms and not is_displaced:
                     break
                 threads.discard(thread)
@@ -106,7 +113,7 @@ class ThreadIndex:
 
     def restored(self) -> None:
         """Finish the restore. An engine may load the records in any order."""
-        for threads in (self._succeeded, self._others):
+        for threads in self._kinds:
             for thread in sorted(threads, key=threads.__getitem__):
                 threads.move_to_end(thread)
 
@@ -117,7 +124,12 @@ class ThreadIndex:
             yield THREAD_PREFIX + thread.encode(), self.find(thread)
 
 
-def _has_succeeded(task: Task) -> bool:
+def _is_idle(task: Task) -> bool:
+    status = _read_status(task)
+    return status is not None and NO_EFFECTS in status.attributes
+
+
+def _read_status(task: Task) -> WorkflowEcho | None:
     with suppress(UnreadableRecord):
-        return bool(task.status) and decode_as(WorkflowEcho, task.status).phase is Phase.SUCCEEDED
-    return False
+        return decode_as(WorkflowEcho, task.status) if task.status else None
+    return None

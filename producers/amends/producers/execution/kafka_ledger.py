@@ -28,11 +28,10 @@ from amends.producers.execution.lane_watch import LaneWatch, find_lane_problem
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.start_limit import StartLimit
 from amends.producers.execution.status_reader import StatusReader
-from amends.producers.execution.task_reader import CannotAskError, TaskReader
-from amends.producers.flows.lifecycle import brief_wait_ms
+from amends.producers.execution.task_reader import TaskReader
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.model.followers import is_answered
-from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, KnownJob, Listener, OnWritten
+from amends.producers.model.ledger import NEWEST, OLDEST, History, HistoryGone, Listener, OnWritten, Question
 from amends.producers.settings import ProducerSettings
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
@@ -85,6 +84,7 @@ class KafkaLedger:
         self._readers = ReaderPool(settings)
         self._workflows = WorkflowReader(settings, self._publisher, self._count_shards, self._readers)
         self._status_reader = StatusReader(settings, within_ms=write_within_ms, shard=status_shard)
+        self.has_thread_index = not settings.is_beside_0_6
         self._tasks = TaskReader(settings, self._status_reader, self._workflows)
         self._offsets = OffsetGuard(settings)
         self._reads_shards: bool | None = None
@@ -198,20 +198,13 @@ class KafkaLedger:
             raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read ({error}).") from error
         return list({each.workflow_id: each for each in sorted(found, key=lambda status: status.folded_to)}.values())
 
-    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_brief: bool) -> WorkflowEcho | None:
-        with _looking_up(workflow_id):
-            return self._tasks.find_status(workflow_id, thread, brief_wait_ms(within_ms) if is_brief else within_ms)
-        return self.last_status(workflow_id)
+    def ask(self, questions: list[Question], within_ms: int) -> list[Record]:
+        with _looking_up(questions[0][0]):
+            return self._tasks.ask(questions, within_ms)
 
-    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob | None:
+    def read_archived(self, workflow_id: str, at_ms: int) -> WorkflowEcho | None:
         with _looking_up(workflow_id):
-            return self._tasks.find_job(workflow_id, within_ms)
-        return None
-
-    def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
-        with _looking_up(joining):
-            return self._tasks.list_tasks(thread, joining, within_ms)
-        return None
+            return self._tasks.read_archived(workflow_id, at_ms)
 
     def count_interruptions(self) -> int:
         return self._publisher.interruptions
@@ -301,6 +294,7 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     runtime.can_acquire = not kafka.is_beside_0_4
     runtime.is_beside_0_5 = kafka.is_beside_0_5
     runtime.is_beside_0_6 = kafka.is_beside_0_6
+    runtime.is_beside_0_7 = kafka.is_beside_0_7
     if chosen.mode == "enforce":
         runtime._lane_watch = LaneWatch(partial(find_lane_problem, kafka))
     return runtime
@@ -308,11 +302,8 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
 
 @contextmanager
 def _looking_up(workflow_id: str) -> Iterator[None]:
-    """Leave the block quietly if the processors cannot be asked."""
     try:
         yield
-    except CannotAskError as why:
-        logger.debug("scanning for workflow %r, because %s", workflow_id, why)
     except KafkaFault as error:
         raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
 

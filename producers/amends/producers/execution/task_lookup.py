@@ -1,38 +1,102 @@
-"""How a protected agent reads the status of its own and other tasks."""
+"""Reads the status of tasks, threads and jobs from the processors (`schemas.rules.threads`).
+
+This is the only module that falls back on scanning the stored status records. It does so without the status topic, and
+for a thread also beside processors of 0.6.0 or older, which keep no index.
+"""
 
 from __future__ import annotations
 
-from amends.producers.model.ledger import AsksProcessors, Ledger
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from amends.producers.flows.lifecycle import brief_wait_ms
+from amends.producers.model.ledger import AsksProcessors, KnownJob, Ledger, LookupAnswer, Question
 from amends.schemas.commands import WorkflowEcho
+from amends.schemas.rules.jobs import Attempt
+from amends.schemas.rules.lookups import ARCHIVED_AT, ENDED
+from amends.schemas.rules.threads import THREAD_TASKS, decode_tasks
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+
+
+class Scan(NamedTuple):
+    """How to find a thread's tasks without its index."""
+
+    prefix: str
+    is_task: Callable[[str], bool]  # the ids of another thread may have that prefix too
+    is_vital: bool  # nothing else may name a task, so a busy cluster must not shorten the scan
 
 
 class TaskLookup:
-    """Asks the processors, or reads the stored status records if the ledger cannot. Its methods block.
-
-    They raise `LedgerUnavailable` if Kafka or a processor does not answer within `within_ms`.
-    """
+    """Its methods block, and raise `LedgerUnavailable` if Kafka or a processor does not answer within `within_ms`."""
 
     def __init__(self, ledger: Ledger, within_ms: int) -> None:
         self.ledger = ledger
         self._asking = ledger if isinstance(ledger, AsksProcessors) else None
         self._within_ms = within_ms
 
-    def find(self, workflow_id: str, thread: str = "", *, is_brief: bool = False) -> WorkflowEcho | None:
-        """Return a task's status. Given the key of its `thread`, that also finds a success that has been evicted.
+    def find(self, workflow_id: str, *threads: str, is_brief: bool = False) -> WorkflowEcho | None:
+        """Return a task's status. Given the keys of its thread, that also finds a success that has been evicted.
 
         Args:
             is_brief: The caller can go on without the answer, and gives up soon.
         """
-        if self._asking is None:
+        answers = self._ask([(workflow_id, ""), *(("", each) for each in threads if each)], is_brief=is_brief)
+        if not answers:
             return self.ledger.last_status(workflow_id)
-        return self._asking.find_task(workflow_id, thread, self._within_ms, is_brief=is_brief)
+        return self._read_status(workflow_id, answers[0], _read_index(answers[1:]).get(workflow_id))
 
-    def list_thread(self, thread: str, prefix: str, *, joining: str = "", is_vital: bool = False) -> list[WorkflowEcho]:
-        """Return the statuses of a thread's latest tasks, and perhaps of other workflows whose ids have this prefix.
+    def find_job(self, workflow_id: str) -> KnownJob | None:
+        """Return a job's remembered end and its status, or None if the installation answers no lookups."""
+        answers = self._ask([(workflow_id, "")])
+        if not answers:
+            return None
+        ending = dict(answers[0].headers).get(ENDED)
+        return KnownJob(Attempt[ending.decode()] if ending else None, self._read_status(workflow_id, answers[0]))
+
+    def list_thread(self, threads: Sequence[str], scan: Scan | None, joining: str = "") -> list[WorkflowEcho]:
+        """Return the statuses of a thread's latest tasks, and of some of their children.
 
         Args:
+            threads: The keys of the thread. New tasks are listed under the first.
             joining: A task that has started, and that every later call is to find.
-            is_vital: If this takes a scan, a busy cluster must not shorten it.
         """
-        found = None if self._asking is None else self._asking.list_tasks(thread, joining, self._within_ms)
-        return self.ledger.recent_statuses(prefix, however_many=is_vital) if found is None else found
+        has_index = self._asking is not None and self._asking.has_thread_index
+        answers = self._ask([(joining, threads[0]), *(("", each) for each in threads[1:])]) if has_index else []
+        if not answers or THREAD_TASKS not in dict(answers[0].headers):  # a processor is older than RECORDS_OF says
+            if scan is None:
+                return []
+            recent = self.ledger.recent_statuses(scan.prefix, however_many=scan.is_vital)
+            return [each for each in recent if each.parent_workflow_id or scan.is_task(each.workflow_id)]
+        tasks = _read_index(answers)
+        tasks.pop(joining, None)
+        open_ids = [id for id, status in tasks.items() if status is None]
+        found = dict(zip(open_ids, self._ask([(id, "") for id in open_ids]), strict=False))
+        for id in open_ids:
+            tasks[id] = self._read_status(id, found[id]) if found else self.ledger.last_status(id)
+        return list(filter(None, tasks.values()))
+
+    def _ask(self, questions: list[Question], *, is_brief: bool = False) -> Sequence[LookupAnswer]:
+        if self._asking is None or not questions:
+            return []
+        return self._asking.ask(questions, brief_wait_ms(self._within_ms) if is_brief else self._within_ms)
+
+    def _read_status(self, id: str, answer: LookupAnswer, listed: WorkflowEcho | None = None) -> WorkflowEcho | None:
+        assert self._asking is not None
+        status = _decode(answer.value, answer) or listed
+        archived_at = dict(answer.headers).get(ARCHIVED_AT)
+        return self._asking.read_archived(id, int(archived_at)) if archived_at and not status else status
+
+
+def _read_index(answers: Iterable[LookupAnswer]) -> dict[str, WorkflowEcho | None]:
+    """Return a thread's tasks, each with its status record if an index shows it as closed."""
+    indexes = (each.value for each in answers if each.value and THREAD_TASKS in dict(each.headers))
+    tasks = [task for index in indexes for task in decode_tasks(index)]
+    statuses = {task.workflow_id: task.status for task in tasks if task.status}
+    return {task.workflow_id: _decode(statuses.get(task.workflow_id)) for task in tasks}
+
+
+def _decode(data: bytes | None, answer: LookupAnswer | None = None) -> WorkflowEcho | None:
+    with suppress(UnreadableRecord):
+        return decode_as(WorkflowEcho, data, answer) if data else None
+    return None

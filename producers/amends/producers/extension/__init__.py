@@ -21,7 +21,7 @@ from amends.producers.execution.session import (
     check_id,
     recording_runtime,
 )
-from amends.producers.execution.task_lookup import TaskLookup
+from amends.producers.execution.task_lookup import Scan, TaskLookup
 from amends.producers.execution.tool_runner import BareRunner
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.extension.hosting import HostedRuntime, HostedWorkflow, ToolBody
@@ -50,6 +50,7 @@ __all__ = [
     "HostedRuntime",
     "HostedWorkflow",
     "Joining",
+    "Scan",
     "SharedCondition",
     "TaskLookup",
     "ToolBody",

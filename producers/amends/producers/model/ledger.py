@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from amends.producers.model.effects import Write
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
 from amends.schemas.rules.jobs import Attempt
+from amends.schemas.serialization.registry_framing import HasHeaders
 from amends.tools.errors import LedgerUnavailable
 
 OnWritten = Callable[[Write], None]
@@ -60,16 +61,29 @@ class ChecksOffsets(Protocol):
         ...
 
 
+Question = tuple[str, str]
+"""The `workflow_id` and the `thread` of a lookup."""
+
+
+class LookupAnswer(HasHeaders, Protocol):
+    """A processor's record in answer to a lookup."""
+
+    @property
+    def value(self) -> bytes | None: ...
+
+
 @runtime_checkable
 class AsksProcessors(Protocol):
     """A ledger client that gets the statuses of tasks from the processors. Use it through `TaskLookup`."""
 
-    def find_task(self, workflow_id: str, thread: str, within_ms: int, *, is_brief: bool) -> WorkflowEcho | None:
-        """See `TaskLookup.find`."""
+    has_thread_index: bool
+
+    def ask(self, questions: list[Question], within_ms: int) -> Sequence[LookupAnswer]:
+        """Write these lookups at once, and return their answers in order, or none if no processor can answer."""
         ...
 
-    def list_tasks(self, thread: str, joining: str, within_ms: int) -> list[WorkflowEcho] | None:
-        """See `TaskLookup.list_thread`. Return None if the processors keep no complete index of threads."""
+    def read_archived(self, workflow_id: str, at_ms: int) -> WorkflowEcho | None:
+        """Return the status record that an answer's `ARCHIVED_AT` names."""
         ...
 
 
@@ -78,15 +92,6 @@ class KnownJob(NamedTuple):
 
     ending: Attempt | None = None  # set if it has ended for good, and `remember_for` has not passed
     status: WorkflowEcho | None = None  # of its latest run; after an eviction, only if that was rolled back
-
-
-@runtime_checkable
-class FindsJobs(Protocol):
-    """A ledger client that can ask the processor about a job without starting it."""
-
-    def find_job(self, workflow_id: str, within_ms: int) -> KnownJob | None:
-        """Return None if the installation answers no lookups. Blocks, and raises `LedgerUnavailable`."""
-        ...
 
 
 class Ledger(Protocol):

@@ -32,6 +32,8 @@ ROLLED_BACK_AT = "rolled_back_at_ms"
 """The attribute of a task's status record that has the append time at which its last rollback began."""
 BOOKMARK = "bookmark"
 """The attribute of a task's heartbeat that says how its conversation ends. Its status record has the latest one."""
+NO_EFFECTS = "no_effects"
+"""The attribute of a task's status record if it has succeeded, and has only talked and read."""
 KEY_LENGTH = 32
 _TASK = "task"
 
@@ -51,7 +53,7 @@ decode_tasks = msgpack.Decoder(list[Task]).decode
 
 
 def name_thread(common_text: str) -> str:
-    """Return the key of a thread, given the text that the ids of its tasks have in common."""
+    """Return the key of a thread, given its id and a slash. Release 0.7.0 passes what its tasks' ids have in common."""
     return digest(common_text.encode(errors="backslashreplace"))[:KEY_LENGTH]
 
 

@@ -7,7 +7,7 @@ it ends. Here it finds a failure that no later call has recovered, and fails the
 
 A task is one workflow, and a run is one invocation of the agent. A task that pauses, as for an approval, takes several
 runs, which may be in different processes. A thread is a conversation, and has one task after another. To follow the
-common case, read `run.start`, `calls`, `run.end` and `ending`.
+common case, read `conversation.decisions`, `run.start`, `calls`, `run.end` and `ending`.
 
 The package has layers. A module imports only from the rows below its own, which `lint-imports` checks.
 

@@ -6,10 +6,9 @@ Give each conversation your own id from its first message on. An id that the fra
 dies during that message, and the resend then starts an unrelated conversation. amends logs a warning if such a message
 makes a call whose late undo could revert the work of the resend.
 
-amends finds a task even if the framework has saved nothing of it. From another process, that takes a workflow id that
-contains the thread id and the task id, as the default does. The processors remember a thread's open tasks and its last
-20 closed ones. With the default retention, they do so for at least 15 minutes after its last change, and for up to 15
-days if there is room.
+amends finds a task even if the framework has saved nothing of it. The processors remember a thread's open tasks and 20
+closed ones, of which those without effects are forgotten first. With the default retention, they do so for at least 15
+minutes after its last change, and for up to 15 days if there is room.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
-from amends.schemas.rules.threads import name_thread
 
 Chosen = str | Callable[[str | None, str | None], str] | None
 
@@ -38,32 +36,28 @@ class IdForm:
     prefix: str
     suffix: str
     task_length: int | None  # without it, `chat-1-` would also match the tasks of the thread `1-2`
-
-    @property
-    def key(self) -> str:
-        """The key under which the processors list the thread's tasks."""
-        return name_thread(self.prefix + self.suffix)
+    shows_thread: bool
 
     def find_task(self, workflow_id: str) -> str:
         """Return the task id in an id that has this form."""
         return workflow_id.removeprefix(self.prefix).removesuffix(self.suffix)
 
-    def matches(self, workflow_id: str) -> bool:
-        """Return whether an id has this form."""
+    def fits(self, workflow_id: str) -> bool:
+        """Return whether an id of this thread has this form."""
         task = self.find_task(workflow_id)
-        is_task = "/" not in task if self.task_length is None else len(task) == self.task_length
-        return is_task and workflow_id == self.prefix + task + self.suffix
+        return ("/" not in task or len(task) == self.task_length) and workflow_id == self.prefix + task + self.suffix
+
+    def matches(self, workflow_id: str) -> bool:
+        """Like `fits`, for an id of any thread."""
+        return self.fits(workflow_id) and self.task_length in (None, len(self.find_task(workflow_id)))
 
 
 def find_id_form(workflow_id: str, thread: str | None, task: str | None) -> IdForm | None:
-    """Return the form of a thread's ids, given one of them, or None if it does not show the thread and the task."""
-    if not thread or not task:
+    """Return the form of a thread's ids, given one of them, or None if it does not show the task."""
+    if not thread or not task or task not in workflow_id:
         return None
-    prefix, found, suffix = workflow_id.rpartition(task)
-    shows_thread = found and (thread in prefix or thread in suffix)
-    if not shows_thread:
-        return None
-    return IdForm(prefix, suffix, None if prefix == f"{thread}/" else len(task))
+    prefix, _, suffix = workflow_id.rpartition(task)
+    return IdForm(prefix, suffix, None if prefix == f"{thread}/" else len(task), thread in prefix or thread in suffix)
 
 
 def join_id(*parts: str | None) -> str:

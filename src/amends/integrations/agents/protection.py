@@ -7,15 +7,19 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
+from uuid import uuid4
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.calls import position
+from amends.integrations.agents.conversation.decisions import TaskName
 from amends.integrations.agents.conversation.messages import join_turn
 from amends.integrations.agents.conversation.notices import Notice
 from amends.integrations.agents.conversation.open_tasks import OpenTasks
+from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
 from amends.integrations.agents.ending import Ending
 from amends.integrations.agents.errors import NotProtected, RolledBack, build_busy_error
+from amends.integrations.agents.identity import find_id_form, task_workflow_id
 from amends.integrations.agents.options import Options, read_options
 from amends.integrations.agents.run import Run
 from amends.integrations.agents.run.context import find_position, list_enclosing
@@ -84,6 +88,7 @@ class Protection:
         workflow_id: str | None = None,
         is_first: bool = False,
         may_be_unsaved: bool = False,
+        previous_id: str | None = None,
     ) -> Run:
         """Return the run for one invocation of the agent. It has not started yet.
 
@@ -97,10 +102,20 @@ class Protection:
             is_first: The thread's id has just been generated, which saves the search for its earlier tasks.
             may_be_unsaved: The framework's state may lack the thread's last task, as after an exception. A task that is
                 kept open is then also looked for by the thread's id, which must not be shared by different people.
+            previous_id: The workflow id of `previous`, which finds it also in a copy of the conversation.
         """
-        request = Request(thread, task, previous, resuming, workflow_id, is_first, may_be_unsaved)
+        request = Request(thread, task, previous, resuming, workflow_id, is_first, may_be_unsaved, previous_id)
         self.last_run = run = Run(self, self._adapter, self._settings, self._toolbox, request)
         return run
+
+    def find_pause(self, thread: str, call_ids: Collection[str]) -> tuple[TaskName, str] | None:
+        """Return the task and the response that have paused at these calls, if no stored state names them. Blocks."""
+        options = self._settings.of_workflow
+        if (runtime := recording_runtime(options.get("runtime"))) is None:
+            return None
+        task = uuid4().hex
+        form = find_id_form(task_workflow_id(self._settings.workflow_id, thread, task, ""), thread, task)
+        return ThreadTasks(runtime, thread, form, options.get("agent")).find_pause(call_ids)
 
     def for_child(self, gated: Collection[str] = ()) -> Protection:
         """Return the protection of an unprotected agent that runs inside a run of this one. This costs little.
@@ -162,7 +177,7 @@ class Protection:
         runtime = recording_runtime(options.get("runtime"))
         paused_by = None
         if runtime is not None and runtime.settings.mode == "enforce":
-            paused_by = OpenTasks(runtime, []).find_pause(workflow_id, must_be_kept=not failure)
+            paused_by = OpenTasks(runtime, ThreadTasks(runtime)).find_pause(workflow_id, must_be_kept=not failure)
         request = Request(resuming=True, workflow_id=workflow_id, paused_by=paused_by)
         run = Run(self, self._adapter, settings, self._toolbox, request)
         expected = [RolledBack] if failure else []

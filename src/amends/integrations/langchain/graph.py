@@ -20,6 +20,7 @@ from amends.integrations.agents import NotProtected, Options, Protection, Run, T
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
 from amends.integrations.langchain.leaving import AnswerWatcher
+from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.notices import NOTICE, Notice
 from amends.integrations.langchain.progress import Layout, NodePath
@@ -27,7 +28,6 @@ from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tasks import GraphInvocation
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
-from amends.producers import Runtime
 
 FRAGILE_NAMES = (
     "langchain_core.tools:BaseTool._run",
@@ -64,11 +64,11 @@ def protect(
     An unprotected graph that one of its tools or nodes calls, such as a deepagents sub-agent, runs as a child workflow.
 
     Args:
-        agent: The result of `create_agent`, or any compiled graph with a `ToolNode`. It is not changed.
+        agent: The result of `create_agent`, or any compiled graph. It is not changed.
         options: The options that all frameworks share, such as `contracts` and `requires`.
 
     Raises:
-        NotProtected: The graph has no `ToolNode`, or this version of LangChain lacks something that amends needs.
+        NotProtected: Nothing of the graph would be recorded, or this version of LangChain lacks what amends needs.
     """
     if not isinstance(agent, Pregel):
         raise TypeError(
@@ -79,11 +79,12 @@ def protect(
     require_names("langchain", *FRAGILE_NAMES)
     copier = GraphCopier(lambda: protection)  # it needs the tools, so it is made later
     graph = copier.copy_graph(agent)
-    if not copier.found_tool_node:
+    if not copier.found_tool_node and not copier.find_node_tools() and not options.get("contracts"):
         raise NotProtected(
-            f"The graph {agent.name!r} has no ToolNode, so amends cannot see its tool calls. Run its tools in a "
-            "ToolNode, or decorate them and call the graph inside `with workflow(...)`."
+            f"The graph {agent.name!r} has no ToolNode, and its nodes name no tool, so nothing would be recorded. Pass "
+            "the tools' `contracts`, or run the tools in a ToolNode."
         )
+    watch_node_calls()
     own = copier.describe()
     inner, sub_agents = find_inner(copier)
     protection: Protection = Protection(
@@ -125,7 +126,6 @@ def _finish_copy(
     attributes = {
         "protection": protection,
         "_layout": Layout(copier.limits, copier.routing, direct_tools, protection.is_essential, only_reads),
-        "_runtime": protection._settings.of_workflow.get("runtime"),
     }
     graph.__class__ = type(f"Protected{type(graph).__name__}", bases, attributes)
     return cast("ProtectedGraph", graph)
@@ -153,7 +153,6 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     protection: ClassVar[Protection]
     _layout: ClassVar[Layout]
-    _runtime: ClassVar[Runtime | None]
 
     @property
     def last_run(self) -> Run | None:
@@ -162,7 +161,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:
         invocation = GraphInvocation(SYNC, self, input, config)
-        run = complete(invocation.new_run(self.protection, self._runtime))
+        run = complete(invocation.new_run(self.protection))
         unprotected: Any = super().stream
         if run is None:
             yield from unprotected(input, invocation.config, **options)
@@ -190,7 +189,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     async def astream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> AsyncIterator[Any]:
         invocation = GraphInvocation(ASYNC, self, input, config)
-        run = await invocation.new_run(self.protection, self._runtime)
+        run = await invocation.new_run(self.protection)
         unprotected: Any = super().astream
         if run is None:
             async for item in unprotected(input, invocation.config, **options):

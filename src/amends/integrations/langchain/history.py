@@ -16,6 +16,7 @@ from amends.integrations.langchain.inner_graphs import AnyGraph
 from amends.integrations.langchain.progress import find_messages
 
 TASK_KEY = "amends_task"
+WORKFLOW_KEY = "amends_workflow"
 
 Stored = CheckpointTuple | StateSnapshot
 
@@ -105,6 +106,10 @@ def id_of(config: RunnableConfig | None) -> str | None:
 def task_of(stored: Stored | None) -> str | None:
     task = _read(stored, TASK_KEY)
     return task if isinstance(task, str) else None
+
+
+def workflow_of(stored: Stored | None) -> Any:
+    return _read(stored, WORKFLOW_KEY)
 
 
 def source_of(stored: Stored | None) -> Any:

@@ -15,8 +15,8 @@ from langgraph.pregel import Pregel
 
 from amends.integrations._extras import require_names
 from amends.integrations.agents import NotProtected, Protection
+from amends.integrations.agents.delegation import find_agents, find_delegates
 from amends.integrations.agents.subagents.tools import AgentTools
-from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.progress import NodePath
 from amends.integrations.langchain.tool_hook import function_of, hooked_node, is_hooked
 
@@ -43,6 +43,7 @@ class GraphCopier:
         self.tools_by_graph: dict[NodePath, set[str]] = {}
         self.found_tool_node = False
         self._path: NodePath = ()
+        self._functions: list[object] = []  # of the nodes
 
     def copy_graph(self, graph: Graph) -> Graph:
         # `Pregel.copy` would drop attributes that `compile` sets afterwards, such as the output mapper.
@@ -51,6 +52,12 @@ class GraphCopier:
         self.routing.update((*self._path, name) for name, its_branches in branches.items() if its_branches)
         copied.nodes = {name: self._copy_node(name, node) for name, node in graph.nodes.items()}
         return copied
+
+    def find_node_tools(self) -> bool:
+        """Add the tools that the nodes' own code names. Return whether there are any, or any decorated functions."""
+        kind: type[Any] = BaseTool
+        self.tools |= {tool.name: tool for each in self._functions for tool in find_agents(each, kind)}
+        return bool(self.tools) or any(find_delegates(each, Protection) for each in self._functions)
 
     def describe(self, caller: str | None = None) -> AgentTools:
         """Return the tools that were found."""
@@ -71,6 +78,7 @@ class GraphCopier:
         self._path = self._path[:-1]
         if bound is not node.bound:
             return node.copy({"bound": bound, "subgraphs": None})
+        self._functions += [inspect.getattr_static(bound, name, None) for name in ("func", "afunc")]
         for subgraph in node.subgraphs:  # The node's function calls them.
             if is_protected(subgraph) or (isinstance(subgraph, Pregel) and _has_tool_node(subgraph)):
                 self.found_tool_node = True
@@ -88,7 +96,6 @@ class GraphCopier:
             self.tools.update(runnable.tools_by_name)
             for depth in range(1, len(self._path)):
                 self.tools_by_graph.setdefault(self._path[:depth], set()).update(runnable.tools_by_name)
-            watch_node_calls()
             return hooked_node(runnable, self._protection)
         if isinstance(runnable, Pregel):
             return self.copy_graph(runnable)

@@ -1,4 +1,4 @@
-"""Decides whether an invocation starts a task or resumes one. A task that was undone may be tried again."""
+"""Reports what an invocation and its checkpoint show, and gives it its run. `conversation.decisions` has the rules."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ from langgraph.types import Command, StateSnapshot
 from amends.integrations._modes import Mode
 from amends.integrations._notes import insert_note
 from amends.integrations.agents import NotProtected, Protection, Run, ToolCall
+from amends.integrations.agents.conversation.decisions import Action, Continuation
 from amends.integrations.agents.errors import with_advice
 from amends.integrations.langchain.history import (
     TASK_KEY,
+    WORKFLOW_KEY,
     History,
     has_write,
     id_of,
@@ -33,11 +35,10 @@ from amends.integrations.langchain.history import (
     list_results,
     source_of,
     task_of,
+    workflow_of,
 )
 from amends.integrations.langchain.progress import find_messages
 from amends.integrations.langchain.releases import find_saver, own_checkpoint_config
-from amends.producers import Runtime, WorkflowReport, look_up, look_up_async
-from amends.schemas.commands import Phase
 from amends.tools.errors import Rejected
 
 NOTE_KEY = "amends_note"
@@ -90,9 +91,8 @@ class GraphInvocation:
         self.config = merge_configs(self.config, {"configurable": {CONFIG_KEY_SCRATCHPAD: same_number}})
         return f"{namespace}|{number}" if number else namespace
 
-    async def new_run(self, protection: Protection, runtime: Runtime | None) -> Run | None:
+    async def new_run(self, protection: Protection) -> Run | None:
         """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
-        mode = self._mode
         history = self.history
         stored = await history.load(self._at)
         is_same_run = bool(stored and self._run_id and stored.metadata.get("run_id") == self._run_id)
@@ -101,47 +101,51 @@ class GraphInvocation:
             self._input = None
             self.declined = []
         checkpoint = await history.find_original(id_of(stored.config)) if stored and is_edit(stored) else stored
-        last = task_of(checkpoint)
-        is_at_end = self._at is None
-        is_interrupted = is_at_end and has_write(checkpoint, "__interrupt__")  # so its task cannot have succeeded
-        if checkpoint and last and self.declined and is_at_end and not self._is_subgraph:
-            run = self._resume(protection, last)
-            if _waits_at_interrupt(await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)):
-                if _list_earlier_calls(checkpoint).issuperset(self.declined):
-                    raise _refuse_stale(run)
-                return run
-        if last is None or not self._continues:
-            run = await self._start(protection, stored, last)
-            if is_at_end:  # a branch leaves the thread's end as it is
-                run.discard_pause(is_interrupted=is_interrupted)
-            return run
-        assert stored is not None
-        run = self._resume(protection, last)
-        may_retry = (self._input is None or is_same_run) and not self._is_subgraph
+        only_declines = bool(self.declined) and self._at is None and not self._is_subgraph
+        if not (stored and checkpoint and task_of(checkpoint) and (self._continues or only_declines)):
+            return await self._start(protection, stored, checkpoint)
+        run = self._resume(protection, checkpoint)
+        is_empty = (self._input is None or is_same_run) and not self._is_subgraph
         has_error = has_write(checkpoint, "__error__")
-        if is_interrupted and not (may_retry and has_error):
-            return run
-        if checkpoint is not None and _is_stale(_name_interrupts(self._answer), checkpoint):
-            raise _refuse_stale(run)
-        found = await mode.either(look_up, look_up_async, run.workflow_id, runtime=runtime)
-        if may_retry and (found is None or found.rolled_back):
-            await self._retry(protection, run, stored, has_broken_off=is_same_run or has_error)
-            return run
-        if not _has_succeeded(found) and not _is_kept(found):
-            # In a chat, Regenerate replaces a turn that was stopped or is paused, as a new message would.
-            is_chat_replay = may_retry and protection.is_chat and await self._is_superseded()
-            state = await history.read(self._at)
-            if not is_chat_replay or last_speaker(state) != "human":
-                if may_retry and last_speaker(state) != "ai" and not any(task.state for task in state.tasks):
-                    # A process that was killed may have made calls after its last checkpoint.
-                    run.note_conversation(shown=[each.tool_call_id for each in list_results(state)])
-                    self._replayed = state
-                return run
-        elif not self._adds_work and not (await history.read(id_of(stored.config))).tasks:
-            return None
-        if _is_kept(found) or self._answer is not None:
-            return run
-        return await (self._start(protection, stored, last) if may_retry else self._start(protection, None, None))
+        if self._continues and self._is_interrupted(checkpoint) and not (is_empty and has_error):
+            return run  # its task cannot have succeeded, so an approval needs no lookup
+        state = await history.read(self._at)
+        is_at_message = is_empty and last_speaker(state) == "human"
+        input = Continuation(
+            is_empty=is_empty,
+            is_answer=self._answer is not None,
+            only_declines=only_declines,
+            is_stale=self._is_stale(checkpoint),
+            is_finished=not self._adds_work and not (await history.read(id_of(stored.config))).tasks,
+            replaces_turn=is_at_message and protection.is_chat and await self._is_superseded(),
+        )
+        match await self._mode.blocking(run.read_intent, input):
+            case Action.SHOW:
+                return None
+            case Action.REFUSE_DUPLICATE:
+                error = with_advice(Rejected(_STALE, which="duplicate"), "Don't send the request again.")
+                run.note_refusal(error)
+                raise error
+            case Action.BEGIN:
+                run = await self._start(protection, stored if is_empty or only_declines else None, checkpoint)
+            case Action.RETRY:
+                await self._retry(protection, run, stored, has_broken_off=is_same_run or has_error)
+            case _ if is_empty and last_speaker(state) != "ai" and not any(task.state for task in state.tasks):
+                # A process that was killed may have made calls after its last checkpoint.
+                run.note_conversation(shown=[each.tool_call_id for each in list_results(state)])
+                self._replayed = state
+        return run
+
+    def _is_interrupted(self, checkpoint: CheckpointTuple | None) -> bool:
+        return self._at is None and has_write(checkpoint, "__interrupt__")
+
+    def _is_stale(self, checkpoint: CheckpointTuple) -> bool:
+        """Return whether the input answers calls or interrupts that neither wait at a checkpoint nor have led to it."""
+        if not self._continues:
+            return _list_earlier_calls(checkpoint).issuperset(self.declined)
+        ids = _name_interrupts(self._answer)
+        has_pause = has_write(checkpoint, "__interrupt__")
+        return bool(ids) and not has_pause and not any(id in str(checkpoint.metadata.get(ANSWERED_KEY)) for id in ids)
 
     async def _retry(self, protection: Protection, run: Run, stored: CheckpointTuple, *, has_broken_off: bool) -> None:
         """Turn the resume of an undone task into a new task from before its calls. Otherwise its start refuses it."""
@@ -181,21 +185,24 @@ class GraphInvocation:
         head = await self.history.load() if self._at else None
         return head is not None and id_of(head.config) != self._at
 
-    async def _start(self, protection: Protection, stored: CheckpointTuple | None, previous: str | None) -> Run:
+    async def _start(self, protection: Protection, stored: CheckpointTuple | None, last: CheckpointTuple | None) -> Run:
         """Return the run of a new task, and tell it what the conversation shows if that may be a branch."""
         history = self.history
-        task = uuid.uuid4().hex[:16]
-        self.config = merge_configs(self.config, {"metadata": {TASK_KEY: task}})
         may_be_branch = is_edit(stored) or self._input is None or await self._is_superseded()
-        if stored is None or self._is_subgraph or not may_be_branch:
-            run = protection.run(thread=self._thread, task=task, previous=previous)
+        branch = id_of(stored.config) if stored and may_be_branch and not self._is_subgraph else None
+        original = await history.find_original(branch, skips_input=not self._continues) if branch else last
+        task = uuid.uuid4().hex[:16]
+        run = protection.run(
+            thread=self._thread, task=task, previous=task_of(original), previous_id=workflow_of(original)
+        )
+        if self._at is None and not self._continues:  # a branch leaves the thread's end as it is
+            run.discard_pause(is_interrupted=self._is_interrupted(last))
+        if branch is None:
             if protection.is_chat and self._saver and not (self._is_subgraph or self._continues):
                 run.note_conversation(shown=None if stored else ())  # a server that is killed can lose a finished turn
             return run
-        state = await history.read(id_of(stored.config))
-        original = await history.find_original(id_of(stored.config), skips_input=not self._continues)
+        state = await history.read(branch)
         end = await history.read(id_of(original.config)) if original else state
-        run = protection.run(thread=self._thread, task=task, previous=task_of(original))
         results = list_results(state)
         is_whole = not end.tasks and all(each in results for each in list_results(end))
         # An earlier turn may have used the id of a call that this one has lost.
@@ -212,7 +219,7 @@ class GraphInvocation:
         input = self._input
         state = self._replayed
         if state is not None and self._must_copy:
-            copy = await self.history.copy(id_of(state.config), {**self.config["metadata"], TASK_KEY: run.task})
+            copy = await self.history.copy(id_of(state.config), {**self.config["metadata"], **_name_task(run)})
             self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": copy}})
         # Without a reducer, the note would replace the conversation. Providers reject it between a call and its result.
         has_reducer = type(self._graph.channels.get("messages")).__name__ in _APPENDING_CHANNELS
@@ -242,12 +249,19 @@ class GraphInvocation:
             run.forbid_keeping("the graph has no checkpointer, so no message could continue it")
         expects_input = not (self._continues or self._is_subgraph) and run._context.open_calls().is_enforced
         checks: RunnableConfig = {"callbacks": [_ResumeCheck()]} if expects_input else {}
-        return merge_configs(self.config, {"metadata": {TASK_KEY: run.task}}, checks)
+        return merge_configs(self.config, {"metadata": _name_task(run)}, checks)
 
-    def _resume(self, protection: Protection, task: str) -> Run:
-        metadata = {TASK_KEY: task, ANSWERED_KEY: " ".join(_name_interrupts(self._answer))}
+    def _resume(self, protection: Protection, checkpoint: CheckpointTuple) -> Run:
+        id = workflow_of(checkpoint)
+        run = protection.run(thread=self._thread, task=task_of(checkpoint), workflow_id=id, resuming=True)
+        metadata = {**_name_task(run), ANSWERED_KEY: " ".join(_name_interrupts(self._answer))}
         self.config = merge_configs(self.config, {"metadata": metadata})
-        return protection.run(thread=self._thread, task=task, resuming=True)
+        return run
+
+
+def _name_task(run: Run) -> dict[str, Any]:
+    """Return the metadata of a run's checkpoints. A child's id is left to its parent."""
+    return {TASK_KEY: run.task, WORKFLOW_KEY: None if run._context.is_child else run.workflow_id}
 
 
 class _ResumeCheck(GraphCallbackHandler):
@@ -285,32 +299,8 @@ def _list_earlier_calls(checkpoint: CheckpointTuple) -> set[str | None]:
     return {id for ids in responses[:-1] for id in ids - responses[-1]}
 
 
-def _refuse_stale(run: Run) -> Rejected:
-    error = with_advice(Rejected(_STALE, which="duplicate"), "Don't send the request again.")
-    run.note_refusal(error)
-    return error
-
-
 def _name_interrupts(answer: Any) -> list[str]:
     """Return the ids of the interrupts that a resume value names."""
     return (
         list(answer) if isinstance(answer, dict) and all(re.fullmatch("[0-9a-f]{32}", str(id)) for id in answer) else []
     )
-
-
-def _is_stale(ids: list[str], checkpoint: CheckpointTuple) -> bool:
-    """Return whether these interrupts neither wait at a checkpoint nor have led to it."""
-    has_pause = has_write(checkpoint, "__interrupt__")
-    return bool(ids) and not has_pause and not any(id in str(checkpoint.metadata.get(ANSWERED_KEY)) for id in ids)
-
-
-def _waits_at_interrupt(found: WorkflowReport | None) -> bool:
-    return found is not None and found.pause_reason is not None and not (found.rolled_back or _is_kept(found))
-
-
-def _is_kept(found: WorkflowReport | None) -> bool:
-    return found is not None and not found.rolled_back and found.is_kept_open
-
-
-def _has_succeeded(found: WorkflowReport | None) -> bool:
-    return found is not None and found.phase in (Phase.FINISHING, Phase.SUCCEEDED)

@@ -16,7 +16,6 @@ from agents import run as sdk
 from agents.run import AgentRunner
 
 from amends.integrations._notes import is_asked_once
-from amends.integrations._tasks import swap_last
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
@@ -124,9 +123,7 @@ class _Execution:
         elif outer:
             run = protection.run()
         else:
-            thread = _thread(options)
-            task = uuid.uuid4().hex
-            run = protection.run(thread=thread, task=task, previous=swap_last(thread, task), may_be_unsaved=True)
+            run = protection.run(thread=_thread(options), task=uuid.uuid4().hex, may_be_unsaved=True)
             self._may_continue = protection.keeps_tasks_open
             if protection.can_regenerate and self._session is not None:
                 run.allow_regenerating(partial(self._lacks_message, input, asyncio.get_running_loop()))
@@ -205,8 +202,6 @@ class _Execution:
         run = self.scope.run
         if self._session is None:
             run.forbid_keeping("the run has no session, so no message could continue it")
-        if self._is_new_message and run.task:  # `answering` and `keep_open` choose another task id.
-            swap_last(_thread(self.options), run.task)
         await self._store_note(run.note)
         if self._is_new_message and self._is_stored and run.may_have_bookmark:
             await self._check_for_edit()

@@ -7,12 +7,13 @@ from contextlib import suppress
 
 import pytest
 
+from amends.integrations import answering
 from amends.integrations.agents import Adapter, EarlierTaskOpen, Protection, ToolCall
-from amends.integrations.agents.conversation import earlier_tasks
 from amends.integrations.agents.identity import find_id_form
 from amends.producers import workflow
+from amends.schemas.rules.threads import name_thread
 from amends.testing import Sandbox
-from amends.tools import compensable
+from amends.tools import Rejected, compensable
 
 MEMBERS = []
 
@@ -129,12 +130,11 @@ def test_a_task_that_was_left_open_is_not_waited_for(sandbox):
         assert MEMBERS == ["Ada"]
 
 
-def test_this_process_remembers_a_stopped_task_whose_id_shows_no_thread(sandbox):
+def test_the_index_lists_a_stopped_task_whose_id_shows_no_thread(sandbox):
     agent = protection(workflow_id=lambda thread, task: f"job-{task}")
     stop_after_a_grant(agent)
     with agent.run(thread="chat", task="2"):
         assert MEMBERS == []
-    assert "chat" not in earlier_tasks._unfinished
 
 
 def test_delegations_that_share_an_id_within_one_response_keep_their_children_after_a_resume(sandbox):
@@ -166,3 +166,34 @@ def test_delegations_that_share_an_id_within_one_response_keep_their_children_af
 )
 def test_the_ids_of_a_thread_are_told_from_others(own, other, matches):
     assert find_id_form(own, "1", "aaaa").matches(other) is matches
+
+
+@pytest.mark.parametrize("is_older", [(True, False), (True, True)], ids=["after the upgrade", "during it"])
+def test_a_task_is_found_under_the_key_that_release_0_7_gave_its_custom_id(sandbox, is_older):
+    agent = protection(workflow_id=lambda thread, task: f"{task}@{thread}")
+    sandbox.runtime.is_beside_0_7 = is_older[0]
+    stop_after_a_grant(agent)
+    assert sandbox.events()[0].attributes["thread"] == name_thread("@chat")
+    sandbox.runtime.is_beside_0_7 = is_older[1]
+    with agent.run(thread="chat", task="2"):
+        assert MEMBERS == []
+
+
+@pytest.mark.parametrize("thread", ["chat", "long" * 200])
+def test_talk_does_not_displace_a_message_with_effects_but_time_does(sandbox, thread):
+    agent = protection(chat=True)
+
+    def send(message, *names):
+        with answering(message), agent.run(thread=thread, task="any") as run:
+            for who in names:
+                run.call(ToolCall("grant", {"who": who}, "call_0"), lambda arguments: grant(**arguments))
+
+    send("first", "Ada")
+    for number in range(25):
+        send(number)
+    sandbox.advance("1d")
+    with pytest.raises(Rejected):
+        send("first", "Ada")
+    sandbox.advance("40d")
+    send("first", "Ada")
+    assert MEMBERS == ["Ada", "Ada"]

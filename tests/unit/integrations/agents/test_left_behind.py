@@ -147,14 +147,14 @@ def test_a_call_that_is_resumed_with_other_arguments_withdraws_its_request(desk,
 @pytest.mark.parametrize("can_acquire", [True, False], ids=["alone", "beside 0.4.0"])
 def test_a_task_that_has_just_paused_for_an_approval_is_not_claimed(desk, box, monkeypatch, claimant, can_acquire):
     box.runtime.can_acquire = can_acquire
-    kept, claim, overtaking = desk.run(text="More?"), OpenTasks._name_pause, []
+    kept, claim, overtaking = desk.run(text="More?"), OpenTasks.name_pause, []
 
     def claim_late(*arguments, **options):
-        monkeypatch.setattr(OpenTasks, "_name_pause", claim)
+        monkeypatch.setattr(OpenTasks, "name_pause", claim)
         overtaking.append(desk.run(call("pay"), previous=kept.state))
         return claim(*arguments, **options)
 
-    monkeypatch.setattr(OpenTasks, "_name_pause", claim_late)
+    monkeypatch.setattr(OpenTasks, "name_pause", claim_late)
     with pytest.raises(EarlierTaskOpen):  # noqa: PT012
         if claimant == "accept":
             desk.tools.protection.accept(kept.run.workflow_id)

@@ -6,7 +6,7 @@ from tests.support.partition_ledger import Ledger
 from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ROOM_BYTES, ThreadIndex
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.lookups import LOOKUP_KEY
-from amends.schemas.rules.threads import Task, build_report, decode_tasks
+from amends.schemas.rules.threads import NO_EFFECTS, Task, build_report, decode_tasks
 from amends.schemas.serialization.codec import decode, encode
 
 DAY_MS = 86_400_000
@@ -62,6 +62,16 @@ def test_successes_displace_neither_a_recent_thread_nor_a_rollback():
     assert index.find("x")
     index.expire(KEPT_AT_LEAST_MS + 1)
     assert [thread for thread in ("undone", *"xyz") if index.find(thread)] == ["undone", "y", "z"]
+
+
+def test_threads_that_only_talk_are_forgotten_first():
+    index = ThreadIndex(30 * DAY_MS, room_bytes=800)
+    index.add("booked", report("a", 1, Phase.SUCCEEDED))
+    talk = encode(WorkflowEcho("a", 0, 0, Phase.SUCCEEDED, 1, attributes={NO_EFFECTS: "true"}))
+    for thread in "xyz":
+        index.add(thread, Task("a", 1, talk, 1))
+    index.expire(DAY_MS)
+    assert [thread for thread in ("booked", *"xyz") if index.find(thread)] == ["booked", "z"]
 
 
 def test_no_entry_outlasts_the_period_even_in_an_active_thread(index):

@@ -55,7 +55,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import ChecksOffsets, FindsJobs, History
+from amends.producers.model.ledger import AsksProcessors, ChecksOffsets, History
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
@@ -197,9 +197,9 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
         if isinstance(effect, FindJob):
-            if not isinstance(self._ledger, FindsJobs):
+            if not isinstance(self._ledger, AsksProcessors):
                 return None
-            return self._ledger.find_job(self.terms.workflow_id, self.standing_within_ms)
+            return TaskLookup(self._ledger, self.standing_within_ms).find_job(self.terms.workflow_id)
         assert isinstance(effect, ReadLastStatus), effect
         return self._read_last_status(effect)
 

@@ -2,9 +2,7 @@
 
 Left alone, such a task is rolled back when its lease expires, and its undos can then revert what the new task has done.
 
-The earlier tasks come from three sources, because a framework may have saved nothing of a task that was stopped: the
-task that the framework names, the tasks that this process has run, and the processors' index of the thread. The last
-source misses a task if the `workflow_id` function leaves out the thread or the task id, or if the thread has expired.
+`decisions.decide_fate` says what becomes of each task, and this module carries that out.
 
 A stopped task is failed in the name of the instance that ran it. The processor ignores that if a process has resumed
 the task in the meantime, so a running task is never rolled back.
@@ -18,11 +16,11 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from weakref import WeakValueDictionary
 
+from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision, Fate, decide_fate
 from amends.integrations.agents.conversation.differences import (
     PAUSED_NOTE,
     REFUSED_NOTE,
@@ -35,35 +33,29 @@ from amends.integrations.agents.conversation.differences import (
     list_refused_later,
 )
 from amends.integrations.agents.conversation.paused_calls import PausedCalls, read_calls
-from amends.integrations.agents.conversation.task_state import TaskEvents, TaskState, judge_status
+from amends.integrations.agents.conversation.task_state import ACTIVE, ROLLED_BACK, TaskState
+from amends.integrations.agents.conversation.thread_tasks import ThreadTasks, is_recent
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
-from amends.integrations.agents.identity import IdForm
 from amends.producers import Story
-from amends.producers.extension import TaskLookup, WorkflowHandle, clock
+from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
     NEWEST,
     TURNED_PHASES,
     Acknowledged,
     HistoryGone,
-    Ledger,
     build_workflow_story,
-    filter_by_run,
     not_written,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.late_requests import UNCHANGED
-from amends.schemas.rules.pauses import is_kept_open
 from amends.schemas.rules.threads import BOOKMARK
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.errors import LedgerUnavailable
 
 logger = logging.getLogger(__name__)
 
-THREADS_MAX = 10_000
-TASKS_PER_THREAD_MAX = 100
-RECENT_MS = 15 * 60_000
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
 STARTS_WITHIN_RECORDS = 20_000
 """How much of its partition is read for an undone task's arguments. Its rollback may have come days later."""
@@ -75,8 +67,7 @@ WITHDRAWAL_MS = 5_000
 SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
 
-_lock = threading.Lock()
-_unfinished: dict[str, deque[str]] = {}  # thread -> the workflows that this process ran in it and has not seen end
+# A task that runs in this process is known to be alive, so no run need wait for its heartbeat.
 _running: WeakValueDictionary[tuple[int, str], EarlierTasks] = WeakValueDictionary()  # by process id and workflow id
 
 
@@ -90,33 +81,31 @@ class EarlierTasks:
     Attributes:
         ahead_since_ms: When the run began, if that was before its workflow's start.
         shown: What the stored conversation shows, if it is known to end with the previous task.
-        is_retry: Whether the run tries an undone task again.
-        ends_pauses: Whether the run answers a new message of a chat, which ends the thread's paused tasks.
         ended_pauses: The workflow ids of the paused tasks that it has ended.
         has_withdrawn_request: Whether one of them had a call that needed an operator's approval.
         refused_later: The tools whose calls a service has refused since their task gave its answer.
     """
 
-    def __init__(self, handle: WorkflowHandle, ledger: Ledger, thread: str | None, within: Duration) -> None:
+    def __init__(
+        self, handle: WorkflowHandle, tasks: ThreadTasks, arrival: Arrival, decision: Decision, within: Duration
+    ) -> None:
         self._handle = handle
-        self._ledger = ledger
-        self._lookup = TaskLookup(ledger, handle.config.standing_within_ms)
-        self._thread = thread
+        self._ledger = tasks.ledger
+        self._tasks = tasks
+        self._arrival = arrival
+        self._decision = decision
         self._within_ms = duration_ms(within)
         self._id = handle.config.workflow_id
-        self._statuses: dict[str, WorkflowEcho | None] = {}
-        self._watched: dict[str, TaskEvents | None] = {}  # the tasks that were running, and may yet be stopped
-        self._running_statuses: dict[str, WorkflowEcho] = {}  # possibly old, but they show where the events begin
+        self._statuses = tasks.statuses
+        self._watched: set[str] = set()  # the tasks that were running, and may yet be stopped
         self._undone: list[str] = []
         self._children: list[WorkflowEcho] = []
         self._paused_id: str | None = None  # the thread's latest task, if it is paused
         self._overlapping: set[str] = set()  # the thread's tasks that were in the middle of a run during this one
         self._has_warned = False
-        self._previous_id: str | None = None
+        self._previous_id = decision.previous.id if decision.previous else None
         self.ahead_since_ms: int | None = None
         self.shown: Shown | None = None
-        self.is_retry = False
-        self.ends_pauses = False
         self.has_withdrawn_request = False
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
@@ -124,35 +113,25 @@ class EarlierTasks:
         self._settling = threading.Lock()
         self._is_closed = False
         _running[os.getpid(), self._id] = self
-        _remember(thread, self._id)
 
     def close(self) -> None:
         """Note that the run has ended. This takes no lock, because the garbage collector may call it."""
         self._is_closed = True
-
-    def forget(self) -> None:
-        """Note that the run has succeeded or was never recorded, so that later tasks need not look it up."""
-        _forget(self._thread, self._id)
 
     @property
     def has_running(self) -> bool:
         """Whether another task was still running at the last check."""
         return bool(self._watched)
 
-    def settle(self, previous_id: str | None, form: IdForm | None) -> list[str]:
+    def settle(self) -> list[str]:
         """Find the other tasks, roll back those that were stopped, and wait for that. Return the running ones.
 
         Raises:
             EarlierTaskOpen: A rollback has not finished in time.
             LedgerUnavailable, LedgerUncertain: The ledger cannot be read or written.
         """
-        self._previous_id = previous_id
-        if form is not None:
-            for status in self._lookup.list_thread(form.key, form.prefix, joining=self._id):
-                if form.matches(status.workflow_id) and not status.parent_workflow_id:
-                    self._statuses[status.workflow_id] = status
-                elif status.parent_workflow_id:
-                    self._children.append(status)
+        previous_id = self._previous_id
+        self._children = [each for each in self._tasks.list_all(joining=self._id) if each.parent_workflow_id]
         if (own := self._handle.status) is not None:  # a resumed task has not seen those that began later
             self._overlapping.update(
                 id for id, it in self._statuses.items() if it and it.started_at_ms > own.started_at_ms
@@ -160,9 +139,9 @@ class EarlierTasks:
         if (since_ms := self.ahead_since_ms) is not None:  # nor has this one seen those that have ended meanwhile
             unseen = (id for id, it in self._statuses.items() if it and it.timestamp_ms >= since_ms)
             self._overlapping.update(id for id in unseen if id != previous_id)
-        for id in dict.fromkeys([*self._statuses, *list_unfinished(self._thread), previous_id]):
+        for id in dict.fromkeys([*self._statuses, previous_id]):
             if id is not None and id != self._id:
-                self._settle(id, None)
+                self._settle(id)
         self._overlapping.update(self._watched)
         # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
         known = list(filter(None, self._statuses.values()))
@@ -176,7 +155,9 @@ class EarlierTasks:
             untold = (each.workflow_id for each in known if is_untold(each, last_told))
             self._undone = list(dict.fromkeys([*self._undone, *untold]))
             self.refused_later = list_refused_later(filter(self._is_of_conversation, known), last_told)
-        if self.is_retry:  # an earlier try may not have got its note, or the conversation has gone back to before it
+        if (
+            self._arrival.retry
+        ):  # an earlier try may not have got its note, or the conversation has gone back to before it
             answered_ms = max((each.started_at_ms for each in known if each.phase in _ANSWERED), default=0)
             failed = (each.workflow_id for each in known if each.steps and each.started_at_ms > answered_ms)
             self._undone = [id for id in dict.fromkeys([*self._undone, *failed]) if not self._is_replaced(id)]
@@ -191,7 +172,7 @@ class EarlierTasks:
     def _is_replaced(self, id: str) -> bool:
         """Return whether a retry need not hear of a task whose work neither the world nor the conversation has."""
         task = self._statuses.get(id)
-        if not self.is_retry or task is None or not is_clean_failure(task):
+        if not self._arrival.retry or task is None or not is_clean_failure(task):
             return False
         is_shown = self.shown is not None and any(self.shown.has_call(step.call_id) for step in task.steps)
         return id == self._previous_id or not is_shown
@@ -232,7 +213,7 @@ class EarlierTasks:
 
     def watch(self, id: str) -> None:
         """Have `settle_running` deal with another workflow too."""
-        self._watched.setdefault(id, None)
+        self._watched.add(id)
 
     def settle_running(self) -> None:
         """Like `settle`, for the tasks that were running then and have stopped or failed since.
@@ -240,10 +221,10 @@ class EarlierTasks:
         The calls that the others have made by now are added to `paused_calls`.
         """
         with self._settling:
-            for id, events in list(self._watched.items()):
-                self._settle(id, events)
-                if id in self._watched:
-                    self._read_running(id)
+            for id in list(self._watched):
+                self._settle(id)
+                if id in self._watched and (status := self._tasks.find(id)) and not status.parent_workflow_id:
+                    self.paused_calls.read(self._ledger, status, "running", overlaps=True)
 
     def warn_of_overlap(self) -> None:
         """Before an effect, warn once if another task of the thread is running."""
@@ -259,27 +240,21 @@ class EarlierTasks:
                 running[0],
             )
 
-    def _read_running(self, id: str) -> None:
-        status = self._statuses.get(id) or self._running_statuses.get(id) or self._lookup.find(id)
-        if status is not None and not status.parent_workflow_id:
-            self._running_statuses[id] = status
-            self.paused_calls.read(self._ledger, status, "running", overlaps=True)
-
     def find_unfinished(self, ids: Collection[str]) -> str | None:
         """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
         began_ms = clock.elapsed_ms()
         is_oldest = bool(ids) and self._is_oldest(ids)
         within_ms = WITHDRAWAL_MS if is_oldest else CANCELLATION_MS
-        while not self._watched.keys().isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
+        while not self._watched.isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
             self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
             self.settle_running()
         if is_oldest:  # a task that has withdrawn is nothing to tell the model
             self._undone = [id for id in self._undone if id not in ids or id in self.list_undone()]
-        statuses = ((id, self._lookup.find(id)) for id in ids if id != self._id)
+        statuses = ((id, self._tasks.refresh(id)) for id in ids if id != self._id)
         return next((id for id, status in statuses if status is not None and status.phase is Phase.RUNNING), None)
 
     def _is_oldest(self, ids: Collection[str]) -> bool:
-        statuses = filter(None, map(self._lookup.find, (self._id, *ids)))
+        statuses = filter(None, map(self._tasks.find, (self._id, *ids)))
         oldest = min(statuses, key=lambda each: (each.started_at_ms, each.workflow_id), default=None)
         return oldest is not None and oldest.workflow_id == self._id
 
@@ -313,9 +288,10 @@ class EarlierTasks:
                 parts.append(describe_rollback(task, self._read_starts(task), list_parameters, is_previous=False))
         return parts
 
-    def describe(self, previous_id: str | None, list_parameters: ListParameters) -> list[str]:
+    def describe(self, list_parameters: ListParameters) -> list[str]:
         """Return what the model must know about the tasks that were undone or are paused."""
-        previous = self._read_previous(previous_id)
+        id = self._previous_id
+        previous = None if id is None or id == self._id or id in self._watched else self._tasks.find(id)
         undone = {id: status for id in self._undone if (status := self._statuses[id]) is not None}
         if previous is not None and previous.phase in TURNED_PHASES and not self._is_replaced(previous.workflow_id):
             undone[previous.workflow_id] = previous
@@ -342,32 +318,23 @@ class EarlierTasks:
             return {it.step_id: it for _, it in history if isinstance(it, StepEvent) and it.input_payload}
         return {}
 
-    def _read_previous(self, id: str | None) -> WorkflowEcho | None:
-        """Return the status of the previous task, unless that is this task or is in the middle of a run."""
-        self._previous_id = id
-        if id is None or id == self._id:
-            return None
-        return None if id in self._watched else self._read_status(id)
+    def _decide(self, id: str, state: TaskState, *, has_overlapped: bool) -> Fate:
+        previous = self._decision.previous
+        is_previous = previous is not None and id == previous.id == self._arrival.name(previous.task or "").id
+        is_new = self._decision.action is Action.BEGIN and not has_overlapped
+        is_superseded = is_new and self._is_of_conversation(self._statuses[id])
+        return decide_fate(self._arrival, state, is_previous=is_previous, is_superseded=is_superseded)
 
-    def _read_status(self, id: str) -> WorkflowEcho | None:
-        if id not in self._statuses:
-            self._statuses[id] = self._lookup.find(id)
-        return self._statuses[id]
-
-    def _settle(self, id: str, events: TaskEvents | None) -> None:
+    def _settle(self, id: str) -> None:
         if _is_running_here(id):
-            self._watched[id] = events
-            self._statuses.pop(id, None)
+            self._watched.add(id)
             return
-        status = self._read_status(id)
-        has_overlapped = id in self._watched  # this message was sent before the user could see that pause
-        may_end_pause = self.ends_pauses and not has_overlapped and self._is_of_conversation(status)
-        if may_end_pause and self._end_pause(status):
-            self.ended_pauses.append(id)
-            self._await_end_of_pause(id)
-            status = self._statuses[id]
-        state = judge_status(status)
-        if status is not None and is_kept_open(status.attributes):
+        state = self._tasks.find_state(id)
+        overlaps = state in ACTIVE or id in self._overlapping
+        fate = self._decide(id, state, has_overlapped=id in self._watched)
+        if fate in (Fate.END_PAUSE, Fate.DISCARD_PAUSE):
+            self._end_pause(id, fate)
+        elif state is TaskState.KEPT_OPEN:
             logger.warning(
                 "workflow %r is kept open, but the thread's next message began workflow %r instead, so the open task "
                 "will be rolled back when its pause expires. To continue a task, pass the conversation's stored state "
@@ -375,69 +342,53 @@ class EarlierTasks:
                 id,
                 self._id,
             )
-        overlaps = state is None or id in self._overlapping
-        if state not in (TaskState.OVER, TaskState.LEFT_OPEN):
-            state, events = self._wait_for(id, events)
-            ended = self._statuses[id] if state is TaskState.OVER else None
-            if ended is not None and ended.phase in TURNED_PHASES:
+        if fate is not Fate.LEAVE or id in self._watched:
+            state = self._follow(id)
+            if state in ROLLED_BACK:
                 self._undone.append(id)
         if state is TaskState.RUNNING:
-            self._watched[id] = events
+            self._watched.add(id)
             return
-        self._watched.pop(id, None)
+        self._watched.discard(id)
         self.paused_calls.forget(id)
         status = self._statuses[id]
         if status is not None and not status.parent_workflow_id:
-            if state is TaskState.LEFT_OPEN and PAUSED in status.attributes:
+            if state in (TaskState.PAUSED, TaskState.KEPT_OPEN):
                 self.paused_calls.read(self._ledger, status, "paused", overlaps=overlaps)
-            elif overlaps and status.phase in _ANSWERED:  # this run's model has not seen it
+            elif overlaps and state is TaskState.SUCCEEDED:  # this run's model has not seen it
                 self.paused_calls.read(self._ledger, status, "finished", overlaps=True)
-        if state is TaskState.OVER:
-            _forget(self._thread, id)
 
     def end_paused_child(self, id: str) -> bool:
         """End a paused sub-agent that a chat goes on without, and wait for that. Return False if it is not paused."""
-        if not self._end_pause(self._read_status(id)):
+        if self._tasks.find_state(id) is not TaskState.PAUSED:
             return False
-        self._await_end_of_pause(id)
-        self._settle(id, None)
+        self._end_pause(id, Fate.END_PAUSE)
+        self._settle(id)
+        return True
+
+    def _end_pause(self, id: str, fate: Fate) -> None:
+        """Report the end of a paused task, and wait until the processor has applied that."""
+        paused = self._statuses[id]
+        assert paused is not None
+        events = self._tasks.read_events(id)
+        end = self._build_failure(paused, "a new message replaced the paused task")
+        if fate is Fate.END_PAUSE:
+            waiting = (ApprovalState.REQUESTED, ApprovalState.GRANTED)
+            self.has_withdrawn_request |= any(each.state in waiting for each in paused.approvals)
+            for child in events.paused_children:
+                self.end_paused_child(child)
+            end = end if events.if_unanswered is None else events.if_unanswered.to_event(end)
+        self._write(end)
         self.ended_pauses.append(id)
-        return True
-
-    def _end_pause(self, status: WorkflowEcho | None) -> bool:
-        """Report the end of a task that waits at an interrupt, and of its sub-agents. Return False for any other."""
-        if status is None or PAUSED not in status.attributes:
-            return False
-        events = TaskEvents(status.workflow_offset)
-        if not self._read_events(status, events):
-            return False
-        if events.pause_reason is None or events.is_kept:
-            return False
-        waiting = (ApprovalState.REQUESTED, ApprovalState.GRANTED)
-        self.has_withdrawn_request |= any(each.state in waiting for each in status.approvals)
-        for child in events.paused_children:
-            self.end_paused_child(child)
-        end = self._build_failure(status, events, "a new message replaced the paused task")
-        self._write(end if events.if_unanswered is None else events.if_unanswered.to_event(end))
-        return True
-
-    def _await_end_of_pause(self, id: str) -> None:
-        """Wait until a paused task has succeeded, has failed, or was resumed by another run after all."""
-        paused = self._read_status(id)
         until_ms = clock.elapsed_ms() + self._within_ms
-        while True:
-            status = self._statuses[id] = self._lookup.find(id)
-            if status is None or paused is None:
-                return
-            if status.owner != paused.owner:  # another run has resumed it
-                return
+        while (status := self._tasks.refresh(id)) and status.owner == paused.owner:  # another run may resume it
             if PAUSED not in status.attributes and status.phase is not Phase.FINISHING:
                 return
             if clock.elapsed_ms() >= until_ms:
                 raise build_busy_error(id)
             self._handle.wait(lambda: False, POLL_MIN_MS)
 
-    def _wait_for(self, id: str, events: TaskEvents | None) -> tuple[TaskState, TaskEvents | None]:
+    def _follow(self, id: str) -> TaskState:
         """Follow a task until it is over, or is known to be running or left open."""
         seen: list[WorkflowEcho] = []
         changed = threading.Event()
@@ -451,19 +402,19 @@ class EarlierTasks:
         with ExitStack() as following:
             observe(self._statuses[id])
             following.callback(self._ledger.follow(id, observe))
-            observe(self._lookup.find(id))  # it may have changed before `follow`
+            observe(self._tasks.refresh(id))  # it may have changed before `follow`
             began_ms = clock.elapsed_ms()
             within_ms = self._within_ms
             poll_ms = POLL_MIN_MS
             while True:
                 changed.clear()
-                status = self._statuses[id] = max(reversed(seen), key=lambda each: each.folded_to)
-                if (state := judge_status(status)) is None:
-                    if events is None or events.workflow_offset != status.workflow_offset:
-                        events = TaskEvents(status.workflow_offset)
-                    state = self._advance(status, events)
-                if state not in (TaskState.SILENT, TaskState.ROLLING_BACK):
-                    return state, events
+                status = self._statuses[id] = max(reversed(seen), key=lambda each: each.folded_to, default=None)
+                state = self._tasks.find_state(id, is_renewed=True)
+                fate = self._decide(id, state, has_overlapped=True)
+                if status is not None and fate is Fate.ROLL_BACK:
+                    self._write(self._build_failure(status, f"it was stopped, and task {self._id} began in its thread"))
+                elif fate is not Fate.AWAIT:
+                    return state
                 if state is TaskState.SILENT:
                     within_ms = SILENT_FACTOR * self._within_ms
                 left_ms = began_ms + within_ms - clock.elapsed_ms()
@@ -472,32 +423,14 @@ class EarlierTasks:
                 self._handle.wait(changed.is_set, min(poll_ms, left_ms))
                 poll_ms = min(2 * poll_ms, POLL_MAX_MS)
 
-    def _advance(self, status: WorkflowEcho, events: TaskEvents) -> TaskState:
-        """Read an open task's new events, fail the task if it was stopped, and return its state."""
-        if not self._read_events(status, events):
-            return TaskState.LEFT_OPEN
-        if (state := events.judge()) is not TaskState.STOPPED:
-            return state
-        self._write(self._build_failure(status, events, f"it was stopped, and task {self._id} began in its thread"))
-        return TaskState.ROLLING_BACK
-
-    def _read_events(self, status: WorkflowEcho, events: TaskEvents) -> bool:
-        """Add a task's new events, and return whether the ledger still has them."""
-        try:
-            history = self._ledger.history(status.workflow_id, events.next_offset, NEWEST)
-        except HistoryGone:  # only a workflow that is kept open outlasts the ledger's retention
-            return False
-        events.add(filter_by_run(history, status.workflow_offset))
-        return True
-
-    def _build_failure(self, status: WorkflowEcho, events: TaskEvents, reason: str) -> WorkflowEvent:
+    def _build_failure(self, status: WorkflowEcho, reason: str) -> WorkflowEvent:
         return WorkflowEvent(
             status.workflow_id,
             status.epoch,
             WorkflowStatus.FAILED,
             agent_id=status.agent_id,
             workflow_offset=status.workflow_offset,
-            instance=events.owner,
+            instance=self._tasks.read_events(status.workflow_id).owner,
             reason=reason,
             timestamp_ms=clock.wall_ms(),
         )
@@ -511,7 +444,7 @@ class EarlierTasks:
     def _still_open(self, id: str, state: TaskState, seconds: float) -> EarlierTaskOpen:
         why = (
             f"is still being rolled back after {seconds:g} s"
-            if state is TaskState.ROLLING_BACK
+            if state is not TaskState.SILENT
             else f"has sent no heartbeat for {seconds:g} s and will be rolled back if its lease expires"
         )
         return EarlierTaskOpen(
@@ -520,44 +453,9 @@ class EarlierTasks:
         )
 
 
-def is_recent(status: WorkflowEcho) -> bool:
-    """Return whether a task's events are worth reading. Those of a task that has been evicted would take a scan."""
-    return not status.timestamp_ms or clock.wall_ms() - status.timestamp_ms <= RECENT_MS
-
-
-def list_unfinished(thread: str | None) -> list[str]:
-    """Return the workflows that this process ran in a thread and has not seen end, oldest first."""
-    with _lock:
-        return list(_unfinished.get(thread or "", ()))
-
-
 def _is_running_here(id: str) -> bool:
     other = _running.get((os.getpid(), id))
     if other is None or other._is_closed:
         return False
     status = other._handle.status
     return status is None or status.phase not in TURNED_PHASES
-
-
-def _remember(thread: str | None, id: str) -> None:
-    if not thread:
-        return
-    with _lock:
-        # Inserting the thread again puts it last, so that the least recently used thread is evicted.
-        tasks = _unfinished.pop(thread, deque(maxlen=TASKS_PER_THREAD_MAX))
-        _unfinished[thread] = tasks
-        if id not in tasks:
-            tasks.append(id)
-        if len(_unfinished) > THREADS_MAX:
-            del _unfinished[next(iter(_unfinished))]
-
-
-def _forget(thread: str | None, id: str) -> None:
-    if not thread:
-        return
-    with _lock:
-        tasks = _unfinished.get(thread, deque())
-        if id in tasks:
-            tasks.remove(id)
-            if not tasks:
-                del _unfinished[thread]

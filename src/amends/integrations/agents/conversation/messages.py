@@ -21,21 +21,13 @@ lists its task. One that continued a task that was kept open is remembered for 1
 from __future__ import annotations
 
 import functools
-import hashlib
-import itertools
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
+from amends.integrations.agents.conversation.decisions import digest_name
 from amends.integrations.agents.conversation.notices import Notice, drop_replaced, join_notices
-from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
-from amends.producers import Story
-from amends.producers.extension.model import HistoryGone, Ledger, build_workflow_story
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import StepEvent
-from amends.schemas.rules.jobs import Attempt, judge_attempt
-from amends.schemas.rules.pauses import is_kept_open
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +68,7 @@ def answering(message_id: object) -> Iterator[Turn]:
     """
     if message_id is None or not str(message_id).strip():
         raise ValueError(f"answering() needs the id of a message, not {message_id!r}.")
-    turn = Turn(_digest(str(message_id)))
+    turn = Turn(digest_name(str(message_id)))
     token = _current.set(turn)
     try:
         yield turn
@@ -110,58 +102,3 @@ def warn_of_generated_thread(how_to_name: str) -> None:
         "answering() cannot stop a duplicate if the framework generates a conversation's id for each delivery. %s.",
         how_to_name,
     )
-
-
-def name_tasks(message: str) -> Iterator[str]:
-    """Yield the task id of each try at a message."""
-    return (_digest(f"{number}/{message}") for number in itertools.count())
-
-
-def find_next_task(
-    ledger: Ledger,
-    message: str,
-    name: Callable[[str], str],
-    find: Callable[[str], WorkflowEcho | None],
-    end_dead: Callable[[str], Story],
-    may_regenerate: Callable[[], bool] | None,
-) -> str:
-    """Return the id of the first try at a message that has not begun or is kept open. Blocks.
-
-    Args:
-        name: Returns the workflow id of a task.
-        find: Returns the status of a task.
-        end_dead: Rolls back a running workflow, and raises `AlreadyRunning` if its owner is alive.
-        may_regenerate: Returns whether a try that has succeeded without a step is not in the way.
-
-    Raises:
-        AmendsError: An earlier try stands in the way, as in the table above.
-    """
-    tasks = name_tasks(message)
-    while True:
-        task = next(tasks)
-        id = name(task)
-        status = find(task)
-        if status is None or is_kept_open(status.attributes):
-            return task
-        if status.phase is Phase.SUCCEEDED and may_regenerate and may_regenerate():
-            with suppress(HistoryGone):
-                history = ledger.history(id, status.workflow_offset, status.folded_to)
-                if not any(isinstance(event, StepEvent) for _, event in history):
-                    continue
-        attempt = judge_attempt(status)
-        if attempt in (Attempt.PAUSED, Attempt.FINISHING, Attempt.SUCCEEDED):
-            raise build_answered_error(id, "message")
-        report = build_workflow_story(status)
-        if attempt is Attempt.RUNNING:
-            report = end_dead(id)
-            attempt = Attempt.UNDONE if report.is_undone else Attempt.NEEDS_OPERATOR
-        subject = f"workflow {id!r}, an earlier try at this message,"
-        if not report.complete:
-            raise EarlierTaskOpen(f"{subject} is still being rolled back.")
-        if attempt is not Attempt.UNDONE:
-            text = f"{subject} {attempt.value}. Nothing ran.\n{report}"
-            raise RolledBack(text, report=report, workflow_id=id, phase=status.phase.value)
-
-
-def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]

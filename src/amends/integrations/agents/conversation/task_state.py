@@ -7,6 +7,7 @@ sooner, because the lease is what protects a process that is only slow.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum, auto
 
 from amends.integrations.agents.conversation.notes import Note, read_note
@@ -16,6 +17,7 @@ from amends.schemas.contract import Effect
 from amends.schemas.facts import PAUSED, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import DEFAULT, FailedBy, Policy, UnreadablePolicy, decode_policy
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
+from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 
@@ -26,23 +28,39 @@ CLAIM_LASTS_MS = 30_000
 class TaskState(Enum):
     """What an earlier task means for a new one."""
 
-    OVER = auto()  # It has succeeded, or its rollback has finished or waits for an operator.
-    LEFT_OPEN = auto()  # It is paused or left open on purpose, or its policy keeps it open.
+    UNKNOWN = auto()  # It has never started, or has been forgotten.
     RUNNING = auto()  # It is alive, or it has done nothing that could be undone.
     SILENT = auto()  # It is running or dead.
     STOPPED = auto()  # Its run was cancelled or closed, and no process has resumed it.
+    PAUSED = auto()  # It waits at an interrupt, or for an approval.
+    KEPT_OPEN = auto()  # It waits for the thread's next message.
+    LEFT_OPEN = auto()  # It is open on purpose in another way, or its policy keeps it open.
+    SUCCEEDED = auto()
     ROLLING_BACK = auto()
+    UNDONE = auto()  # It has failed by itself, and nothing of it remains.
+    BARRED = auto()  # Its rollback has left something, or was an operator's.
 
 
-def judge_status(status: WorkflowEcho | None) -> TaskState | None:
-    """Return a task's state, or None if that depends on its events."""
+ACTIVE = (TaskState.RUNNING, TaskState.SILENT, TaskState.STOPPED)
+ROLLED_BACK = (TaskState.ROLLING_BACK, TaskState.UNDONE, TaskState.BARRED)
+
+
+def judge_task(status: WorkflowEcho | None, read_events: Callable[[], TaskEvents]) -> TaskState:
+    """Return a task's state. Only that of an open task depends on its events."""
     if status is None:
-        return TaskState.OVER
+        return TaskState.UNKNOWN
     if status.phase in TURNED_PHASES:
-        return TaskState.OVER if is_rollback_over(status) else TaskState.ROLLING_BACK
+        if not is_rollback_over(status):
+            return TaskState.ROLLING_BACK
+        return TaskState.UNDONE if judge_attempt(status) is Attempt.UNDONE else TaskState.BARRED
     if status.phase is not Phase.RUNNING:
-        return TaskState.OVER
-    return TaskState.LEFT_OPEN if PAUSED in status.attributes or status.vacant_since_ms else None
+        return TaskState.SUCCEEDED
+    events = read_events()
+    if events.is_kept and not status.parent_workflow_id:
+        return TaskState.KEPT_OPEN
+    if PAUSED in status.attributes and events.pause_reason is not None:
+        return TaskState.PAUSED
+    return TaskState.LEFT_OPEN if status.vacant_since_ms else events.judge()
 
 
 class TaskEvents:
@@ -58,6 +76,8 @@ class TaskEvents:
         turn: How many later messages have continued the task.
         claim: The claim that may resume the paused task, or "" (see `open_tasks`).
         answered: The messages and pauses that the task has dealt with.
+        paused_at: For each call at which it has paused, the response that had the call, if the adapter reports that.
+        has_only_talked: Whether it is known to have recorded no call.
     """
 
     def __init__(self, workflow_offset: int) -> None:
@@ -68,6 +88,9 @@ class TaskEvents:
         self.paused_children: list[str] = []
         self.turn = self._claimed_at_ms = 0
         self.answered: set[str] = set()
+        self.paused_at: dict[str, str] = {}
+        self.has_only_talked = False
+        self.may_have_paused = True
         self._asking: dict[str, WorkflowEvent] = {}  # by instance, each STARTED that may have been refused
         self._policy = DEFAULT
         self._lease_ms: int | None = None
@@ -89,6 +112,7 @@ class TaskEvents:
         for offset, event in history:
             self.next_offset = offset + 1
             if isinstance(event, StepEvent):
+                self.has_only_talked = False
                 self._is_alive |= is_news and event.status in (StepStatus.STARTED, StepStatus.HEARTBEAT)
                 if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
                     self._has_effects = True
@@ -98,6 +122,8 @@ class TaskEvents:
 
     def _add_workflow_event(self, offset: int, event: WorkflowEvent) -> None:
         if offset == self.workflow_offset:
+            self.has_only_talked = True
+            self.may_have_paused = False
             self._policy = _read_policy(event)
             self._is_task = UNDO_ABANDONED in event.attributes
         if event.status is WorkflowStatus.STARTED:
@@ -109,11 +135,13 @@ class TaskEvents:
         if (accepted := self._asking.pop(event.instance, None)) is not None:  # a refused run writes nothing else
             self.turn = self.next_turn
             self._change_owner(accepted)
+        self.may_have_paused |= PAUSED in event.attributes
         self._has_effects |= event.status is WorkflowStatus.CHILD_STARTED
         if (note := read_note(event)).continued_by:
             self._add_claim(note, event.timestamp_ms)
         elif event.instance == self.owner:
             self.answered.update(filter(None, [note.answered]))
+            self.paused_at |= note.paused_at
             self._is_announced |= note.kept_open
             self.if_unanswered = note.if_unanswered or self.if_unanswered
             if note.open_children is not None:

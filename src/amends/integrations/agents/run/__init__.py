@@ -23,6 +23,7 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
+from amends.integrations.agents.conversation.decisions import Action, Continuation, read_intent
 from amends.integrations.agents.conversation.differences import Shown, join_note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notes import Note
@@ -34,9 +35,9 @@ from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end as end_run
-from amends.integrations.agents.run.retries import UndoneTask, find_undone
+from amends.integrations.agents.run.retries import UndoneTask, find_state, find_undone
 from amends.integrations.agents.run.start import start as start_run
-from amends.integrations.agents.run.states import Kind, Request, State
+from amends.integrations.agents.run.states import Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Outcome, Story
 from amends.producers.extension import WorkflowHandle
@@ -75,7 +76,10 @@ class Run:
     @property
     def task(self) -> str | None:
         """The task id for the framework to store. Read it after the start, which may choose another task."""
-        return self._context.task
+        run = self._context
+        previous = run.decision.previous
+        is_refused = run.notice.refusal is not None and not run.is_resuming  # it must not replace the thread's task
+        return previous.task if previous and is_refused else run.task
 
     @property
     def note(self) -> str:
@@ -146,7 +150,7 @@ class Run:
 
     def follow(self, previous: str) -> None:
         """Name the thread's previous task before the start, if that was not known to `Protection.run`."""
-        self._context.previous = previous
+        self._context.request = replace(self._context.request, previous=previous)
 
     def discard_pause(self, *, is_interrupted: bool) -> None:
         """Report, before the start, that the framework discards a pause of the previous task, which is then undone.
@@ -220,6 +224,10 @@ class Run:
         run.note = f"{run.note}\n{note}".strip()
         return note
 
+    def read_intent(self, input: Continuation) -> Action:
+        """Say, before the start of a resume, what an input means that need not be one. Blocks."""
+        return read_intent(input, find_state(self._context))
+
     def find_undone(self) -> UndoneTask | None:
         """Return, before the start of a resume, what its task has done if that may be tried again. Blocks.
 
@@ -237,10 +245,8 @@ class Run:
             name: Identifies the state in which the earlier try has ended, so that a second click is a duplicate.
             shown: The ids of the calls whose results the conversation shows in the state from which the task begins.
         """
-        run = self._context
-        run.begin_next_task(run.turn_message or name)
+        self._reports.retry = name
         self.note_conversation(shown=shown)
-        self._reports.is_retry = True
         self.allow_regenerating()
 
     def note_refusal(self, error: AmendsError) -> None:
@@ -376,7 +382,7 @@ class Run:
         self.skipped(call.id, call.name)
         if run.is_ahead and self._may_have_effects(call):  # even if the call will not be recorded
             await run.catch_up(mode)
-        if run.kind is Kind.REPEATED_ID and self._may_have_effects(call):
+        if run.has_repeated_id and self._may_have_effects(call):
             why = REPEATED_ID.format(self.workflow_id, "has succeeded")
             run.open_calls().stop(RepeatedWorkflowId(f"{why} {call.name} was not called."))
         # A child must not pause by itself, because the tool that runs it would take the pause for an answer.
@@ -433,6 +439,10 @@ class Run:
             calls = (self._context.names.rename(ToolCall("", {}, id, turn=turn)) for id in ids)
             earlier = self._reports.unanswered if adds else ()
             self._reports.unanswered = earlier + tuple(call.id for call in calls if call.id)
+
+    def note_waiting(self, ids: Iterable[str]) -> None:
+        """Report the calls of the latest response at which the run pauses, for `Protection.find_pause`."""
+        self._context.names.save(Note(paused_at=dict.fromkeys(ids, self._reports.response or "")))
 
     def note_unnamed_pause(self) -> None:
         """Report that the stored conversation cannot name this pause, so that a late message may not find it.

@@ -12,18 +12,27 @@ from amends.integrations.agents.adapter import Adapter
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls, position
 from amends.integrations.agents.conversation.call_names import CallNames
+from amends.integrations.agents.conversation.decisions import (
+    Action,
+    Arrival,
+    Decision,
+    TaskName,
+    digest_name,
+    name_tries,
+)
 from amends.integrations.agents.conversation.differences import Shown, describe_standing
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
-from amends.integrations.agents.conversation.messages import join_turn, name_tasks
+from amends.integrations.agents.conversation.messages import join_turn
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import Notice
+from amends.integrations.agents.conversation.thread_tasks import ThreadTasks, list_keys
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected
 from amends.integrations.agents.identity import IdForm, find_id_form, join_id, task_workflow_id
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run.children import Children
 from amends.integrations.agents.run.reports import Reports
-from amends.integrations.agents.run.states import NEXT, Kind, Request, State
+from amends.integrations.agents.run.states import NEXT, Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, current_run_id, look_up, workflow
 from amends.producers.extension import Exclusive, configure, find_handle, pause_for_message, recording_runtime
@@ -36,6 +45,8 @@ from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApprov
 
 logger = logging.getLogger(__name__)
 
+_ANY_TASK = digest_name("")
+
 
 class RunContext:
     """The inside of a `Run`.
@@ -44,8 +55,9 @@ class RunContext:
         run, protection: The `Run` and its `Protection`. Higher layers define them, and this one only hands them back.
         outer, outer_call: The run and the tool call in which this run was created.
         is_child: Whether its workflow is a child of the outer run's.
-        message: The digest of the message that it answers, or "".
-        turn_message: The same, but also for a resume.
+        turn_message: The digest of the message that `answering` has named, or "".
+        decision: Which task it belongs to. This is provisional until the start, and only `adopt` changes it.
+        has_repeated_id: Whether the `workflow_id` function has named a task that has succeeded, so it may only read.
         calls, held, earlier: Its calls, those that wait for an operator, and its thread's other tasks. The start sets
             them, and the last two only if the workflow is recorded.
         found_pause: The reason for the pause in which it has found its task, or None.
@@ -63,7 +75,7 @@ class RunContext:
         self.toolbox = toolbox
         self.request = request
         self.state = State.NEW
-        self.kind = Kind.RESUME if request.resuming else Kind.FIRST
+        self.has_repeated_id = False
         self.reports = Reports()
         self.children = Children()
         self.names = CallNames()
@@ -74,8 +86,6 @@ class RunContext:
         self.found_pause: str | None = None
         self.was_kept_open = False
         self.found_success: PreparedSuccess | None = None
-        self.task = request.task
-        self.previous = request.previous
         self.note = ""
         outer, call = find_position()
         unrelated = None
@@ -85,13 +95,15 @@ class RunContext:
             outer = call = None
         self.outer_call: ToolInvocation | None = call
         self.outer: RunContext | None = outer
-        self.options = dict(self.settings.of_workflow)
+        self.options = self.settings.of_workflow
         self.is_sub_agent = settings.outermost is not None
         self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
         self.notice: Notice = Notice(thread=request.thread)
         self.turn_message = join_turn(self.notice, unrelated) if outer is None else ""
-        self.message = "" if request.resuming else self.turn_message
-        self.workflow = self.build_workflow(self._choose_id())
+        self._is_named_by_parent = False
+        own = self._name_own_task()
+        message = self.turn_message if own.task != request.task else ""
+        self.adopt(Decision(Action.RESUME if request.resuming else Action.BEGIN, own, message, self._name_previous()))
 
     def _is_unrelated(self, outer: RunContext, call: ToolInvocation | None) -> bool:
         """Return whether this run has merely inherited the context of `outer`.
@@ -115,87 +127,109 @@ class RunContext:
         if is_inherited and "parent" not in self.settings.of_workflow:
             self.settings = replace(self.settings, of_workflow={**self.settings.of_workflow, "detached": True})
 
-    def _choose_id(self) -> str:
-        """Return the workflow's id, decide what happens if it is in use, and tell the outer run of it."""
+    def _name_own_task(self) -> TaskName:
+        """Return the task that the request names, and tell the outer run of it."""
         request = self.request
         outer = self.outer
         call = self.outer_call
-        chosen = self.settings.workflow_id
-        given = request.workflow_id
-        own = task_workflow_id(chosen, request.thread, request.task, uuid4().hex)
-        if call is not None:
-            call.children += 1
-        resumes_sub_agent = self.is_sub_agent and request.resuming
-        if outer is not None and resumes_sub_agent:  # a tool may answer its sub-agent's pause
-            given = given or outer.children.find_paused(request.task)
-        id_omits_task = self.message and chosen is not None and self.message not in self.name_task(self.message)
-        if id_omits_task:
+        if self.turn_message and not request.resuming:
+            if self._can_name_tries:
+                return self.name_task(next(name_tries(self.turn_message)))
             logger.warning("answering() has no effect, because the `workflow_id` option leaves out the task's id.")
-            self.message = ""
-        is_named_by_parent = self.is_child and given is None and chosen is None
-        if self.message:  # a second delivery derives the same id, and is refused
-            self.task = next(name_tasks(self.message))
-            own = self.name_task(self.task)
-            self.options["on_existing"] = "refuse"
-        elif outer is not None and is_named_by_parent:  # a resumed parent derives the same id, and finds its child
-            if call is not None and call.call.id:
-                own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
-            if outer.settings.of_workflow.get("on_existing") == "retry":  # its earlier run may have used the name
-                own = f"{own}.{current_run_id()}"
-            own = join_id(outer.workflow.id, own)
-            self.options["on_existing"] = "resume"
-            self.previous = None  # the parent decides whether it can be resumed
-        elif request.resuming:
-            self.options["on_existing"] = "resume_only"
-        elif request.task is not None and not isinstance(chosen, str):
-            self.options.setdefault("on_existing", "resume")
+        given = request.workflow_id
+        own = task_workflow_id(self.settings.workflow_id, request.thread, request.task, uuid4().hex)
         if outer is not None:
+            if call is not None:
+                call.children += 1
+            if self.is_sub_agent and request.resuming:  # a tool may answer its sub-agent's pause
+                given = given or outer.children.find_paused(request.task)
+            self._is_named_by_parent = self.is_child and given is None and self.settings.workflow_id is None
+            if self._is_named_by_parent:  # a resumed parent derives the same id, and finds its child
+                if call is not None and call.call.id:
+                    own = outer.names.name_child(call.call, outer.toolbox.find(call.call), call.children)
+                if outer.options.get("on_existing") == "retry":  # its earlier run may have used the name
+                    own = f"{own}.{current_run_id()}"
+                own = join_id(outer.workflow.id, own)
             outer.children.add(given or own)
-        if call is not None and self.is_sub_agent:
-            call.sub_agents.add(given or own)
-        return given or own
+            if call is not None and self.is_sub_agent:
+                call.sub_agents.add(given or own)
+        return TaskName(given or own, request.task)
 
-    def begin_next_task(self, message: str) -> None:
-        """Turn a resume that has not started into the first run of the thread's next task."""
-        self.kind = Kind.FIRST
-        self.message = message
-        self.previous = self.task
-        self.task = uuid4().hex
-        self.request = Request(self.request.thread, self.task)
-        self.options = dict(self.settings.of_workflow)
-        self.workflow = self.build_workflow(self._choose_id())
+    def _name_previous(self) -> TaskName | None:
+        task = self.request.previous
+        if task is None or self._is_named_by_parent:  # the parent decides whether a child can be resumed
+            return None
+        return TaskName(self.request.previous_id or self.name_task(task).id, task)
 
-    def name_task(self, task: str) -> str:
-        """Return the workflow id of one of the thread's tasks."""
-        return task_workflow_id(self.settings.workflow_id, self.request.thread, task, "")
+    def name_task(self, task: str) -> TaskName:
+        """Return the name of one of the thread's tasks."""
+        return TaskName(task_workflow_id(self.settings.workflow_id, self.request.thread, task, ""), task)
 
-    def find_thread_key(self, id: str, task: str | None) -> str:
-        """Return the key of the index that lists a task, or "". A message without a thread gets one of its own."""
+    @property
+    def _can_name_tries(self) -> bool:
+        return self.settings.workflow_id is None or _ANY_TASK in self.name_task(_ANY_TASK).id
+
+    def describe_arrival(self) -> Arrival:
+        """Return what the options and the adapter say of the run, before its start."""
+        request = self.request
+        reports = self.reports
+        may_follow_task = bool(request.thread) and not (request.is_first or self.is_child) and self.is_root
+        return Arrival(
+            self.decision.name,
+            self.name_task,
+            uuid4().hex,
+            self._name_previous(),
+            self.turn_message,
+            can_name_tries=bool(self.turn_message or request.resuming) and self._can_name_tries,
+            may_regenerate=reports.may_regenerate,
+            is_chat=self.settings.is_chat,
+            keeps_tasks_open=self.settings.keep_open is not None and may_follow_task,
+            may_be_unsaved=request.may_be_unsaved,
+            discards_pause=reports.discards_pause,
+            discards_kept_task=reports.discards_kept_task,
+            is_resume=request.resuming,
+            retry=reports.retry,
+            approves_nothing=reports.approves_nothing and self.settings.is_chat and self.outer is None,
+            is_message=reports.is_message,
+            response=reports.resumed_response,
+        )
+
+    def read_thread(self, runtime: Runtime) -> ThreadTasks:
+        """Return a new reader of the thread's tasks."""
+        return ThreadTasks(runtime, self.request.thread, self.id_form, self.options.get("agent"))
+
+    def find_thread_key(self, runtime: Runtime) -> str:
+        """Return the key of the index that lists the task, or "". A message without a thread gets one of its own."""
         if self.is_child and self.outer is not None:
-            return self.outer.find_thread_key(self.outer.workflow.id, self.outer.task)
-        form = find_id_form(id, self.request.thread, task)
-        if form is not None:
-            return form.key
-        return name_thread(id) if self.message else ""
+            return self.outer.find_thread_key(runtime)
+        if keys := list_keys(self.request.thread, self.id_form, is_beside_0_7=runtime.is_beside_0_7):
+            return keys[0]
+        return name_thread(self.workflow.id) if self.message else ""
 
-    def build_workflow(self, id: str, paused_by: str | None = None, task: str | None = None) -> workflow:
-        """Return a workflow with the run's options. With `paused_by`, it only ends that pause, of that `task`."""
+    def adopt(self, decision: Decision, paused_by: str | None = None, *, is_ahead: bool = False) -> None:
+        """Give the run its task, and a workflow that has yet to be entered. `paused_by` names the pause to end."""
+        self.decision = decision
+        options = dict(self.options)
+        if self._is_named_by_parent:
+            options["on_existing"] = "resume"
+        elif self.is_resuming:
+            options["on_existing"] = "resume_only"
+        elif self.message or is_ahead:  # a second delivery derives the same id, and a late start cannot take over
+            options["on_existing"] = "refuse"
+        elif self.task is not None and not isinstance(self.settings.workflow_id, str):
+            options.setdefault("on_existing", "resume")
         gate = None if self.is_sub_agent else self.toolbox.build_gate()
-        options = self.options if paused_by is None else {**self.options, "on_existing": "resume_only"}
-        built = workflow(id, undo_abandoned=True, gate=gate, **options)
-        exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message))
-        thread = self.find_thread_key(id, task or self.task)
+        self.workflow = workflow(decision.name.id, undo_abandoned=True, gate=gate, **options)
+        exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message) or is_ahead)
         task_settings = self.settings.outermost or self.settings
         has_own_rule = task_settings.requires or task_settings.succeeded  # which may have counted on an accepted call
         configure(
-            built,
+            self.workflow,
             tracking=Tracking.UNLESS_ABANDONED,
             exclusive=exclusive,
             shortens_waits=True,
-            thread=thread,
             keeps_answer=task_settings.is_chat and not (has_own_rule or self.is_child),  # only a root's is reported
         )
-        return built
 
     def move(self, state: State) -> None:
         """Enter one of the next states."""
@@ -214,7 +248,7 @@ class RunContext:
 
     @property
     def is_resuming(self) -> bool:
-        return self.kind in (Kind.RESUME, Kind.NEXT_TURN)
+        return self.decision.action is not Action.BEGIN
 
     @property
     def is_new_task(self) -> bool:
@@ -241,14 +275,8 @@ class RunContext:
         is_meant = self.is_resuming or self.message or "on_existing" in self.settings.of_workflow
         if not callable(self.settings.workflow_id) or is_meant:
             return False
-        task = self.request.task
+        task = self.task
         return not task or task not in self.workflow.id
-
-    @property
-    def may_continue(self) -> bool:
-        """Whether the thread may have a task that is kept open for this run. A child continues none."""
-        may_follow_task = self.is_new_task and self.request.thread and not self.request.is_first
-        return self.settings.keep_open is not None and bool(may_follow_task) and self.is_root
 
     @property
     def is_root(self) -> bool:
@@ -262,9 +290,11 @@ class RunContext:
         settings = self.settings
         is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
         is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
-        is_only_link = self.previous and self.id_form is None  # the next task could not find the previous one
+        is_only_link = self.request.previous and self.id_form is None  # the next task could not find the previous one
         shown = self.reports.shown
-        is_branch = self.previous and shown is not None and shown.call_ids is not None  # no later turn would know that
+        is_branch = (
+            self.request.previous and shown is not None and shown.call_ids is not None
+        )  # no later turn would know that
         may_end_pause = settings.keep_open is not None or self.reports.is_interrupted
         return self.is_new_task and not (is_job or is_only_link or is_branch or may_end_pause) and self.is_root
 
@@ -284,12 +314,16 @@ class RunContext:
         return has_bookmark is not None and bool(self.bookmark) and not has_bookmark(self.bookmark)
 
     @property
-    def previous_id(self) -> str | None:
-        return None if self.previous is None else self.name_task(self.previous)
+    def task(self) -> str | None:
+        return self.decision.name.task
+
+    @property
+    def message(self) -> str:
+        return self.decision.message
 
     @property
     def id_form(self) -> IdForm | None:
-        return find_id_form(self.workflow.id, self.request.thread, self.task)
+        return find_id_form(self.name_task(self.task).id, self.request.thread, self.task) if self.task else None
 
     @property
     def stopped(self) -> AmendsError | None:

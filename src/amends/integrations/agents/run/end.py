@@ -28,6 +28,7 @@ import re
 
 from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import name_step
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after, name_pause
@@ -43,7 +44,7 @@ from amends.integrations.agents.ending import (
 from amends.integrations.agents.errors import REPEATED_ID, NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.states import Kind, State
+from amends.integrations.agents.run.states import State
 from amends.integrations.agents.subagents.credits import find_credits
 from amends.producers import Story, Succeeded, Unconfirmed
 from amends.producers.extension import why_cannot_pause
@@ -189,7 +190,7 @@ class _End:
             reason = "waiting for an operator's approval"
         elif isinstance(cause, Exception):
             reason = None
-        if run.kind is Kind.REPEATED_ID and cause is not None:
+        if run.has_repeated_id and cause is not None:
             self._workflow.leave_open(self._settings.pause)  # the earlier task's success must not be contradicted
         else:
             self._prepare_resume(reason, is_stopped=not isinstance(cause, Exception | None))
@@ -249,7 +250,10 @@ class _End:
         notes = run.children.build_notes(is_pausing=is_pausing)
         if has_answered and run.message:
             notes.append(Note(answered=run.message))
-        has_left_pause = run.kind is Kind.RESUME and reports.resumed_response not in (None, reports.response)
+        has_left_pause = run.decision.action is Action.RESUME and reports.resumed_response not in (
+            None,
+            reports.response,
+        )
         if has_answered and has_left_pause:  # the note lets a later run reject a second answer to that pause
             notes.append(Note(answered=name_pause(run.names.message, reports.resumed_response)))
         run.names.save(*notes, is_last=True)
@@ -286,7 +290,7 @@ class _End:
     # --- the verdict ------------------------------------------------------------------------------------------------
 
     def _is_judged(self) -> bool:
-        return not self._run.is_paused and self._run.kind is not Kind.REPEATED_ID and self._calls.is_enforced
+        return not self._run.is_paused and not self._run.has_repeated_id and self._calls.is_enforced
 
     def _may_keep_open(self, cause: object) -> bool:
         """Return whether the `keep_open` rule is asked about this ending."""
@@ -383,7 +387,7 @@ class _End:
                 run.workflow.id,
                 " and ".join(replaced),
             )
-        if run.message and run.kind is Kind.NEXT_TURN:
+        if run.message and run.decision.action is Action.CONTINUE:
             run.names.save(Note(answered=run.message))
         self._abandon_unreported()
         return None
@@ -419,7 +423,7 @@ class _End:
             return "a sub-agent is still paused, and a new message would not resume it"
         if not run.request.thread or not run.task:
             return "the run has no thread, so no message could continue it"
-        if run.name_task(run.task) != run.workflow.id:
+        if run.name_task(run.task).id != run.workflow.id:
             return "its id does not follow from its thread and its task, so no message could find it"
         return self._why_cannot_pause()
 
@@ -495,10 +499,7 @@ class _End:
         id = self._workflow.id
         if run.earlier is not None:
             run.earlier.close()
-            if self._calls.handle is not None and self._calls.handle.started_offset is None:
-                run.earlier.forget()
         if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded):
-            run.earlier.forget()
             if run.note and not self._reports.has_read_note:
                 logger.warning("workflow %r has succeeded, but its model was never given this note: %s", id, run.note)
             for child in sorted(run.children.unlisted):

@@ -32,7 +32,7 @@ class Reports:
     may_regenerate: Callable[[], bool] | None = None  # allow_regenerating
     shown: Shown | None = None  # note_conversation
     has_bookmark: Callable[[str], bool] | None = None  # compare_bookmark
-    is_retry: bool = False  # retry
+    retry: str = ""  # retry
     unanswered: tuple[str, ...] = ()  # note_unanswered: the ids under which the calls are recorded
     why_not_continuable: str = ""  # forbid_keeping
     remedy_for_unsaved: str = ""  # note_unsaved

@@ -9,13 +9,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from amends.integrations.agents.conversation.differences import is_clean_failure
+from amends.integrations.agents.conversation.task_state import TaskState
 from amends.integrations.agents.run.context import RunContext
 from amends.producers import look_up
-from amends.producers.extension import TaskLookup
-from amends.producers.extension.model import TURNED_PHASES, HistoryGone, Ledger, is_rollback_over
-from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import PAUSED
 
 
 class UndoneTask(NamedTuple):
@@ -38,22 +34,24 @@ def find_undone(run: RunContext) -> UndoneTask | None:
     id = run.workflow.id
     if runtime is None or runtime.settings.mode != "enforce" or not run.is_root or run.id_form is None:
         return None
-    lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
-    status = lookup.find(id, run.id_form.key)
-    if status is not None and status.phase in TURNED_PHASES and not is_rollback_over(status):
+    tasks = run.read_thread(runtime)
+    if tasks.find_state(id) is TaskState.ROLLING_BACK:
         look_up(id, within=run.settings.report_within, runtime=runtime)
-        status = lookup.find(id, run.id_form.key)
-    if status is None:
+        tasks.refresh(id)
+    if (status := tasks.find(id)) is None:
         return UndoneTask()
-    if not is_clean_failure(status):
+    if tasks.find_state(id) is not TaskState.UNDONE:
         return None
     call_ids = frozenset(step.call_id.partition("#")[0] for step in status.steps)
-    return UndoneTask(call_ids, _has_paused(runtime.ledger, status), is_recorded=True)
+    return UndoneTask(call_ids, tasks.read_events(id).may_have_paused, is_recorded=True)
 
 
-def _has_paused(ledger: Ledger, task: WorkflowEcho) -> bool:
-    try:
-        history = ledger.history(task.workflow_id, task.workflow_offset, task.folded_to)
-    except HistoryGone:
-        return True
-    return any(PAUSED in event.attributes for _, event in history)
+def find_state(run: RunContext) -> TaskState:
+    """Return the state of the task that a run would resume. Blocks."""
+    runtime = run.find_runtime()
+    if runtime is None:
+        return TaskState.UNKNOWN
+    tasks = run.read_thread(runtime)
+    if run.is_child or runtime.settings.mode != "enforce":  # no index lists it
+        tasks.statuses[run.workflow.id] = runtime.ledger.last_status(run.workflow.id)
+    return tasks.find_state(run.workflow.id)

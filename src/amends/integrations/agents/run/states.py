@@ -1,4 +1,4 @@
-"""The states of a run, and how it relates to its task. No I/O.
+"""The states of a run, and the request for it. No I/O.
 
 | State | Meaning | Can become |
 |---|---|---|
@@ -38,15 +38,6 @@ NEXT: dict[State, tuple[State, ...]] = {
 }
 
 
-class Kind(Enum):
-    """How a run relates to its task. The start may change FIRST into one of the last two."""
-
-    FIRST = auto()  # It begins the task, or begins it again without a checkpoint.
-    RESUME = auto()  # It continues from a checkpoint.
-    NEXT_TURN = auto()  # Its message continues a task that was kept open.
-    REPEATED_ID = auto()  # The `workflow_id` function has named a task that has succeeded, so it may only read.
-
-
 @dataclass(frozen=True, slots=True)
 class Request:
     """The arguments of `Protection.run`. `paused_by` names the only pause that the run may end."""
@@ -58,4 +49,5 @@ class Request:
     workflow_id: str | None = None
     is_first: bool = False
     may_be_unsaved: bool = False
+    previous_id: str | None = None
     paused_by: str | None = None
