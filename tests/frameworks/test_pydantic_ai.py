@@ -32,6 +32,7 @@ from tests.frameworks.trips import ModelDown, call, car, flight, hotel
 
 from amends.integrations import NotProtected, RolledBack, answering
 from amends.integrations.pydantic_ai import protect
+from amends.tools import compensable, contract
 from amends.tools.errors import Rejected
 
 
