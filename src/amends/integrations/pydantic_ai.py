@@ -280,7 +280,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         if isinstance(output := getattr(agent_run.result, "output", None), DeferredToolRequests):
             with suppress(AmendsError):  # The end of the run raises it.
                 await run.decline_async(*run.find_left_out([call.tool_call_id for call in output.approvals]))
-            run.note_waiting(call.tool_call_id for call in (*output.approvals, *output.calls))
+            run.note_waiting(_name_calls(agent_run.all_messages(), [*output.approvals, *output.calls]))
             run.pause("approval or deferred tool call")
         elif reason := recorder.swallowed or self._explain_messages(recorder, agent_run.new_messages()):
             run.give_up(reason)
@@ -378,9 +378,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         response = _last_response(messages)
         if response is None or _last_marker([response]):
             return
-        ids = [call.tool_call_id for call in response.tool_calls]
+        ids = _name_calls(messages, response.tool_calls)
         if found := await asyncio.to_thread(self.protection.find_pause, thread, ids):
-            _mark(response, *found[0], found[1])
+            name, turn = found
+            _mark(response, name.id, name.task, turn)
 
     async def _has_succeeded(self, marker: dict[str, str]) -> bool:
         """Return whether a chat's task has succeeded, so that a run from its middle asks for another answer."""
@@ -459,6 +460,12 @@ def _turn(ctx: RunContext[Any]) -> str | None:
 
 def _last_response(messages: Sequence[ModelMessage]) -> ModelResponse | None:
     return next((each for each in reversed(messages) if isinstance(each, ModelResponse)), None)
+
+
+def _name_calls(messages: Sequence[ModelMessage], calls: Sequence[Any]) -> list[str]:
+    """Name calls by their id and how often it was used, because some providers give every call the same id."""
+    ids = [part.tool_call_id for part in _list_parts(messages, pydantic_messages.ToolCallPart)]
+    return [f"{call.tool_call_id}#{ids.count(call.tool_call_id)}" for call in calls]
 
 
 def _mark(response: ModelResponse, workflow_id: str, task: str | None, turn: str) -> None:

@@ -21,6 +21,8 @@ ROOM_BYTES = 64_000_000
 THREAD_OVERHEAD_BYTES = 300
 KEPT_AT_LEAST_MS = 15 * 60_000
 CLOSED_TASKS_MAX = 20
+NEWEST_KEPT = 5
+"""These stay even without effects. They show what the model was told, and their messages may arrive again."""
 OPEN_TASKS_MAX = 100
 
 
@@ -74,8 +76,8 @@ class ThreadIndex:
         closed = [each for each in recent if each.status]
         opened = [each for each in recent if not each.status]
         displaced = opened[:-OPEN_TASKS_MAX]
-        if len(closed) > CLOSED_TASKS_MAX:  # the newest stays, because it shows what the conversation has been told
-            displaced.append(next(filter(_is_idle, closed[:-1]), closed[0]))
+        if len(closed) > CLOSED_TASKS_MAX:
+            displaced.append(next(filter(_is_idle, closed[:-NEWEST_KEPT]), closed[0]))
         self._put(thread, [each for each in recent if each not in displaced])
         self._changed[thread] = None
 

@@ -52,6 +52,8 @@ def _search(value: object, agent_type: type, home: object, depth: int, seen: set
     if type(value) is MethodType:
         owner = value.__self__
         value = value.__func__
+    if type(value) is dict:  # as in `tools_by_name[name].invoke(call)`
+        yield from (each for each in list(value.values()) if issubclass(type(each), agent_type))
     if type(value) is not FunctionType:
         yield from (each for each in (_attribute(value, "protection"), value) if issubclass(type(each), agent_type))
         if depth < _DEPTH_MAX:  # a callable object is searched only if it is the tool itself

@@ -45,7 +45,8 @@ class IdForm:
     def fits(self, workflow_id: str) -> bool:
         """Return whether an id of this thread has this form."""
         task = self.find_task(workflow_id)
-        return ("/" not in task or len(task) == self.task_length) and workflow_id == self.prefix + task + self.suffix
+        is_task = "/" not in task if self.task_length is None else task.isalnum() or len(task) == self.task_length
+        return is_task and workflow_id == self.prefix + task + self.suffix
 
     def matches(self, workflow_id: str) -> bool:
         """Like `fits`, for an id of any thread."""

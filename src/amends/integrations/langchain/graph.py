@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, closing
 from dataclasses import dataclass
@@ -28,6 +29,8 @@ from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tasks import GraphInvocation
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
+
+logger = logging.getLogger(__name__)
 
 FRAGILE_NAMES = (
     "langchain_core.tools:BaseTool._run",
@@ -79,11 +82,15 @@ def protect(
     require_names("langchain", *FRAGILE_NAMES)
     copier = GraphCopier(lambda: protection)  # it needs the tools, so it is made later
     graph = copier.copy_graph(agent)
-    if not copier.found_tool_node and not copier.find_node_tools() and not options.get("contracts"):
-        raise NotProtected(
-            f"The graph {agent.name!r} has no ToolNode, and its nodes name no tool, so nothing would be recorded. Pass "
-            "the tools' `contracts`, or run the tools in a ToolNode."
+    has_tools = copier.found_tool_node or copier.add_node_tools()
+    if not has_tools:
+        problem = (
+            f"The graph {agent.name!r} has no ToolNode, and amends finds no tool in its nodes. It records only "
+            "decorated functions, and `tool.invoke` of a tool that has a contract."
         )
+        if not options.get("contracts"):  # with them, a node may look its tools up while it runs
+            raise NotProtected(problem)
+        logger.warning("%s", problem)
     watch_node_calls()
     own = copier.describe()
     inner, sub_agents = find_inner(copier)

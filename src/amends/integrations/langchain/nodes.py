@@ -53,7 +53,7 @@ class GraphCopier:
         copied.nodes = {name: self._copy_node(name, node) for name, node in graph.nodes.items()}
         return copied
 
-    def find_node_tools(self) -> bool:
+    def add_node_tools(self) -> bool:
         """Add the tools that the nodes' own code names. Return whether there are any, or any decorated functions."""
         kind: type[Any] = BaseTool
         self.tools |= {tool.name: tool for each in self._functions for tool in find_agents(each, kind)}

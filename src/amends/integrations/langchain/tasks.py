@@ -252,8 +252,7 @@ class GraphInvocation:
         return merge_configs(self.config, {"metadata": _name_task(run)}, checks)
 
     def _resume(self, protection: Protection, checkpoint: CheckpointTuple) -> Run:
-        id = workflow_of(checkpoint)
-        run = protection.run(thread=self._thread, task=task_of(checkpoint), workflow_id=id, resuming=True)
+        run = protection.run(thread=self._thread, task=task_of(checkpoint), resuming=True)
         metadata = {**_name_task(run), ANSWERED_KEY: " ".join(_name_interrupts(self._answer))}
         self.config = merge_configs(self.config, {"metadata": metadata})
         return run

@@ -86,7 +86,7 @@ class Action(Enum):
     REFUSE_FOR_GOOD = auto()  # The task was not entirely undone, or an operator has rolled it back.
     # Only `read_intent` returns these.
     RETRY = auto()  # It begins a task from before the undone calls, if the framework can go back there. See `retries`.
-    SHOW = auto()  # Nothing is left to run, so the framework only returns its state.
+    SHOW = auto()  # Nothing is left to run, as at a second click on Approve. The framework returns its state.
 
 
 class Decision(NamedTuple):
@@ -150,7 +150,9 @@ def _may_try_again(id: str, arrival: Arrival, thread: Thread) -> bool:
 
 
 def _prefer_open_task(new: Decision, arrival: Arrival, thread: Thread) -> Decision:
-    names = [each for each in (new.previous, new.message and new.name) if each]
+    names = [new.previous] if new.previous else []
+    if new.message:  # an earlier try at it may have been kept open after an error
+        names.append(new.name)
     if arrival.may_be_unsaved:
         names += thread.list_open()
     if new.message:  # if it has continued a task, no task is named after it
@@ -222,7 +224,7 @@ class Continuation:
     is_empty: bool = False  # it adds nothing, as when a user presses Retry or a server runs a job again
     is_answer: bool = False  # it answers an interrupt
     only_declines: bool = False  # it is nothing but results in place of the waiting calls
-    is_stale: bool = False  # what it answers or declines no longer waits
+    is_stale: bool = False  # it names calls or interrupts from before the state's last pause
     is_finished: bool = False  # the state has nothing left to run
     replaces_turn: bool = False  # a chat has gone back to the user's message
 

@@ -155,9 +155,8 @@ class EarlierTasks:
             untold = (each.workflow_id for each in known if is_untold(each, last_told))
             self._undone = list(dict.fromkeys([*self._undone, *untold]))
             self.refused_later = list_refused_later(filter(self._is_of_conversation, known), last_told)
-        if (
-            self._arrival.retry
-        ):  # an earlier try may not have got its note, or the conversation has gone back to before it
+        if self._arrival.retry:
+            # An earlier try may not have got its note, or the conversation has gone back to before it.
             answered_ms = max((each.started_at_ms for each in known if each.phase in _ANSWERED), default=0)
             failed = (each.workflow_id for each in known if each.steps and each.started_at_ms > answered_ms)
             self._undone = [id for id in dict.fromkeys([*self._undone, *failed]) if not self._is_replaced(id)]

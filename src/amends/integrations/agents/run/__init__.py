@@ -150,7 +150,8 @@ class Run:
 
     def follow(self, previous: str) -> None:
         """Name the thread's previous task before the start, if that was not known to `Protection.run`."""
-        self._context.request = replace(self._context.request, previous=previous)
+        run = self._context
+        run.adopt(run.decision._replace(previous=run.name_task(previous)))
 
     def discard_pause(self, *, is_interrupted: bool) -> None:
         """Report, before the start, that the framework discards a pause of the previous task, which is then undone.

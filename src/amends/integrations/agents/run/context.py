@@ -178,7 +178,7 @@ class RunContext:
             self.decision.name,
             self.name_task,
             uuid4().hex,
-            self._name_previous(),
+            self.decision.previous,
             self.turn_message,
             can_name_tries=bool(self.turn_message or request.resuming) and self._can_name_tries,
             may_regenerate=reports.may_regenerate,
@@ -290,11 +290,10 @@ class RunContext:
         settings = self.settings
         is_named = self.request.workflow_id or isinstance(settings.workflow_id, str) or self.may_repeat_id
         is_job = is_named or settings.requires or "on_existing" in settings.of_workflow
-        is_only_link = self.request.previous and self.id_form is None  # the next task could not find the previous one
+        previous = self.decision.previous
+        is_only_link = previous and self.id_form is None  # the next task could not find the previous one
         shown = self.reports.shown
-        is_branch = (
-            self.request.previous and shown is not None and shown.call_ids is not None
-        )  # no later turn would know that
+        is_branch = previous and shown is not None and shown.call_ids is not None  # no later turn would know that
         may_end_pause = settings.keep_open is not None or self.reports.is_interrupted
         return self.is_new_task and not (is_job or is_only_link or is_branch or may_end_pause) and self.is_root
 

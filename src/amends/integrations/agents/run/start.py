@@ -127,9 +127,8 @@ async def start(run: RunContext, mode: Mode) -> None:
 
 def _may_have_earlier_tasks(run: RunContext) -> bool:
     has_thread = run.is_new_task and run.request.thread and not run.request.is_first
-    return (
-        bool(has_thread or run.decision.previous) and run.open_calls().is_enforced
-    )  # observe mode must not change the prompt
+    is_enforced = run.open_calls().is_enforced  # observe mode must not change the prompt
+    return bool(has_thread or run.decision.previous) and is_enforced
 
 
 async def _open_workflow(run: RunContext, mode: Mode, arrival: Arrival) -> None:
