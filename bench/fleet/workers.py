@@ -43,7 +43,7 @@ class ProtectedWorker(Worker):
     def __init__(self, tools: Tools, retry_within: str | None) -> None:
         super().__init__(tools)
         self._retry_within = retry_within
-        self._chat = protect({each.value: tool for each, tool in tools.items()}, chat=True, unclassified="allow")
+        self._chat = protect({each.value: tool for each, tool in tools.items()}, chat="keep", unclassified="allow")
         self._call_ids = itertools.count()
 
     def run(self, delivery: Delivery) -> None:

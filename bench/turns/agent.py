@@ -28,7 +28,7 @@ async def cancel(id: str) -> None: ...
 
 
 def serve() -> None:
-    tools = protect([book], contracts=[booking], chat=True)
+    tools = protect([book], contracts=[booking], chat="keep")
     print("ready", flush=True)
     for line in sys.stdin:
         thread = line.strip() or None

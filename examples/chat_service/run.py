@@ -20,7 +20,7 @@ from amends.local.servers.readiness import answers, wait_for
 from amends.local.supervision.child_process import free_port, keep_folder, make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcesses, environment, make_topics
 
-EXPECTED = ["7C", "hotel"]
+EXPECTED = ["9F", "hotel"]
 WAIT_MS = 180_000
 
 

@@ -10,7 +10,7 @@ from support_graph import graph
 from amends.integrations import answering  # amends
 from amends.integrations.langchain import protect  # amends
 
-agent = protect(graph, contracts=["support_contracts"], chat=True)  # amends
+agent = protect(graph, contracts=["support_contracts"], chat="keep")  # amends
 app = FastAPI()
 logger = logging.getLogger(__name__)
 

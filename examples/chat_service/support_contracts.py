@@ -4,8 +4,8 @@ from amends.tools import contract
 
 CUSTOMER = "input.config.configurable.customer"
 
-seats = contract("change_seat", effect="reversible", resources=[CUSTOMER])
-extras = contract("book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')")
+seats = contract("change_seat", effect="reversible", resources=[CUSTOMER], label="the change to seat {seat}")
+extras = contract("book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')", label="your {extra}")
 
 
 @seats.capture(writes="input.seat")

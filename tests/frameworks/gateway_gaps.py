@@ -12,7 +12,7 @@ GAPS = {
     "`amends check`": ["test_shared_check"],
     "`amends init`": ["test_shared_starter"],
     "pre-flight checks": ["test_gate.py"],
-    "`succeeded`": ["users_rule", "test_shared_structured_output"],
+    "`succeeded`": ["users_rule", "test_shared_structured_output", "only_an_objection"],
     "alternatives": ["an_alternative"],
     "before-images": ["undecorated_tool_is_restored"],
     "`workflow_id` and `policy`": ["repeated_workflow_id", "repeated_id", "users_own_ids", "its_policy"],

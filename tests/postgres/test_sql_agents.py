@@ -9,6 +9,7 @@ from langchain.agents import create_agent
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage, ToolMessage
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.errors import GraphRecursionError
 from langgraph.types import Command, interrupt
 from tests.postgres.clients import ITEMS, done, numbers, steps
 
@@ -134,3 +135,16 @@ def test_a_guarded_role_writes_only_in_a_transaction_of_a_workflow(database, san
                 write()
         assert connection.execute("select count(*) from items").fetchone() == (3,)
     assert (database.contents(), sandbox.incidents()) == (before, [])
+
+
+def test_the_lost_transaction_of_an_interrupted_turn_is_not_committed_again(database, sandbox):
+    database.run(ITEMS)
+    add = "update items set n = n + 1"
+    with pytest.raises(GraphRecursionError):
+        build_agent(build_tool(database.url), [add], chat="keep").invoke(
+            {"messages": "Go."}, {**THREAD, "recursion_limit": 2}
+        )
+    again = build_agent(build_tool(database.url), [add, "update items set n = n * 5"], chat="keep")
+    assert "was not run" in answers(again.invoke({"messages": "Go."}, THREAD))[0]
+    sandbox.advance("1h")
+    assert (numbers(database), sandbox.incidents()) == ([5, 5, 5], [])

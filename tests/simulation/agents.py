@@ -118,6 +118,8 @@ class AgentProcess(Process):
         )
         if pipeline.mix.acquires and parent is None and not terms.retry_within_ms:
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
+        if pipeline.mix.keeps_turns and parent is None:
+            opening = replace(opening, keeps_finished=True)
         if pipeline.mix.retries_jobs:
             opening = replace(opening, retries=True, mark=name)
         self._scope = Scope(opening, self)

@@ -285,6 +285,10 @@ class Case:
         if was_running and header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             for step_id in steps_in(event.attributes, ABANDONED):
                 self.abandoned.setdefault(step_id, offset)
+            if header.keeps_finished and isinstance(event, Timeout):  # its agent is gone, and has named none
+                for step in workflow.steps:
+                    if not self.present[step.step_id]:
+                        self.abandoned.setdefault(step.step_id, offset)
         if header.phase is Phase.SUCCEEDED:
             self.succeeded.setdefault(header.started_offset, offset)
         if header.epoch != self._epochs.get(header.started_offset, 0):

@@ -84,6 +84,7 @@ class FaultMix:
     lands_late: float = 0.0  # an unanswered request lands long after its `settle_ms`; 0: the ledger is that of 0.5.0
     pays_again: float = 0.0  # the user repeats an unanswered call after the agent has replied
     retries_jobs: bool = False  # a queue retries workflows under their ids, and no agent resumes one
+    keeps_turns: bool = False  # a root workflow whose agent is gone keeps its finished calls
     retry_within_ms: int = 0  # such a retry continues its job's run
     services_down_ms: range = range(0)  # when, after the run's start, no compensator can reach a service
     demands_progress: bool = False  # no refusal is permanent, and the run must end without an operator

@@ -115,7 +115,7 @@ LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadl
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
-LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6}
+LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -131,6 +131,7 @@ SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 SINCE |= {"retried jobs": 1_300_000_000}
 SINCE |= dict.fromkeys(("broken undos", "retrying clients", "continued jobs"), 3_000_000_000)
+SINCE |= {"kept turns": 4_000_000_000}
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -275,6 +276,7 @@ def draw_scenario(
     mix.retries_jobs = "retried jobs" in layers
     if mix.retries_jobs and "continued jobs" in layers:
         mix.retry_within_ms = Random(f"{seed} continued jobs").choice((4_000, 30_000, 30_000))
+    mix.keeps_turns = {"kept turns", "abandoning"} <= layers and not mix.retries_jobs
     mix.pauses = "pausing" in layers
     mix.acquires = "acquiring" in layers
     if mix.acquires:  # a request that arrives again meets a live owner

@@ -52,6 +52,8 @@ export interface Contract {
   optional?: boolean
   approval?: boolean | Duration
   amount?: string
+  /** What a customer is told that a call does, such as `a visit on {day}`. */
+  label?: string
   currency?: string
   amount_unit?: 'major' | 'minor' | number
   version?: string

@@ -7,6 +7,11 @@ export class Refused extends Error {
 }
 Object.assign(Refused.prototype, { [REFUSED]: true })
 
+/** Throw this to reject a turn, which is then undone even with `chat: 'keep'`. */
+export class Objection extends Error {
+  override name = 'Objection'
+}
+
 /** A task was not started, or has not succeeded, whatever its model said. */
 export class TaskError extends Error {
   override name = 'TaskError'
@@ -16,8 +21,10 @@ export class TaskError extends Error {
   readonly retrySafe: boolean = false
   /** Whether the rollback has finished and has left nothing for an operator. */
   readonly isUndone: boolean = false
-  /** What to tell the user. Unlike `message`, it quotes no argument or error. */
+  /** What to tell the user. Unlike `message`, it quotes no error. */
   readonly notice: string = 'This request did not finish.'
+  /** The notice as data. */
+  declare readonly noticeItems?: { kind: string; tool: string; label: string }[]
   declare readonly workflowId?: string
   /** The text that names the task in `previous` or `resume`. */
   declare readonly state?: string

@@ -3,7 +3,7 @@
 export { type ChatMetadata, type ProtectOptions, protect, type Tracked } from './ai-sdk/protect.ts'
 export { keyOf } from './ai-sdk/tools.ts'
 export type { Contract, Contracts, Duration, Probed, Undo } from './contracts.ts'
-export { Refused, TaskError } from './errors.ts'
+export { Objection, Refused, TaskError } from './errors.ts'
 export type { Gateway } from './settings.ts'
 export { type Ended, runTask, type Step, type Task, type TaskOptions } from './task.ts'
 export { serveUndos, undoHandler } from './undos.ts'

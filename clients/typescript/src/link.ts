@@ -26,7 +26,8 @@ export interface Instruction {
 }
 
 export interface Verdict {
-  outcome: 'succeeded' | 'paused' | 'rolled_back' | 'unconfirmed'
+  outcome: 'succeeded' | 'paused' | 'rolled_back' | 'unconfirmed' | 'interrupted'
+  notice_items?: TaskError['noticeItems']
   message: string
   is_undone: boolean
   state: string

@@ -22,8 +22,13 @@ export interface TaskOptions {
   /** The compensator's connection to your undo route. Default: `app`. */
   connection?: string
   agent_name?: string
-  /** A person reads each answer, so an answered turn is kept even if a call has failed. Show them the `notice`. */
-  chat?: boolean
+  /**
+   * A person reads each answer, so an answered turn is kept even if a call has failed. Show them the `notice`.
+   * With `keep`, an interrupted turn keeps its finished calls too.
+   */
+  chat?: boolean | 'keep'
+  /** With `chat: 'keep'`, the ids of the calls whose results the model will see. `protect` fills this in. */
+  results?: string[]
   /** The task fails unless each of these tools has succeeded. */
   requires?: string[]
   /** The tools whose failure does not fail the task. */
@@ -63,6 +68,8 @@ export interface Ended {
   state: string
   /** What failed, was undone or was skipped, in sentences for the user. It is empty if nothing was. */
   notice: string
+  /** The notice as data, if there is one. */
+  noticeItems?: TaskError['noticeItems']
   /** The tool of each failed call that no later try has replaced. */
   failed: string[]
   /** The tool of each call that was skipped, because an equal call had succeeded. */
@@ -143,13 +150,14 @@ export class OpenTask implements Task {
   #hasSentEnd = false
 
   static async start(contracts: Contracts, names: string[], given: TaskOptions): Promise<OpenTask> {
-    const { thread, message, previous, resume, signal, gateway, connection, ...options } = given
+    const { thread, message, previous, resume, signal, gateway, connection, results = [], ...options } = given
     signal?.throwIfAborted()
     const found = names.map((name) => [name, Object.hasOwn(contracts, name) ? contracts[name] : undefined] as const)
     const tools = Object.fromEntries(found.map(([name, each]) => [name, each ? declare(name, each) : null]))
     const needsUndoRoute = !connection && found.some(([, contract]) => contract?.undo ?? contract?.probe)
     const link = new Link(gateway ?? findGateway(needsUndoRoute), { tools, connection, options })
-    return new OpenTask(link, await link.open({ thread, message, previous, resume }), contracts, given)
+    const request = { thread, message, previous, resume, ...(options.chat === 'keep' && { results }) }
+    return new OpenTask(link, await link.open(request), contracts, given)
   }
 
   private constructor(link: Link, opened: Opened, contracts: Contracts, { signal, resume }: TaskOptions) {
@@ -309,8 +317,9 @@ export class OpenTask implements Task {
     if (this.#running.size) await this.#awaitCalls()
     const { aborted: wasStopped, reason: cause } = this.signal
     const code = cause instanceof TaskError && cause.code
+    const failure = cause?.name === 'Objection' ? 'rejected' : 'failed'
     const [how, reason] = wasStopped
-      ? [code === 'approval_pending' ? 'paused' : 'failed', describe(cause)]
+      ? [code === 'approval_pending' ? 'paused' : failure, describe(cause)]
       : [this.#pauseReason === undefined ? 'finished' : 'paused', this.#pauseReason]
     const unanswered = code === 'approval_pending' || undefined
     this.#hasSentEnd = true
@@ -332,13 +341,14 @@ export class OpenTask implements Task {
     const told = verdict.notice ?? 'It is not known whether every step of this request was done.'
     const notice = told.includes(this.undoneBefore) ? told : `${this.undoneBefore} ${told}`.trim()
     this.latest = { state, notice }
+    const data = verdict.notice_items?.length ? { noticeItems: verdict.notice_items } : {}
     if (!wasStopped && (outcome === 'succeeded' || outcome === 'paused')) {
       const discardedPause = this.#opened.discarded_pause ?? undefined
-      return { outcome, workflowId, state, notice, failed, notRepeated, discardedPause }
+      return { outcome, workflowId, state, notice, failed, notRepeated, discardedPause, ...data }
     }
     this.#stopper.abort()
-    const retrySafe = is_undone && cause?.retrySafe
-    const details = { workflowId, state, isUndone: is_undone, cause, ...(notice && { notice }) }
+    const retrySafe = (is_undone || outcome === 'interrupted') && cause?.retrySafe
+    const details = { workflowId, state, isUndone: is_undone, cause, ...(notice && { notice }), ...data }
     // A task that was stopped as a duplicate must not look like a failure that is worth another try.
     if (code === 'earlier_task_open') throw new TaskError(code, cause.message, { ...details, retrySafe })
     throw new TaskError(outcome, message || (reason ?? outcome), details)

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { after, before, beforeEach, test } from 'node:test'
-import { type Contract, Refused, runTask, type Task, undoHandler } from '../src/index.ts'
+import { type Contract, Objection, Refused, runTask, type Task, undoHandler } from '../src/index.ts'
 import { type Sandbox, startSandbox } from '../src/testing.ts'
 import { contracts, shop } from './shop.ts'
 
@@ -252,6 +252,17 @@ test('a new message of a chat reports the pause that it has ended, and the calls
   const paused = await runTask(options, (task) => order(task, 'pen').then(() => task.pause()))
   const next = await runTask(options, (task) => order(task, 'sold out').catch(() => {}))
   assert.deepEqual([next.discardedPause, next.failed, shop.items()], [paused.workflowId, ['order'], ['pen']])
+})
+
+test('a kept chat continues after an error, and is undone after an objection', async () => {
+  const options = { contracts, chat: 'keep' as const, thread: crypto.randomUUID() }
+  const failing = (item: string, error: Error) =>
+    runTask(options, (task) => order(task, item).then(() => Promise.reject(error)))
+  const noticeItems = [{ kind: 'kept', tool: 'order', label: 'order' }]
+  await assert.rejects(failing('pen', new Error('The model is down.')), { code: 'interrupted', noticeItems })
+  await runTask(options, (task) => order(task, 'pen'))
+  await assert.rejects(failing('ink', new Objection('It is too dear.')), undone)
+  assert.deepEqual(shop.items(), ['pen'])
 })
 
 test('an unknown required tool is refused, and a missing undo is warned of', async (context) => {

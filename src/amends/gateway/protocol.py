@@ -35,6 +35,9 @@ class Open(RunRequest):
     """The `state` of the thread's last task."""
     resume: str | None = None
     """The `state` of the task to continue, after a pause or after status 410."""
+    results: list[str] | None = None
+    """With `chat: "keep"`, the ids of the calls whose results the model will see. Omit it after status 410, because it
+    also lets the resume of an interrupted turn go on as a new task."""
 
 
 class Opened(Body):
@@ -100,14 +103,15 @@ class Beat(Body):
 
 
 class End(RunRequest):
-    how: Literal["finished", "failed", "paused"]
+    how: Literal["finished", "failed", "paused", "rejected"]
+    """With `chat: "keep"`, `failed` keeps the finished calls, and only `rejected` undoes them."""
     reason: str = ""
     unanswered: bool = False
     """With `paused`: the user got an error instead of this run's results. A chat undoes them unless it is resumed."""
 
 
 class Ended(Body):
-    outcome: Literal["succeeded", "paused", "rolled_back", "unconfirmed"]
+    outcome: Literal["succeeded", "paused", "rolled_back", "unconfirmed", "interrupted"]
     """Tell the user that the task is done only after `succeeded`."""
     message: str
     is_undone: bool
@@ -115,6 +119,8 @@ class Ended(Body):
     state: str
     notice: str = ""
     """What failed, was undone or was skipped, for the user. It is absent if the gateway does not know."""
+    notice_items: list[dict[str, str]] = []
+    """The notice as data: the `kind`, `tool` and `label` of each fact."""
     failed: list[str] = []
     """The tool of each failed call that no later try has replaced."""
     not_repeated: list[str] = []
@@ -131,6 +137,7 @@ class Problem(Body):
     """How the task has ended, if that is why it cannot be resumed."""
     notice: str = ""
     """If present, it tells the user why the task was not opened."""
+    notice_items: list[dict[str, str]] = []
 
 
 def name_error(error: Exception) -> str:

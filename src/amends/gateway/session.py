@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import time
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 from amends.gateway import contracts
@@ -69,6 +69,9 @@ class Session:
             )
         if before is not None:
             self._run.note_conversation()
+        self._run.note_results(request.results or ())
+        if request.results is None:
+            self._run.forbid_continuing()
         self._handle: WorkflowHandle | None = None
         self._calls: dict[tuple[str | None, str], RemoteCall] = {}
         self.heard_at_s = time.monotonic()
@@ -109,11 +112,14 @@ class Session:
         if is_resuming and (found := await look_up_async(self._run.workflow_id)) is not None:
             if found.phase in TURNED_PHASES:
                 ended = self._build_ended("rolled_back", "", found.story)
+            elif found.phase is not Phase.RUNNING and not await asyncio.to_thread(
+                self._protection._has_answered, self._run.workflow_id
+            ):
+                ended = self._build_ended("interrupted")
             elif found.phase is Phase.SUCCEEDED or found.pause_reason is not None:
                 ended = self._build_ended("succeeded" if found.phase is Phase.SUCCEEDED else "paused")
-        return RefusalError(
-            409, name_error(error), str(error), retry_safe=error.retry_safe, ended=ended, notice=self._run.notice
-        )
+        told = {"notice": self._run.notice, "notice_items": list(map(asdict, self._run.notice_items))}
+        return RefusalError(409, name_error(error), str(error), retry_safe=error.retry_safe, ended=ended, **told)
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
@@ -179,6 +185,8 @@ class Session:
         outcome = self._run.outcome
         if ended.outcome != "unconfirmed" or (isinstance(outcome, Unconfirmed) and not outcome.in_ledger):
             ended.notice = self._run.notice
+            if self._run.notice_items:
+                ended.notice_items = list(map(asdict, self._run.notice_items))
         ended.failed = [call.tool for call in self._run.failed]
         ended.not_repeated = list(self._run.not_repeated)
         return ended
@@ -192,6 +200,8 @@ class Session:
         why = request.reason
         if request.how == "paused":
             run.pause(request.reason)
+        elif request.how == "rejected":
+            run.reject(why)
         try:
             await run.end_async(TaskFailed(why or "the client gave no reason") if request.how == "failed" else None)
         except AlreadyRunning as error:
@@ -201,6 +211,8 @@ class Session:
             why = "A call waits for an operator's approval." if is_waiting else error.message.partition("\n")[0]
         if run.report is not None:
             return self._build_ended("rolled_back", why, run.report)
+        if run.interrupted:
+            return self._build_ended("interrupted", why)
         # A task that has only talked or read has nothing that a missing confirmation could undo.
         has_effects = self._handle is None or self._handle.has_started_call() or self._handle.is_resumed
         is_done = isinstance(run.outcome, Succeeded) or (isinstance(run.outcome, Unconfirmed) and not has_effects)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from amends.schemas._aliases import install_aliases
 
 if TYPE_CHECKING:
+    from amends.integrations._notes import without_notes
     from amends.integrations.agents import (
         ApprovalOverdue,
         ApprovalPending,
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
         CallRecord,
         EarlierTaskOpen,
         Ending,
+        NoticeItem,
         NotProtected,
         Options,
         RolledBack,
@@ -47,6 +49,7 @@ __all__ = [
     "Ending",
     "Interception",
     "NotProtected",
+    "NoticeItem",
     "Options",
     "ResourceOptions",
     "RolledBack",
@@ -58,6 +61,7 @@ __all__ = [
     "wait_for_approvals",
     "wait_for_approvals_async",
     "watch_approvals",
+    "without_notes",
 ]
 
 if not TYPE_CHECKING:
@@ -69,6 +73,8 @@ if not TYPE_CHECKING:
             return import_module("amends.integrations.agents.mcp_calls.client_hook").record_mcp_calls
         if name in ("ResourceOptions", "resource"):
             return getattr(import_module("amends.integrations.catalog.rest.declaration"), name)
+        if name == "without_notes":
+            return import_module("amends.integrations._notes").without_notes
         if name in __all__:
             return getattr(import_module("amends.integrations.agents"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -3,16 +3,45 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import takewhile
-from typing import Any
+from copy import copy
+from typing import Any, TypeVar
 
 from amends.integrations.agents.conversation.differences import NOTE_MARK
 
+T = TypeVar("T")
+_NOTE = object()
+
 
 def insert_note(items: Sequence[Any], note: object, is_result: Callable[[Any], object]) -> list[Any]:
-    """Put a note after any leading tool results, because providers reject a text between a call and its result."""
-    results = list(takewhile(is_result, items))
-    return [*results, note, *items[len(results) :]]
+    """Put a note before the newest message, but after a result, because providers reject a text before that."""
+    at = len(items) if not items or is_result(items[-1]) else len(items) - 1
+    return [*items[:at], note, *items[at:]]
+
+
+def without_notes(messages: Iterable[T]) -> list[T]:
+    """Return a conversation without what amends has written for its model, to show it to a user.
+
+    It takes the messages of any supported framework, as objects or dicts, and does not change them. Keep the notes in
+    the conversation that the model gets.
+    """
+    return [kept for each in messages if (kept := _strip(each)) is not _NOTE]
+
+
+def _strip(value: Any) -> Any:
+    """Return a message or a part of one without its notes, or `_NOTE` if nothing else is left."""
+    if isinstance(value, str):
+        return _NOTE if value.startswith((NOTE_MARK, "[amends task ")) else value
+    if isinstance(value, list):
+        return without_notes(value) or _NOTE
+    fields = value if isinstance(value, dict) else getattr(value, "__dict__", {})
+    name = next(filter(fields.get, ("parts", "content", "contents", "blocks", "text")), None)
+    if name is None or (kept := _strip(fields[name])) == fields[name]:
+        return value
+    if kept is _NOTE:
+        return _NOTE
+    changed = copy(value)
+    (changed if isinstance(changed, dict) else vars(changed))[name] = kept
+    return changed
 
 
 def is_asked_once(prompts: Iterable[object]) -> bool:

@@ -14,7 +14,7 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - `run_stream` ends the workflow when its block is left, and raises `RolledBack` there.
 - The workflow id is `conversation_id/run_id`. To find an open task whose messages were not captured, each run with
   `keep_open` lists its thread's tasks.
-- The note is a `UserPromptPart` among the run's new messages.
+- The note is a `UserPromptPart` before the user's prompt.
 - Running the captured messages of an undone task without a prompt begins a new task from before its first undone call.
 """
 
@@ -26,14 +26,14 @@ import json
 import traceback
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from pydantic_core import to_jsonable_python
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
-from amends.integrations._notes import is_asked_once
+from amends.integrations._notes import insert_note, is_asked_once
 from amends.integrations._patching import patch
 from amends.integrations._unfinished import explain_finish_reason, explain_model_error
 from amends.integrations.agents import (
@@ -50,13 +50,11 @@ from amends.integrations.agents import (
 from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_payload
 from amends.integrations.agents.conversation.differences import NOTE_MARK
-from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.delegation import find_agents, is_from_framework
 from amends.integrations.agents.protection import find_parent, refuse_request
 from amends.integrations.agents.run.context import list_enclosing
 from amends.integrations.agents.subagents.inner_agents import find_inner
 from amends.integrations.agents.subagents.tools import AgentTools
-from amends.producers import look_up_async
-from amends.schemas.commands import Phase
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError
 
@@ -359,6 +357,8 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             if self.protection.can_regenerate:
                 prompts = [*(part.content for part in _list_parts(messages, UserPromptPart)), prompt]
                 recorder.run.allow_regenerating(lambda: is_asked_once(prompts))
+        returned = _list_parts(messages, ToolReturnPart)
+        recorder.run.note_results(part.tool_call_id for part in returned if part.outcome == "success")
         if not recorder.is_captured:
             recorder.run.note_unsaved("run the agent inside `capture_run_messages()` and store those messages")
         await recorder.run.start_async()
@@ -370,8 +370,10 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
             agent_run.ctx.state.message_history = closed
         recorder.started = True
         recorder.can_pause = agent_run.ctx.deps.output_schema.allows_deferred_tools
-        if recorder.run.note:
+        if resumes_history and results is None and recorder.run.note:  # The last request is stored already.
             agent_run.enqueue(recorder.run.note)
+        else:
+            recorder.notes += filter(None, [recorder.run.note])
 
     async def _restore_marker(self, thread: str, messages: Sequence[ModelMessage]) -> None:
         """Name the task of a paused response that has lost its metadata, as it does in the AG-UI protocol."""
@@ -387,9 +389,17 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         """Return whether a chat's task has succeeded, so that a run from its middle asks for another answer."""
         if not self.protection.is_chat:
             return False
-        runtime = self.protection._settings.of_workflow.get("runtime")
-        found = await look_up_async(marker["workflow_id"], runtime=runtime)
-        return found is not None and found.phase in (Phase.FINISHING, Phase.SUCCEEDED)
+        return await asyncio.to_thread(self.protection._has_answered, marker["workflow_id"])
+
+    async def run(self, user_prompt: Any = None, **options: Any) -> Any:
+        recorder = _add_recorder(options)
+        try:
+            result = await super().run(user_prompt, **options)
+        except Exception:
+            await _send_notice(recorder, options.get("event_stream_handler"))
+            raise
+        await _send_notice(recorder, options.get("event_stream_handler"))
+        return result
 
     @asynccontextmanager
     async def run_stream(self, user_prompt: Any = None, **options: Any) -> AsyncIterator[Any]:
@@ -401,6 +411,23 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
 
     def realtime(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NotProtected("amends does not protect realtime sessions. Use run(), run_stream() or iter().")
+
+
+@dataclass(kw_only=True)
+class _NoticeEvent(pydantic_messages.CustomEvent, name="amends_notice"):
+    text: str
+    items: list[dict[str, str]]
+
+
+async def _send_notice(recorder: _Recorder, handler: Any) -> None:
+    """Add a chat's notice to `run_stream_events`, on which the AG-UI and Vercel adapters are built."""
+    run = getattr(recorder, "run", None)
+
+    async def events(run: Run) -> AsyncIterator[_NoticeEvent]:
+        yield _NoticeEvent(text=run.notice, items=list(map(asdict, run.notice_items)))
+
+    if run is not None and run._context.settings.is_chat and is_from_framework(handler) and run.notice:
+        await handler(None, events(run))
 
 
 async def _retry(run: Run, agent_run: Any, task: str) -> None:
@@ -508,6 +535,7 @@ class _Recorder(AbstractCapability[Any]):
     is_captured: bool = False  # The caller gets the run's messages even if it raises.
     can_pause: bool = False  # `DeferredToolRequests` is among the output types.
     answer: Any = None
+    notes: list[str] = field(default_factory=list)  # for the next request
     tools: set[str] = field(default_factory=set)
     # The last error, which fails the run if a capability hides it. The model's next response clears it.
     swallowed: str = ""
@@ -526,6 +554,10 @@ class _Recorder(AbstractCapability[Any]):
         for part in ctx.messages[-1].parts if ctx.messages else ():
             if isinstance(part, ToolReturnPart) and part.retry and part.retry.cause == "unknown_tool":
                 self.run.note_invalid(part.tool_name, _turn(ctx))
+        if self.notes:  # As a message of its own, a note could displace the user's in a shortened history.
+            request = request_context.messages[-1]
+            note = UserPromptPart(self.notes.pop())
+            request.parts = insert_note(request.parts, note, lambda part: not isinstance(part, UserPromptPart))
         return request_context
 
     async def after_model_request(self, ctx: RunContext[Any], *, request_context: Any, response: ModelResponse) -> Any:

@@ -291,6 +291,8 @@ def _stream(
         thread=agent.session_id, task=task, previous=None if resuming else last_task, resuming=resuming
     )
     run.note_conversation()
+    results = (block["toolResult"] for each in agent.messages for block in each["content"] if "toolResult" in block)
+    run.note_results(each["toolUseId"] for each in results if each.get("status") != "error")
     if lacks_responses and prompt:
         run.note_no_approval(is_message=True)
     if last_task is None and agent._session_manager is None:

@@ -33,7 +33,7 @@ from amends.gateway.settings import GatewaySettings
 from amends.integrations import EarlierTaskOpen, RolledBack
 from amends.integrations.agents import Protection
 from amends.integrations.agents.conversation.messages import join_turn
-from amends.integrations.agents.conversation.notices import Notice
+from amends.integrations.agents.conversation.notices import Notice, NoticeItem, write_notice
 from amends.tools import AlreadyRunning, AmendsError, LedgerUnavailable, LedgerUncertain, Rejected, contract
 from amends.tools.overrides.request_spec import require_mapping
 
@@ -266,10 +266,14 @@ class Conversation:
 class RemoteNotice(Notice):
     """Gives `answering` the notice that the gateway has sent."""
 
-    text = ""
+    items = ()
 
-    def list_sentences(self):
-        return [self.text]
+    def take(self, reply):
+        self.items = [NoticeItem(**each) for each in reply.get("notice_items", ())]
+        assert reply.get("notice", "") == write_notice(self.items)
+
+    def list_items(self):
+        return self.items
 
 
 def undecorate(function):
@@ -311,7 +315,7 @@ class Agent:
         try:
             await asyncio.to_thread(task.open, thread=thread, **start)
         except BaseException as error:
-            notice.text = getattr(error, "problem", {}).get("notice", "")
+            notice.take(getattr(error, "problem", {}))
             task.close()
             raise
         threading.Thread(target=task.send_heartbeats, daemon=True).start()
@@ -337,7 +341,7 @@ class Agent:
         finally:
             ended = await asyncio.to_thread(task.end, how)
             chat.state = ended.get("state", chat.state)
-            notice.text = ended.get("notice", "")
+            notice.take(ended)
         yield self._conclude(task, ended, turn)
 
     def _conclude(self, task, ended, turn):

@@ -1,9 +1,9 @@
-import { warnOnce } from '../errors.ts'
+import { Objection, warnOnce } from '../errors.ts'
 import type { Ended, OpenTask } from '../task.ts'
 import { attachNote } from './messages.ts'
 import type { Part, Settings, Step, Streamed } from './types.ts'
 
-type Options = { finalTools?: string[]; chat?: boolean }
+type Options = { finalTools?: string[]; chat?: boolean | 'keep' }
 
 /** Follows the steps of a generation, and ends its task by the last one. */
 export class Judge {
@@ -34,7 +34,8 @@ export class Judge {
   /** End the task, or throw why it fails. A step limit, an approval and a browser's tool all end in `tool-calls`. */
   async conclude(step: Step | undefined): Promise<Ended> {
     if (step?.finishReason !== 'stop' && step?.finishReason !== 'tool-calls') {
-      throw new Error(`The model stopped with the reason "${step?.finishReason}".`)
+      const isFiltered = step?.finishReason === 'content-filter' && this.#options.chat === 'keep'
+      throw new (isFiltered ? Objection : Error)(`The model stopped with the reason "${step?.finishReason}".`)
     }
     await this.endStep(step)
     const { finalTools } = this.#options

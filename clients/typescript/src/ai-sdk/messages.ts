@@ -41,3 +41,9 @@ export function insertNotes(messages: Message[], latest: string): Message[] {
     return note ? [{ role: 'user', content: String(note) }, message] : [message]
   })
 }
+
+/** Return the ids of the calls whose successful results the messages show. */
+export function listResults(messages: Message[]): string[] {
+  const results = messages.flatMap(partsOf).filter((part) => part.type === 'tool-result')
+  return results.filter((part) => !/^error|denied/.test(Object(part).output?.type)).map((part) => part.toolCallId ?? '')
+}

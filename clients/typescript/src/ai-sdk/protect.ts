@@ -9,7 +9,7 @@ import type { Contracts } from '../contracts.ts'
 import { TaskError, warnOnce } from '../errors.ts'
 import { type Ended, OpenTask, type TaskOptions } from '../task.ts'
 import { Judge } from './judge.ts'
-import { checkMessages, insertNotes } from './messages.ts'
+import { checkMessages, insertNotes, listResults } from './messages.ts'
 import { recordTool } from './tools.ts'
 import type { Agent, Message, Settings, Step, Streamed, Tool } from './types.ts'
 
@@ -85,7 +85,7 @@ async function run(generate: Generate, settings: Settings, { contracts, finalToo
     warnOnce(`the tool ${name} has no contract, so a rollback leaves its calls to an operator.`)
   }
   const signal = AbortSignal.any([settings.abortSignal, options.signal].filter((each) => each !== undefined))
-  const task = await OpenTask.start(contracts, names, { ...options, signal })
+  const task = await OpenTask.start(contracts, names, { results: listResults(messages), ...options, signal })
   const turn = messages.filter((message) => message.role === 'assistant').length
   const judge = new Judge(task, settings, { finalTools, chat: options.chat }, turn)
   try {

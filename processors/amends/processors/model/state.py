@@ -22,6 +22,7 @@ from amends.schemas.facts import Origin
 from amends.schemas.later_updates import NO_WARNINGS, UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval
+from amends.schemas.rules.interrupted_turns import HELD_MS, UNCONTINUED
 from amends.schemas.rules.lookups import Skips
 from amends.schemas.rules.shared_work import Verdict
 
@@ -445,6 +446,13 @@ class Header(Record, array_like=True, gc=False):
     retry_within_ms: int = 0  # how long it waits for its job's retry (`transitions.waiting_jobs`)
     remember_for_ms: int = 0  # how long its end is remembered (`store.ended_jobs`)
     undone_tools: str = ""  # the `UNDONE_TOOLS` of its job's earlier runs
+    keeps_finished: bool = False  # an interruption keeps its finished calls (`schemas.rules.interrupted_turns`)
+    interruption: str = ""  # its `INTERRUPTION`
+
+    @property
+    def grace_from_ms(self) -> int:
+        """Return when the grace period of a closed run begins."""
+        return self.closed_at_ms + (HELD_MS if self.interruption == UNCONTINUED else 0)
 
     @property
     def current_stop(self) -> AgentStop | None:

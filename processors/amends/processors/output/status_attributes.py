@@ -14,6 +14,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
 from amends.schemas.rules.abandoned_calls import ABANDONED, AT_ONCE, REFUSED_LATER, Finding
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.interrupted_turns import INTERRUPTION
 from amends.schemas.rules.jobs import (
     LATER,
     REVOKED,
@@ -53,6 +54,8 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
         if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
             found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
+    if header.interruption:
+        found[INTERRUPTION] = header.interruption
     if header.bookmark:
         found[BOOKMARK] = header.bookmark
     if header.refusal:

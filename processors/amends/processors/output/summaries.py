@@ -163,6 +163,8 @@ def _headline(workflow: Workflow) -> str:
             return f"running; {header.latest_reason}"
         case Phase.RUNNING:
             return f"waits for an agent: {header.latest_reason}" if header.is_vacant else f"running{back}"
+        case Phase.FINISHING | Phase.SUCCEEDED if header.interruption:
+            return "interrupted; its finished calls are kept"
         case Phase.FINISHING:
             return f"success was reported; waiting for outcomes{back}"
         case Phase.SUCCEEDED:

@@ -147,7 +147,7 @@ class Partition:
                 self._admission.look(slot, self._slots.hot(slot))
                 self._touched[slot] = None
             else:
-                self._graces.set(slot, header.closed_at_ms + self._terms.grace_ms)
+                self._graces.set(slot, header.grace_from_ms + self._terms.grace_ms)
             self._schedule_snapshot(slot, header)
         self._load_snapshots()
         self._lanes.restored(folded_to)

@@ -63,12 +63,12 @@ def closed_at_ms(workflow: Workflow) -> int | None:
         return None
     if header.sharing is not None and header.sharing.verdict in UNDECIDED and not workflow.is_rolled_back:
         return None
-    return header.closed_at_ms
+    return header.grace_from_ms
 
 
 def is_past_grace(workflow: Workflow, at_ms: int, grace_ms: int) -> bool:
     """Whether the workflow has nothing open and has been closed for longer than `grace_ms` at `at_ms`."""
-    if workflow.header.phase not in CLOSED_PHASES or at_ms <= workflow.header.closed_at_ms + grace_ms:
+    if workflow.header.phase not in CLOSED_PHASES or at_ms <= workflow.header.grace_from_ms + grace_ms:
         return False
     return closed_at_ms(workflow) is not None
 

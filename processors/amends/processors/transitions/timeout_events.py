@@ -15,6 +15,7 @@ from amends.processors.steps.reconciliation import last_end_offset
 from amends.processors.transitions import (
     failure_detection,
     failure_policy,
+    interrupted_turns,
     waiting_jobs,
 )
 from amends.processors.transitions.compensation import end_reconciliation, put, window_ran_out
@@ -26,6 +27,7 @@ from amends.schemas.facts import (
     WorkflowStatus,
 )
 from amends.schemas.policy import FailedBy
+from amends.schemas.rules.interrupted_turns import UNCONTINUED
 from amends.schemas.rules.unanswered_pauses import read_prepared_success
 
 
@@ -72,11 +74,17 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
 
 
 def _succeed_at_expiry(workflow: Workflow, offset: int, at_ms: int) -> bool:
-    """Apply the success that the agent has prepared for an expired pause, and return whether there is one."""
+    """Keep a chat's finished calls when its lease or its pause expires, if it has asked for that. Return whether so."""
     header = workflow.header
+    if header.keeps_finished and header.pause is None and not header.is_vacant:
+        interrupted_turns.mark(workflow, UNCONTINUED)
+        apply_workflow_event(workflow, interrupted_turns.build_success(workflow), offset, at_ms)
+        return True
     prepared = None if header.pause is None else read_prepared_success(header.if_unanswered)
     if prepared is None or not prepared.at_expiry:
         return False
+    if header.keeps_finished and not prepared.abandoned:  # otherwise a late answer would go on from undone calls
+        interrupted_turns.mark(workflow, UNCONTINUED)
     template = WorkflowEvent(header.workflow_id, header.epoch, WorkflowStatus.SUCCEEDED)
     apply_workflow_event(workflow, prepared.to_event(template), offset, at_ms)
     return True

@@ -37,6 +37,7 @@ from amends.processors.transitions import (
     completion,
     failure_detection,
     failure_policy,
+    interrupted_turns,
     parent_side,
     rollback,
     shared_children,
@@ -58,6 +59,7 @@ from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import KEEPS_ANSWER, RESOLVE, UNDO_ABANDONED
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.interrupted_turns import INTERRUPTION, KEEPS_FINISHED
 from amends.schemas.rules.jobs import RETRY, RETRY_WITHIN, UNDONE_IDS, UNDONE_IDS_LENGTH_MAX
 from amends.schemas.rules.late_requests import REPLIES_WITHIN
 from amends.schemas.rules.lookups import CHILD_SKIPS, CHILD_SKIPS_CHARACTERS_MAX
@@ -84,7 +86,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             # keep it in memory for the returning parent
             workflow.put_header(replace(workflow.header, closed_at_ms=at_ms))
         if header.armed_offset == offset:
-            workflow.put_header(replace(workflow.header, if_unanswered=""))
+            workflow.put_header(replace(workflow.header, if_unanswered="", interruption=""))
             _note_resumption(workflow, event, at_ms)
             status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
@@ -122,6 +124,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX] if UNDONE_IDS in event.attributes else "",
             thread=find_thread(event) if UNDO_ABANDONED in event.attributes else "",
             keeps_answer=KEEPS_ANSWER in event.attributes,
+            keeps_finished=KEEPS_FINISHED in event.attributes,
         )
     )
     if event.attributes.get(ON_EXISTING) == RETRY:
@@ -189,6 +192,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             unanswered_calls.note_reply(workflow, event, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and event.attributes:
         shared_children.apply_heartbeat(workflow, event, offset, at_ms)
+        if INTERRUPTION in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
+            interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
         unanswered_calls.want_outcomes(workflow, event, offset)
         status_shards.invite(workflow, event)

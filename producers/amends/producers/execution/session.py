@@ -151,6 +151,7 @@ class Session:
         self.exclusive: Exclusive | None = None
         self.thread = ""
         self.keeps_answer = False
+        self.keeps_finished = False
         self.result = ""  # the `RESULT` to record with a job's success
         self.around_late_start: Callable[[], AbstractContextManager[None]] | None = None  # puts the start off
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
@@ -254,6 +255,7 @@ class Session:
             retries=options.retries and not observe,
             thread=self.thread,
             keeps_answer=self.keeps_answer,
+            keeps_finished=self.keeps_finished,
         )
         if opening.retries and parent is not None and parent.finished:  # a resumed parent has reached it again
             opening = replace(opening, on_existing=OnExisting.RESUME, retries=False)

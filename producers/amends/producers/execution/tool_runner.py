@@ -131,7 +131,8 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
     def _own_flow(self, call: Call) -> CallFlow:
         scope = self.scope
         scope.require_open()
-        flow = call_flow(call, scope.terms)
+        guard = scope.guard
+        flow = call_flow(call, scope.terms) if guard is None else guard(call, lambda it: call_flow(it, scope.terms))
         gate = scope.terms.gate
         return flow if gate is None or gate.is_open else gate.guard(call, flow)
 

@@ -13,7 +13,7 @@ from amends.producers.flows.call_identity import identify_call
 from amends.producers.flows.child_workflows import ReferenceFlow
 from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.lifecycle import OnExisting
-from amends.producers.flows.tool_call import observed_flow
+from amends.producers.flows.tool_call import CallGuard, observed_flow
 from amends.producers.gating import find_gate, gated_reference_flow
 from amends.producers.model.effects import AwaitStatus, Effect, ListAbandoned, Raised, ReadHistory, Returned, StatusView
 from amends.producers.model.error_messages import has_live_owner
@@ -114,6 +114,10 @@ class WorkflowHandle:
     def queue(self, event: WorkflowEvent) -> None:
         """Write an event in the background, after those that are pending. Never waits."""
         self._scope.events.queue(event)
+
+    def guard_calls(self, guard: CallGuard) -> None:
+        """Pass every later call of the workflow through `guard`."""
+        self._scope.guard = guard
 
     def stand_in(self, is_heard: Callable[[], bool]) -> None:
         """Send heartbeats only while `is_heard()`, because they stand for an agent in another process."""

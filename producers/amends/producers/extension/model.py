@@ -1,5 +1,6 @@
 """The producer's data types, effects and pure rules that integrations use. No I/O, so pure modules can import this."""
 
+from amends.producers.deduplication.known_steps import decoded_contract
 from amends.producers.flows.child_workflows import KnownChildren, ParentReference
 from amends.producers.flows.gate import UNDECLARED_ACTIVITY
 from amends.producers.flows.intent import ScopeConfig, workflow_event
@@ -8,6 +9,7 @@ from amends.producers.flows.verdict import probe_flow, resolve_flow
 from amends.producers.model.call_results import CallResult, CallResults, Tracking
 from amends.producers.model.effects import (
     Acknowledged,
+    AskPreflight,
     AwaitPendingWrites,
     AwaitProcessed,
     AwaitStatus,
@@ -19,6 +21,7 @@ from amends.producers.model.effects import (
     ReadHistory,
     ReadImage,
     Result,
+    Returned,
     StatusView,
     Unwritten,
     Write,
@@ -53,6 +56,7 @@ __all__ = [
     "TURNED_PHASES",
     "UNDECLARED_ACTIVITY",
     "Acknowledged",
+    "AskPreflight",
     "AwaitPendingWrites",
     "AwaitProcessed",
     "AwaitStatus",
@@ -81,6 +85,7 @@ __all__ = [
     "ReadImage",
     "Reported",
     "Result",
+    "Returned",
     "ScopeConfig",
     "StatusView",
     "Tracking",
@@ -88,6 +93,7 @@ __all__ = [
     "Write",
     "build_workflow_report",
     "build_workflow_story",
+    "decoded_contract",
     "failure",
     "filter_by_run",
     "has_live_owner",

@@ -149,6 +149,8 @@ def _attributes(call: Call, own_key: str, *, approved: bool) -> dict[str, str]:
     attributes = {FENCE: STRICT} if is_strict(call.contract, approved=approved) else {}
     if call.unset and call.contract.call.idempotency is not Idempotency.NEITHER:
         attributes[UNSET] = call.unset
+    if call.attributes:
+        attributes |= call.attributes
     if AMOUNT in call.contract.attributes:
         attributes |= call.amount()
     if own_key:

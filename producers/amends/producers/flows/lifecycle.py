@@ -61,6 +61,7 @@ from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, Failure, Workflo
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEEPS_ANSWER, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
+from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED
 from amends.schemas.rules.jobs import RESULT, RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, IF_BEGUN_BY, ON_EXISTING, PAUSED_BY, SILENT_SINCE
@@ -169,6 +170,7 @@ class Opening(Record):
     retries: bool = False  # it begins a new run once its id's failed run is undone (`schemas.rules.jobs`)
     thread: str = ""  # the key of a task's thread (`schemas.rules.threads`)
     keeps_answer: bool = False
+    keeps_finished: bool = False
 
 
 OpenFlow = Generator[Effect, Any, int]
@@ -499,6 +501,8 @@ def _build_started_event(
         attributes[THREAD] = opening.thread
     if opening.keeps_answer and not config.is_beside_0_6:  # a replay by that release would decide otherwise
         attributes[KEEPS_ANSWER] = "true"
+    if opening.keeps_finished and not opening.observe:
+        attributes[KEEPS_FINISHED] = "true"
     if config.tenant:
         attributes[TENANT] = config.tenant
     if config.release:

@@ -27,7 +27,7 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 from amends.producers.flows.approval import await_approval, check_accepted, is_taken
@@ -89,6 +89,9 @@ from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
 from amends.schemas.rules.jobs import NAMED, ON_ERROR, UNDONE_IDS
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AmendsError, Rejected
+
+CallGuard = Callable[[Call, Callable[[Call], CallFlow]], CallFlow]
+"""Returns the flow of a call, given a function that returns its usual flow."""
 
 
 def call_flow(call: Call, config: ScopeConfig) -> CallFlow:

@@ -148,6 +148,7 @@ class Call(SelectiveRecord):
     replays_key: bool = False
     finds_existing: bool = False
     is_optional: bool = False
+    attributes: Mapping[str, str] | None = None  # for its STARTED
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 

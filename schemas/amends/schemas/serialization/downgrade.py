@@ -86,6 +86,7 @@ from amends.schemas.payload.encrypted import ENCRYPTED
 from amends.schemas.payload.placeholders import Reference
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
 from amends.schemas.rules.incident_decisions import DESTROYED_NOTHING
+from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED
 from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_TOOLS
 from amends.schemas.rules.late_requests import DOUBTED, LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
@@ -154,6 +155,7 @@ NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WIND
 NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, REQUESTS}), "0.2.0": frozenset({LANE})}
 """For each release, the contract attributes that were added after it and that it must not ignore."""
 
+_OPTIONS_OF_0_8 = {RETRY_WITHIN: "retry_within", REMEMBER_FOR: "remember_for", KEEPS_FINISHED: 'chat="keep"'}
 _ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {LATER_UPDATE, RECOUNT, PAUSE_KIND, UNDONE_STEPS}
 _KEY_REFUSED = "key_refused_when"
 _NEW_IN_PROBES = frozenset({"written", "unclear_when"})
@@ -229,9 +231,9 @@ class _Translation:
             raise NewerThanRelease(f"a {name} is a record that release {self._version} does not know")
         if self._is_before_0_6 and isinstance(record, Resolution) and action_of(record) is Action.BLOCK:
             raise self._newer("the action block")  # an older processor would skip it
-        is_newer_job = isinstance(record, WorkflowEvent) and record.attributes.keys() & {RETRY_WITHIN, REMEMBER_FOR}
-        if self._is_before_0_8 and is_newer_job:
-            raise self._newer("retry_within or remember_for")
+        for attribute, option in _OPTIONS_OF_0_8.items() if self._is_before_0_8 else ():
+            if isinstance(record, WorkflowEvent) and attribute in record.attributes:
+                raise self._newer(option)
         record = _without_origin(record) if self._is_before_0_4 else record
         converted = self._convert(self._as_in_0_2(record) if self._is_before_0_3 else record, name)
         body = BytesIO()

@@ -30,6 +30,7 @@ AnyEvent = TypeVar("AnyEvent", bound=Event)
     WorkflowFilter,
     agent="An agent that started or resumed the workflow.",
     vacant="Only workflows that wait for an agent to resume them.",
+    interrupted="Only interrupted turns with effects that nobody has continued.",
 )
 class Selection(Read):
     phase: list[Phase] = Field(default=[], description="May be repeated.")

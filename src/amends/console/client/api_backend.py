@@ -163,6 +163,7 @@ class ApiBackend(Backend):
 
     def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[WorkflowEcho]:
         query = asdict(wanted) | {"limit": min(limit or STATUSES_MAX, STATUSES_MAX)}
+        query["interrupted"] = wanted.interrupted or None  # older consoles reject the name
         query["phase"] = sorted(query.pop("phases"))
         page = self._get(Page[WorkflowEcho], "/workflows/statuses", query)
         if limit is None and page.total != len(page.items):

@@ -70,6 +70,7 @@ from amends.processors.model.state import CLOSED_UNDO
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
 from amends.schemas.contract import is_restorable
 from amends.schemas.facts import Resolution
+from amends.schemas.rules.interrupted_turns import is_interrupted
 from amends.schemas.text import escape_line, format_count
 
 app = typer.Typer(no_args_is_help=True, help="Inspect workflows, roll them back, and retry their undos.")
@@ -97,6 +98,9 @@ def list_workflows(
         bool,
         typer.Option("--vacant", help="Only workflows past their pivot that are waiting for an agent to resume them."),
     ] = False,
+    interrupted: Annotated[
+        bool, typer.Option("--interrupted", help="Only interrupted turns with effects that nobody has continued.")
+    ] = False,
     since: Since = None,
     limit: Limit = 100,
     check: Check = False,
@@ -104,7 +108,9 @@ def list_workflows(
     kafka: Kafka = None,
 ) -> None:
     """List workflows with their latest status, newest first."""
-    wanted = WorkflowFilter(frozenset(phase or ()), agent, open_only, with_incidents, since_ms(since), vacant)
+    wanted = WorkflowFilter(
+        frozenset(phase or ()), agent, open_only, with_incidents, since_ms(since), vacant, interrupted
+    )
     with open_backend(kafka) as backend:
         found = backend.workflows(wanted, limit)
         if as_json:
@@ -118,6 +124,8 @@ def list_workflows(
 
 
 def _phase_of(row: WorkflowEcho) -> str:
+    if is_interrupted(row):
+        return f"{row.phase}, interrupted"
     if row.vacant_since_ms:
         return f"{row.phase}, waiting since {format_timestamp(row.vacant_since_ms)}"
     return f"{row.phase}, paused until {until}" if (until := paused_until(row)) else row.phase.value

@@ -72,6 +72,7 @@ def _workflows(totals: Totals) -> Iterator[Metric]:
     yield _counter("workflows_started", "Workflows started", [((), totals.workflows_started)])
     closed = _by_name(totals.workflows_closed, _OUTCOMES)
     yield _counter("workflows_closed", "Workflows closed, by outcome", closed, "outcome")
+    yield _gauge("turns_interrupted", "Interrupted turns that nobody has continued", [((), totals.interrupted_turns)])
     yield _gauge("workflows_open", "Open workflows, by phase", _by_name(totals.open_workflows, _OPEN_PHASES), "phase")
     money = [((each.currency,), float(each.amount)) for each in totals.at_risk]
     yield _gauge("money_at_risk", "Amount of the calls that are at risk, in major units", money, "currency")

@@ -28,6 +28,7 @@ class WorkflowQuery:
     started_since_ms: int | None = None
     release: str | None = None
     started_until_ms: int | None = None  # exclusive
+    interrupted: bool = False
 
 
 IncidentQuery = IncidentFilter

@@ -16,6 +16,7 @@ from itertools import accumulate
 
 from amends.console.store.database import Reader
 from amends.console.store.database.base import from_row
+from amends.console.store.database.schema import UNCONTINUED_TURNS
 from amends.console.store.incident_queries import (
     NEEDS_ATTENTION,
     list_incident_records,
@@ -96,6 +97,7 @@ def read_totals(db: Reader, cluster: ClusterView) -> Totals:
         workflows_closed={phase.lower(): counters["closed"][phase.lower()] for phase in sorted(CLOSED_PHASES)},
         open_workflows=_count_open_workflows(db),
         open_incidents=incidents,
+        interrupted_turns=db.one(f"SELECT count(*) FROM ({UNCONTINUED_TURNS}) d"),
         stalled_parents=db.one(f"SELECT count(*) FROM incidents t WHERE {_IS_STALLED_PARENT}", WAITING_PARENTS.kind),
         dead_letters=dict(counters["dead_letters"]),
         dead_letters_open=count_open_dead_letters(db),

@@ -61,6 +61,7 @@ class WorkflowRow:
     is_vacant: bool = False  # it waits for an agent to resume it
     is_superseded: bool = False  # a newer run has the same id
     is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
+    is_interrupted: bool = field(default=False, metadata=_NOT_IN_JSON)
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,3 +353,4 @@ class Totals:
     processors: int | None
     processor_lag: int | None
     stalled_parents: int  # `child_waits` incidents whose child has no incident to decide
+    interrupted_turns: int = 0  # that nobody has continued

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from amends.console.store.database import Reader, sort_key
 from amends.console.store.database.base import from_row
-from amends.console.store.database.schema import IS_PAUSED
+from amends.console.store.database.schema import IS_PAUSED, UNCONTINUED_TURNS
 from amends.console.store.filters import WorkflowQuery
 from amends.console.store.incident_queries import index_amounts, list_incidents, sum_amounts
 from amends.console.store.lost_effects import list_lost_effects_of_run, warn_of_undos
@@ -51,6 +51,7 @@ from amends.processors.model.state import Header, truncate_text
 from amends.processors.output.status import build_status_record
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent
+from amends.schemas.rules.interrupted_turns import INTERRUPTION
 from amends.schemas.serialization.codec import decode_as
 
 SEARCHED = ("agent", "tool", "tenant", "resource", "release")
@@ -113,6 +114,8 @@ def _alternatives(query: WorkflowQuery) -> list[list[_Condition]]:
     if query.open_only or query.vacant:
         test = "t.is_open AND t.is_vacant" if query.vacant else "t.is_open"
         common.append(_Condition(f"SELECT sort FROM runs t INDEXED BY runs_open WHERE {test}", test))
+    if query.interrupted:
+        common.append(_Condition(UNCONTINUED_TURNS, f"EXISTS ({UNCONTINUED_TURNS} AND sort = t.sort)"))
     if query.with_incidents:
         source = (
             "SELECT DISTINCT sort FROM incidents i INDEXED BY incidents_open CROSS JOIN runs USING (workflow_id, run) "
@@ -236,6 +239,7 @@ def _build_row(db: Reader, row: Any) -> WorkflowRow:
         at_risk=sum_amounts(db.each(_CALLS_AT_RISK, *run)),
         is_vacant=bool(row.is_vacant),
         is_paused=bool(db.one(f"SELECT {IS_PAUSED} FROM runs WHERE sort = ?", row.sort)),
+        is_interrupted=bool(db.one("SELECT 1 FROM terms WHERE sort = ? AND +kind = ? LIMIT 1", row.sort, INTERRUPTION)),
         is_superseded=db.one(_NEWER_RUN, *run, Phase.NONE.value) is not None,
     )
 

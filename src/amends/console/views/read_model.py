@@ -15,6 +15,7 @@ from typing import Generic, Protocol, TypeVar
 from amends.console.views.incident_versions import combine_partition_records, is_stale_tombstone, newer_incident_record
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.keys import is_archive_key
+from amends.schemas.rules.interrupted_turns import is_uncontinued
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
 
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
@@ -109,6 +110,7 @@ class WorkflowFilter:
     with_incidents: bool = False
     started_since_ms: int | None = None
     vacant: bool = False
+    interrupted: bool = False
 
     def wants(self, row: WorkflowEcho) -> bool:
         return (
@@ -117,6 +119,7 @@ class WorkflowFilter:
             and not (self.open_only and row.phase in CLOSED_PHASES)
             and not (self.with_incidents and not row.incidents_open)
             and not (self.vacant and not row.vacant_since_ms)
+            and not (self.interrupted and not is_uncontinued(row))
         )
 
     def _was_entered(self, row: WorkflowEcho) -> bool:

@@ -11,7 +11,7 @@ _LINES = """\
 from amends.integrations import answering
 from amends.integrations.{adapter} import protect
 
-{name} = protect({name}, contracts={sources}, chat=True)
+{name} = protect({name}, contracts={sources}, chat="keep")
 with answering(message_id) as turn:  # For each message. A resent message has the same id.
     try:
         {call}
@@ -46,7 +46,7 @@ Under {servers}, which {loads}, step 2 is only:
 from amends.integrations.{adapter} import protect
 
 # The client receives the notice as `amends_notice`; see `amends docs {page}`.
-{name} = protect({name}, contracts={sources}, chat=True)"""
+{name} = protect({name}, contracts={sources}, chat="keep")"""
 
 # For each adapter whose framework has a server: what the server loads, and the page that describes it.
 _SERVERS = {

@@ -52,6 +52,7 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.requests import ApprovalRequest
 from amends.integrations.agents.approvals.waiting import wait_for_approvals, wait_for_approvals_async, watch_approvals
 from amends.integrations.agents.conversation.messages import Turn, answering
+from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.ending import CallRecord, Ending
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
 from amends.integrations.agents.options import Options
@@ -68,6 +69,7 @@ __all__ = [
     "EarlierTaskOpen",
     "Ending",
     "NotProtected",
+    "NoticeItem",
     "Options",
     "Protection",
     "RolledBack",

@@ -399,6 +399,8 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
         return Answer(note=f"{last.call.name} was not run, because it has no contract and is blocked.", is_error=True)
     is_unanswered = last.result is NO_RESULT and last.error is None
     advice = _ASK_USER if last.skipped and last.is_chat else ""
+    if last.has_replayed:
+        advice = " That was for an interrupted request. If the user wants a further one, make it again."
     lacks_result = is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)
     if last.refusal is not None and lacks_result:
         answer = answer_to_refusal(last.call.name, last.refusal)

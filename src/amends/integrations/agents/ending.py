@@ -159,16 +159,20 @@ def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[
     return [name for name, tools in required.items() if completed.isdisjoint(tools)]
 
 
-def why_failed(ending: Ending, rule: Callable[[Ending], bool] | None, *, is_chat: bool = False) -> str:
+def why_failed(
+    ending: Ending, rule: Callable[[Ending], bool] | None, *, is_chat: bool = False, excuses_all: bool = False
+) -> str:
     """Return why a run that has returned has failed, or "" if it has succeeded. `rule` is the `succeeded` option.
 
-    In a chat, a failure that the model has seen is no objection, and `rule` can only add objections.
+    In a chat, a failure that the model has seen is no objection, and `rule` can only add objections. With
+    `excuses_all`, neither is a call that a kill has cut off.
     """
     reasons = [f"the required tool {name} never succeeded" for name in ending.missing]
     if rule is None or is_chat:
         reasons += [ending.gave_up] if ending.gave_up else []
         cut_off = {call._step_id for call in ending.calls if not call.succeeded and not call.error}  # as by a kill
         failures = [call for call in ending.unrecovered if not is_chat or call._step_id in cut_off]
+        failures = [] if excuses_all else failures
         reasons += [f"{call.tool} failed{in_brackets(call.error)} and was not recovered" for call in failures]
     verdict = True if rule is None else rule(ending)
     if not isinstance(verdict, bool):
@@ -184,3 +188,16 @@ def in_brackets(error: str) -> str:
     if len(text) > 200:
         text = re.sub(r"\w{0,30}$", "…", text[:200], count=1)
     return f" ({text})" if text else ""
+
+
+_GUARDRAIL = re.compile(r"Guardrail|ContentFilter|Moderation|PIIDetection")
+_GUARDRAIL_TEXT = re.compile(r"refused or filtered|guardrail_intervened|content_filtered|failed guardrail.* validation")
+
+
+def is_objection(cause: BaseException | str | None) -> bool:
+    """Return whether a guardrail has rejected a run, which is no interruption. Frameworks share no type for that."""
+    if not isinstance(cause, BaseException):
+        return bool(cause and (_GUARDRAIL_TEXT.search(cause) or _GUARDRAIL.search(cause)))
+    inner = (cause.__cause__, *getattr(cause, "exceptions", ()))
+    is_named = any(_GUARDRAIL.search(kind.__name__) for kind in type(cause).__mro__)
+    return is_named or bool(_GUARDRAIL_TEXT.search(str(cause))) or any(map(is_objection, inner))

@@ -14,12 +14,14 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from amends.integrations._interception import ReadRefused
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
+from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.declarations import called_as, declared_effect
@@ -135,6 +137,8 @@ class ToolInvocation(CallInterceptor):
         self.is_repeatable = True
         self.is_blocked = self.is_repeat = False
         self.skipped = 0
+        self.has_replayed = False  # one of those repeats the call of an interrupted turn
+        self.public_arguments = partial(omit_secrets, call, known)
         self.is_chat = False
         self.doubt = self._doubt_if_repeat = ""
         self.running: set[str] = set()
@@ -437,11 +441,11 @@ class ToolInvocation(CallInterceptor):
         if isinstance(error, AlreadyRunning | NotApproved):
             return
         digest = handle.digest(call)
-        if isinstance(error, EarlierCallUnknown):  # there is still only one failure to recover
+        if isinstance(error, EarlierCallUnknown) and digest in self._reworded:  # it is still only one failure
             self.records.append(self._reworded[digest])
             return
         if isinstance(error, EarlierCallDone):
-            digest = self._reworded[digest]._digest
+            digest = self._reworded[digest]._digest if digest in self._reworded else digest
             self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
         self.doubt = self._doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)

@@ -49,6 +49,7 @@ class Journal:
         self._given_up: set[str] = set()  # attempts whose result nobody waits for
         self._wrappers: dict[str, bool] = {}  # call id of a wrapper's own step -> whether it succeeded
         self._listener = listener
+        self.starts: dict[str, StepEvent] = {}  # of the side effects, by step id
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that was invalid or that an operator rejected
@@ -119,6 +120,7 @@ class Journal:
         record._is_slow = contract.probe is not None and contract.call.settle_ms > PROMPT_MS
         self._attempts.setdefault(event.attempt, record)
         if effect is not Effect.NONE:
+            self.starts[event.step_id] = event
             self._listener.begin(event, contract)
 
     def end(self, event: StepEvent) -> CallRecord | None:

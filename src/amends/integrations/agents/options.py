@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import inspect
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
@@ -18,6 +19,8 @@ from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_
 if TYPE_CHECKING:
     from amends.integrations.gate import Gate
 
+logger = logging.getLogger(__name__)
+
 Convert = Callable[[dict[str, Any]], Mapping[str, Any]]
 
 
@@ -31,6 +34,8 @@ class Options(TypedDict, total=False):
             failed, and a new message ends a paused task without undoing it. Show that person the `notice` of
             `answering`. `requires` and `succeeded` can still fail a turn. They are also asked at each pause, when
             there is no answer yet. If they object, a message or an expiry that ends that pause undoes the task.
+            After an error, Stop or a kill, "keep" keeps a turn's finished calls without asking `succeeded`, whereas
+            True undoes them. Beside `requires` or `keep_open`, "keep" logs a warning and acts as True.
         unclassified: What to do with a tool that has no contract: `record` it (the default), so that a rollback leaves
             it to an operator, `block` it, or `allow` it without a record.
         requires: The run fails unless each of these tools, or a declared alternative, has succeeded.
@@ -42,7 +47,7 @@ class Options(TypedDict, total=False):
             other than a bool, the task stays open and the run raises that error.
         overlap: With `refuse`, a new task raises `EarlierTaskOpen` before it starts if another task of its
             thread is running. With `allow`, only an equal call is refused. The default is `allow`, unless the agent
-            has `chat` or `keep_open`.
+            has `chat` or `keep_open`. By default, a chat lets a new message pass a turn that has had no effect yet.
         pause: How long an interrupted run can be resumed, or an open task continued, before it is rolled back.
             Default: 24 hours.
         retries: How often to retry a failed call of a tool with side effects, for all such tools or by name.
@@ -64,7 +69,7 @@ class Options(TypedDict, total=False):
     """
 
     contracts: Any
-    chat: bool
+    chat: bool | Literal["keep"]
     unclassified: Literal["record", "block", "allow"]
     requires: Sequence[str]
     optional: Sequence[str]
@@ -130,6 +135,8 @@ class Settings:
     keep_open: Callable[[Ending], bool] | None = None
     refuses_overlap: bool = False
     is_chat: bool = False
+    keeps_finished: bool = False
+    fences_talk: bool = False  # a new message stops a running turn without effects from acting
     outermost: Settings | None = None  # for a sub-agent, the settings of the agent that the user has protected
 
     def for_child(self) -> Settings:
@@ -139,6 +146,7 @@ class Settings:
             requires=(),
             succeeded=None,
             keep_open=None,
+            keeps_finished=False,
             raises=True,
             workflow_id=None,
             on_end=None,
@@ -174,8 +182,11 @@ def read_options(options: Options) -> Settings:
     for name in of_workflow.keys() & {"lease", "deadline", "confirm_within"}:
         _duration(given, name, "")
     is_chat = given.get("chat", False)
-    if not isinstance(is_chat, bool):
-        raise TypeError(f"chat must be True or False, not {is_chat!r}")
+    if not isinstance(is_chat, bool) and is_chat != "keep":
+        raise TypeError(f"chat must be True or False, or 'keep', not {is_chat!r}")
+    is_whole = bool(given.get("requires") or given.get("keep_open"))
+    if is_chat == "keep" and is_whole:
+        logger.warning('`requires` and `keep_open` make a task all or nothing, so chat="keep" acts as chat=True.')
     # The first choice is the default.
     overlaps = ("refuse", "allow") if is_chat or "keep_open" in given else ("allow", "refuse")
     return Settings(
@@ -197,7 +208,11 @@ def read_options(options: Options) -> Settings:
         gate=_gate(given.get("gate", False)),
         keep_open=given.get("keep_open"),
         refuses_overlap=_choice(given, "overlap", *overlaps) == "refuse",
-        is_chat=is_chat,
+        is_chat=bool(is_chat),
+        keeps_finished=is_chat == "keep" and not is_whole,
+        fences_talk=bool(is_chat)
+        and not given.keys() & {"overlap", "keep_open"}
+        and given.get("unclassified") != "allow",
     )
 
 

@@ -29,6 +29,7 @@ from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension import check_id, prepare_runtime, recording_runtime
 from amends.schemas.contract import Contract, Effect
+from amends.schemas.rules.interrupted_turns import is_answered
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.errors import AlreadyRunning
 
@@ -117,6 +118,12 @@ class Protection:
         form = find_id_form(task_workflow_id(self._settings.workflow_id, thread, task, ""), thread, task)
         return ThreadTasks(runtime, thread, form, options.get("agent")).find_pause(call_ids)
 
+    def _has_answered(self, workflow_id: str) -> bool:
+        """Return whether a task has succeeded without an interruption. Blocks."""
+        runtime = recording_runtime(self._settings.of_workflow.get("runtime"))
+        status = runtime.ledger.last_status(workflow_id) if runtime else None
+        return status is not None and is_answered(status)
+
     def for_child(self, gated: Collection[str] = ()) -> Protection:
         """Return the protection of an unprotected agent that runs inside a run of this one. This costs little.
 
@@ -172,7 +179,13 @@ class Protection:
         check_id(workflow_id)
         options = {**self._settings.of_workflow, "parent": None, "detached": True}
         settings = replace(
-            self._settings, keep_open=None, requires=(), of_workflow=options, succeeded=succeeded, raises=raises
+            self._settings,
+            keeps_finished=False,
+            keep_open=None,
+            requires=(),
+            of_workflow=options,
+            succeeded=succeeded,
+            raises=raises,
         )
         runtime = recording_runtime(options.get("runtime"))
         paused_by = None
@@ -195,7 +208,7 @@ class Protection:
 
     @property
     def is_chat(self) -> bool:
-        """Whether the agent has the option `chat=True`."""
+        """Whether the agent has the option `chat`."""
         return self._settings.is_chat
 
     @property

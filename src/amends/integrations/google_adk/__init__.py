@@ -220,6 +220,7 @@ async def _invoke(
         previous=None if resumed else last_task(history.events),
         resuming=bool(resumed),
     )
+    run.note_results(history.list_results())
     if history.is_rewound:
         run.note_conversation(shown=history.list_results())
         run.allow_regenerating()

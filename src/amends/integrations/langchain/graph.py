@@ -6,6 +6,7 @@ import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Unpack, cast
 
 from langchain_core.runnables import RunnableConfig
@@ -25,6 +26,7 @@ from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.notices import NOTICE, Notice
 from amends.integrations.langchain.progress import Layout, NodePath
+from amends.integrations.langchain.requests import watch_requests
 from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tasks import GraphInvocation
 from amends.integrations.langchain.tool_hook import function_of
@@ -33,6 +35,7 @@ from amends.integrations.langchain.watcher import RunWatcher
 logger = logging.getLogger(__name__)
 
 FRAGILE_NAMES = (
+    "langchain_core.language_models:BaseChatModel._convert_input",
     "langchain_core.tools:BaseTool._run",
     "langchain_core.tools:BaseTool._arun",
     "langgraph._internal._runnable:RunnableCallable.func",
@@ -92,6 +95,7 @@ def protect(
             raise NotProtected(problem)
         logger.warning("%s", problem)
     watch_node_calls()
+    watch_requests()
     own = copier.describe()
     inner, sub_agents = find_inner(copier)
     protection: Protection = Protection(
@@ -220,7 +224,9 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
                 handoff = command
             yield _End(lookahead.held, handoff)
 
-        scoped = run.stream_async(items, is_final=_is_end, on_leaving=answer.on_leaving, wrap_notice=Notice)
+        scoped = run.stream_async(
+            items, is_final=_is_end, on_leaving=partial(answer.on_leaving, run), wrap_notice=Notice
+        )
         async with aclosing(scoped):
             async for item in scoped:
                 if isinstance(item, Notice):

@@ -13,6 +13,7 @@ from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage
 
 from amends.integrations._modes import Mode
+from amends.integrations.agents import Run
 from amends.integrations.langchain.history import History
 from amends.integrations.langchain.progress import find_messages
 from amends.integrations.langchain.watcher import RunWatcher
@@ -49,8 +50,11 @@ class AnswerWatcher(BaseCallbackHandler):
     def on_chain_error(self, error: BaseException, *, run_id: UUID, **details: Any) -> None:
         self._running.discard(run_id)
 
-    def on_leaving(self) -> Coroutine[Any, Any, bool] | None:
+    def on_leaving(self, run: Run) -> Coroutine[Any, Any, bool] | None:
         """See `Run.stream_async`."""
+        context = run._context
+        if self._running and context.keeps_finished and not context.open_calls().journal.has_unknown():
+            return None  # its calls stay anyway, and the thread's next message must not wait for the model
         return self.is_answered() if self._running or self._answer is not None else None
 
     async def is_answered(self) -> bool:

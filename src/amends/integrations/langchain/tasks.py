@@ -39,9 +39,9 @@ from amends.integrations.langchain.history import (
 )
 from amends.integrations.langchain.progress import find_messages
 from amends.integrations.langchain.releases import find_saver, own_checkpoint_config
+from amends.integrations.langchain.requests import NOTE_KEY
 from amends.tools.errors import Rejected
 
-NOTE_KEY = "amends_note"
 NOTE_ID_PREFIX = "do-not-render-amends-"
 """LangGraph's chat interfaces hide a message whose id begins like this."""
 ANSWERED_KEY = "amends_answered"
@@ -93,8 +93,19 @@ class GraphInvocation:
 
     async def new_run(self, protection: Protection) -> Run | None:
         """Return the run, or None if the task has succeeded or is kept open, and the graph only returns its state."""
+        stored = await self.history.load(self._at)
+        run = await self._choose_run(protection, stored)
+        if run is not None and run._context.keeps_finished:
+            # With its id, a state lacks the pending writes, which a new input discards.
+            results = list_results(await self.history.read(id_of(stored.config))) if stored else []
+            passed = map(_answered_call, _list_messages(self._input)) if stored is None else ()
+            run.note_results(
+                [*(each.tool_call_id for each in results if each.status != "error"), *filter(None, passed)]
+            )
+        return run
+
+    async def _choose_run(self, protection: Protection, stored: CheckpointTuple | None) -> Run | None:
         history = self.history
-        stored = await history.load(self._at)
         is_same_run = bool(stored and self._run_id and stored.metadata.get("run_id") == self._run_id)
         if is_same_run and not self._continues:  # a server runs it again, and LangGraph then ignores its input
             self._continues = True
@@ -218,8 +229,13 @@ class GraphInvocation:
         """Return the input for a run that has started, with its note. Call this before `config_for`."""
         input = self._input
         state = self._replayed
-        if state is not None and self._must_copy:
-            copy = await self.history.copy(id_of(state.config), {**self.config["metadata"], **_name_task(run)})
+        earlier = run._context.earlier
+        # The checkpoint of an unfinished sub-agent shows calls that have been undone. In a copy, it begins again.
+        has_lost_child = input is None and earlier is not None and await self._mode.blocking(earlier.continues_children)
+        if has_lost_child or self._must_copy:
+            copy = await self.history.copy(
+                id_of(state.config) if state else self._at, {**self.config["metadata"], **_name_task(run)}
+            )
             self.config = merge_configs(self.config, {"configurable": {"checkpoint_id": copy}})
         # Without a reducer, the note would replace the conversation. Providers reject it between a call and its result.
         has_reducer = type(self._graph.channels.get("messages")).__name__ in _APPENDING_CHANNELS
@@ -237,7 +253,7 @@ class GraphInvocation:
             return Command(update={"messages": [note]})
         if isinstance(input, dict) and input.get("messages") is not None:
             return {**input, "messages": insert_note(_list_messages(input), note, _answered_call)}
-        return input
+        return {**input, "messages": [note]} if isinstance(input, dict) and has_reducer else input
 
     def config_for(self, run: Run) -> RunnableConfig:
         """Return the configuration of a run that has started, and may have continued an earlier task."""

@@ -15,7 +15,7 @@ from agents import Agent, FunctionTool, ItemHelpers, RunHooks, RunResultStreamin
 from agents import run as sdk
 from agents.run import AgentRunner
 
-from amends.integrations._notes import is_asked_once
+from amends.integrations._notes import insert_note, is_asked_once
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.openai_agents._agents import guard_of, guard_of_target
 from amends.integrations.openai_agents._endings import explain_last_response, watch_error_handlers
@@ -102,6 +102,9 @@ class _Execution:
         self._may_continue = False
         self._is_new_message = not outer and not isinstance(input, RunState)
         self._notes: list[Any] = []
+        self._given = input if isinstance(input, list) else []
+        # The provider keeps such a conversation, but not its instructions.
+        self._owes_note = bool(options.get("previous_response_id") or options.get("conversation_id"))
         self._is_stored = self._session is not None and not outer
         self.outlives_reader = protection.is_chat and self._is_stored
         if isinstance(input, RunState):
@@ -158,6 +161,9 @@ class _Execution:
             for item in takewhile(lambda item: "output" in item, reversed(input_items)):
                 if unknown := _UNKNOWN_TOOL.fullmatch(str(item["output"])):
                     self.scope.run.note_invalid(unknown[1])
+            if self._owes_note and self._notes:
+                self._owes_note = False
+                input_items[:] = insert_note(input_items, self._notes[0], lambda item: "output" in item)
             await hooks.on_llm_start(context, agent, system_prompt, input_items)
 
         witness: RunHooks[Any] = RunHooks()
@@ -195,6 +201,9 @@ class _Execution:
             await self.write_session()
 
     async def read_session(self) -> None:
+        if self.scope.run._context.keeps_finished:
+            stored = [] if self._session is None else await self._session.get_items(ITEMS_MAX)
+            self.scope.run.note_results(list_results([*stored, *self._given]))
         if self._may_continue and self._session is not None and (task := await find_open_task(self._session)):
             self.scope.run.follow(task)
 

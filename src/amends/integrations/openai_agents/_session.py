@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import dropwhile
 from typing import Any
 from zlib import crc32
 
@@ -66,12 +67,14 @@ def build_bookmark(items: Iterable[Any]) -> str:
 def has_bookmark(items: list[Any], bookmark: str) -> bool:
     """Return whether a session still has a bookmark's items, or has been compacted.
 
-    An edit removes the newest items, whereas trimming removes the oldest. The session may therefore begin with only
-    the last of those items, and a failed task may have added others.
+    An edit removes the newest items, whereas trimming or a summary removes the oldest. The session may therefore have
+    only the last of those items, and a failed task may have added others.
     """
     wanted = bookmark.split()
     found = _list_fingerprints(items)
-    begins_within = any(found[:count] == wanted[-count:] for count in range(2, len(wanted)))
+    known = list(dropwhile(lambda each: each not in wanted, found))
+    fewest = 2 if known == found else 4  # after other items, a single exchange may be an earlier, equal one
+    begins_within = any(known[:count] == wanted[-count:] for count in range(fewest, len(wanted)))
     is_compacted = any(item.get("type") == "compaction" for item in items)
     return is_compacted or begins_within or bookmark in " ".join(found)
 

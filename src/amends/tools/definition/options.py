@@ -26,6 +26,7 @@ from amends.schemas.contract import (
     UndoTerms,
 )
 from amends.schemas.policy import SECONDED, Around
+from amends.schemas.rules.labels import LABEL
 from amends.schemas.rules.retries import PROBE_ATTEMPTS, UNDO_ATTEMPTS
 from amends.tools.answers import Accepted
 from amends.tools.arguments.call_conditions import ALWAYS, NEVER
@@ -114,6 +115,9 @@ class ToolOptions(TypedDict, total=False):
     interrupts_before_acting: bool
     """Whether the tool has changed nothing when it pauses a protected agent's run, as with LangGraph's `interrupt()`.
     Otherwise the outcome of the interrupted call is unknown. Default: False."""
+    label: str
+    """What a customer is told that a call does, such as "a visit on {day}". A field names an argument, or a part of one
+    as in `{body.city}`. A secret or missing value is shown as "…". Default: the tool's name."""
     amount: str
     """A JMESPath expression over `input` and `output` for the money that the call moves. Operators see it as the amount
     at stake. A value that is not a number is not recorded, and never fails the call."""
@@ -262,7 +266,8 @@ def build_contract(effect: Effect, name: str, shape: Shape | DataShape, given: T
     )
     _exceptions(where, "refused_by", given.get("refused_by", ()))
     _plain(where, given, {"version": str, "repeatable": bool, "accepted_when": str, "pivot": bool})
-    _plain(where, given, {"existed_when": str})
+    _plain(where, given, {"existed_when": str, LABEL: str})
+    label = {LABEL: given["label"]} if given.get("label") else {}
     approval_ms = _approval(where, given, effect)
     failed_calls_max: object = given.get("failed_calls_max")
     if failed_calls_max is not None and (type(failed_calls_max) is not int or failed_calls_max < 0):
@@ -282,7 +287,7 @@ def build_contract(effect: Effect, name: str, shape: Shape | DataShape, given: T
         around_waiting=_around(where, given),
         pivot=given.get("pivot"),
         second_person=_second_person(where, given),
-        attributes=amount_attributes(where, given) | _refusal(where, given, effect),
+        attributes=amount_attributes(where, given) | _refusal(where, given, effect) | label,
         destroys_data=_destroys_data(where, given, effect),
         existed_when=given.get("existed_when", ""),
     )

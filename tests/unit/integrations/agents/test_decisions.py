@@ -7,6 +7,7 @@ import pytest
 from amends.integrations.agents.conversation.decisions import (
     Arrival,
     Continuation,
+    Other,
     TaskName,
     decide,
     decide_fate,
@@ -80,6 +81,13 @@ SITUATIONS = {
     "an approval": (RESUME, {"own": "PAUSED"}, "RESUME own"),
     "Retry after a rollback": ({**RESUME, "retry": "m"}, {"own": "UNDONE"}, "BEGIN try 1"),
     "Retry, pressed again": ({**RESUME, "retry": "m"}, {"try 1": "SUCCEEDED"}, "REFUSE_DUPLICATE try 1"),
+    "Retry after an interruption": ({**RESUME, "continues_turns": True}, {"own": "INTERRUPTED"}, "BEGIN new"),
+    "an approval in that retry": (
+        {**RESUME, "continues_turns": True},
+        {"own": "INTERRUPTED", "new": "PAUSED"},
+        "RESUME new",
+    ),
+    "a resend after that retry": (MESSAGE, {"try 1": "INTERRUPTED", "new": "SUCCEEDED"}, "REFUSE_DUPLICATE new"),
     "a decline": (DECLINE, {"own": "PAUSED"}, "RESUME own"),
     "a decline after the pause was undone": (DECLINE, {"own": "UNDONE"}, "BEGIN new"),
     "a decline after the pause was kept": (DECLINE, {"own": ("SUCCEEDED", {"pause_reason": "x"})}, "BEGIN new"),
@@ -105,6 +113,9 @@ def test_the_runs_own_task(facts, tasks, expected):
         ({}, "BARRED", True, "LEAVE"),
         ({}, "RUNNING", True, "WATCH"),
         ({}, "SILENT", True, "AWAIT"),
+        ({"is_chat": True}, "SILENT", True, "TAKE_OVER"),
+        ({}, "INTERRUPTED", True, "LEAVE"),
+        ({}, "RESOLVING", True, "AWAIT"),
         ({}, "ROLLING_BACK", True, "AWAIT"),
         ({}, "STOPPED", True, "ROLL_BACK"),
         ({}, "PAUSED", True, "LEAVE"),
@@ -116,9 +127,7 @@ def test_the_runs_own_task(facts, tasks, expected):
     ],
 )
 def test_the_previous_task(facts, state, is_superseded, expected):
-    assert (
-        decide_fate(arrive(**facts), TaskState[state], is_previous=True, is_superseded=is_superseded).name == expected
-    )
+    assert decide_fate(arrive(**facts), Other(TaskState[state], True, is_superseded)).name == expected
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,7 @@ from amends.producers.flows.lifecycle import (
     Opening,
     require_own_workflow,
 )
+from amends.producers.flows.tool_call import CallGuard
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
     Acknowledged,
@@ -90,6 +91,7 @@ class Scope:
 
     is_closed = False  # the block has ended, or could not be entered
     has_succeeded = False  # the block has ended with a report of success, and no rollback was known then
+    guard: CallGuard | None = None
     has_referred = False  # a child may have started
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`

@@ -136,6 +136,12 @@ _OLD_PAUSES = """
 INSERT INTO paused_runs SELECT workflow_id, run, last_offset FROM runs
     WHERE phase = 'RUNNING' AND substr(reason, 1, 8) = 'paused: '
 """
+UNCONTINUED_TURNS = (
+    "SELECT sort FROM terms u WHERE kind = 'interruption' AND value = 'uncontinued' "
+    "AND NOT EXISTS (SELECT 1 FROM terms s WHERE s.kind = u.kind AND s.value = 'settled' AND s.sort = u.sort) "
+    "AND EXISTS (SELECT 1 FROM runs r WHERE r.sort = u.sort AND +r.phase IN ('FINISHING', 'SUCCEEDED'))"
+)
+"""Selects the interrupted turns that nobody has continued or rolled back (`schemas.rules.interrupted_turns`)."""
 IS_PAUSED = (
     "EXISTS (SELECT 1 FROM paused_runs p "
     "WHERE p.workflow_id = runs.workflow_id AND p.run = runs.run AND p.last_offset = runs.last_offset)"

@@ -32,6 +32,7 @@ from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncat
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, StepStatus, UndoEvent
+from amends.schemas.rules.interrupted_turns import INTERRUPTION
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
@@ -171,12 +172,12 @@ class RunTracker:
             started_at_ms=header.started_at_ms,
         )
         releases = replay.releases(workflow)
-        indexed = state, header.resumptions, releases
+        indexed = state, header.resumptions, releases, header.interruption
         rows = batch.moved_runs
         if indexed != self._state:
             self._state = indexed
             rows = batch.changed_runs
-            self._terms += [("tenant", tenant), ("agent", header.agent_id)]
+            self._terms += [("tenant", tenant), ("agent", header.agent_id), (INTERRUPTION, header.interruption)]
             self._terms += (("release", release) for release in releases)
             self._terms += (("agent", agent) for agent, _ in header.resumptions)
             if (link := header.parent_link) is not None:

@@ -122,6 +122,8 @@ def label_phase(run: WorkflowRow | CaseMember) -> Label:
         return ("Awaiting an agent", "warn")
     if run.phase is Phase.RUNNING and run.is_paused:
         return ("Paused", "warn")
+    if run.phase in (Phase.FINISHING, Phase.SUCCEEDED) and isinstance(run, WorkflowRow) and run.is_interrupted:
+        return ("Interrupted", "warn")
     return label(PHASES, run.phase)
 
 

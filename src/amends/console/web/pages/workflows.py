@@ -25,6 +25,7 @@ _STATES = {
     "incidents": ("Has open incidents", WorkflowQuery(with_incidents=True)),
     "running": ("Running", WorkflowQuery(phases=frozenset({Phase.RUNNING, Phase.FINISHING}))),
     "awaiting-agent": ("Awaiting an agent", WorkflowQuery(vacant=True)),
+    "interrupted": ("Interrupted, not continued", WorkflowQuery(interrupted=True)),
     "rolling-back": ("Rolling back", WorkflowQuery(phases=frozenset({Phase.TURNED}))),
     "succeeded": ("Succeeded", WorkflowQuery(phases=frozenset({Phase.SUCCEEDED}))),
     "rolled-back": ("Rolled back", WorkflowQuery(phases=frozenset({Phase.COMPENSATED}))),

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
-from amends.integrations.agents.conversation.task_state import ACTIVE, ROLLED_BACK, TaskEvents, TaskState
+from amends.integrations.agents.conversation.task_state import ACTIVE, KEPT, ROLLED_BACK, TaskEvents, TaskState
 from amends.integrations.agents.conversation.turns import name_pause
 
 
@@ -62,12 +62,14 @@ class Arrival:
     can_name_tries: bool = True  # false if the workflow ids leave out the task's id
     may_regenerate: Callable[[], bool] | None = None  # whether the user wants another answer to an answered message
     is_chat: bool = False
+    fences_talk: bool = False  # a chat that has not chosen another `overlap`
     keeps_tasks_open: bool = False  # the agent has `keep_open`, so this message may continue a task
     may_be_unsaved: bool = False  # the stored conversation may not name that task
     discards_pause: bool = False  # the framework drops the previous task's interrupt at a new message
     discards_kept_task: bool = False  # or drops the task although it is kept open
     # These describe a resume.
     is_resume: bool = False
+    continues_turns: bool = False  # the agent has `chat="keep"`
     retry: str = ""  # set if the adapter has gone back to before an undone task's calls; equal for a second click
     approves_nothing: bool = False  # in a chat, the input declines every waiting call, or is a new message
     is_message: bool = False  # it is the latter
@@ -97,6 +99,8 @@ class Decision(NamedTuple):
     message: str = ""  # what the task answers
     previous: TaskName | None = None
     running: tuple[str, ...] = ()  # tasks that may yet be kept open for this message, so it must not run beside them
+    continues: tuple[str, ...] = ()  # the interrupted tries at the same request
+    undone_tries: tuple[str, ...] = ()  # and the others
 
 
 _EARLIER_TRY = {
@@ -116,25 +120,47 @@ def decide(arrival: Arrival, thread: Thread) -> Decision:
         return _begin(arrival, thread, arrival.message, arrival.previous)
     if arrival.retry:
         return _begin(arrival, thread, arrival.message or arrival.retry, own)
-    if arrival.approves_nothing and _is_pause_over(arrival, thread):  # or else the chat could never go on
+    own, continues = _skip_interrupted(own, arrival, thread) if arrival.continues_turns else (own, ())
+    if continues and thread.find_state(own.id) is TaskState.UNKNOWN and not arrival.is_message:
+        return Decision(Action.BEGIN, own, continues[-1], arrival.own, continues=continues)
+    if arrival.approves_nothing and _is_pause_over(own.id, arrival, thread):  # or else the chat could never go on
         # A decline is named after its task, so that a second click is a duplicate.
-        return _begin(arrival, thread, arrival.message if arrival.is_message else next(name_tries(own.id)), own)
-    return Decision(Action.RESUME, own, previous=arrival.previous)
+        return _begin(arrival, thread, arrival.message if arrival.is_message else next(name_tries(own.id)), arrival.own)
+    return Decision(Action.RESUME, own, previous=arrival.previous, continues=continues)
 
 
-def _is_pause_over(arrival: Arrival, thread: Thread) -> bool:
-    state = thread.find_state(arrival.own.id)
+def _skip_interrupted(name: TaskName, arrival: Arrival, thread: Thread) -> tuple[TaskName, tuple[str, ...]]:
+    """Return the task that continues a task, or that task itself, and the interrupted ones on the way.
+
+    Its id follows from the interrupted one's, so Retry, a resend and a later approval all arrive at the same task.
+    """
+    skipped = []
+    while arrival.can_name_tries and thread.find_state(name.id) in KEPT:
+        skipped.append(name.id)
+        name = arrival.name(next(name_tries(name.id)))
+    return name, tuple(skipped)
+
+
+def _is_pause_over(id: str, arrival: Arrival, thread: Thread) -> bool:
+    state = thread.find_state(id)
     if state is TaskState.SUCCEEDED and not arrival.is_message:  # a decline must not contradict an earlier approval
-        events = thread.read_events(arrival.own.id)
+        events = thread.read_events(id)
         return events.pause_reason is not None and name_pause(events.turn, arrival.response) not in events.answered
     return state in (*ROLLED_BACK, TaskState.UNKNOWN, TaskState.STOPPED, TaskState.SUCCEEDED)
 
 
 def _begin(arrival: Arrival, thread: Thread, message: str, previous: TaskName | None) -> Decision:
     if message and arrival.can_name_tries:
-        tries = map(arrival.name, name_tries(message))
-        name = next(each for each in tries if not _may_try_again(each.id, arrival, thread))
-        decision = Decision(_EARLIER_TRY.get(thread.find_state(name.id), Action.BEGIN), name, message, previous)
+        continues: tuple[str, ...] = ()
+        undone: tuple[str, ...] = ()
+        for task in name_tries(message):
+            name, skipped = _skip_interrupted(arrival.name(task), arrival, thread)
+            continues += skipped
+            if not _may_try_again(name.id, arrival, thread):
+                break
+            undone += (name.id,)
+        action = _EARLIER_TRY.get(thread.find_state(name.id), Action.BEGIN)
+        decision = Decision(action, name, message, previous, continues=continues, undone_tries=undone)
     else:
         name = arrival.name(arrival.unused_task) if arrival.is_resume else arrival.own
         decision = Decision(Action.BEGIN, name, "", previous)
@@ -183,7 +209,9 @@ class Fate(Enum):
 
     LEAVE = auto()  # If it is paused, the run stops before a call that its rollback would revert.
     WATCH = auto()  # The run checks it again before each effect. A chat, or `overlap="refuse"`, refuses the run.
-    AWAIT = auto()  # The run waits for its rollback or its next heartbeat.
+    AWAIT = auto()  # The run waits for its rollback or its next heartbeat. In a chat, only side effects wait long.
+    FENCE = auto()  # It may finish talking, but can no longer act, so a double click books once.
+    TAKE_OVER = auto()  # Unless it answers within seconds, the run ends it as its lease would.
     ROLL_BACK = auto()  # The run reports its failure, and then waits.
     END_PAUSE = auto()  # The run ends it without its waiting calls, and keeps its work.
     DISCARD_PAUSE = auto()  # The run rolls it back, because nothing can resume it any more.
@@ -193,17 +221,30 @@ _FATES = {
     TaskState.RUNNING: Fate.WATCH,
     TaskState.SILENT: Fate.AWAIT,
     TaskState.ROLLING_BACK: Fate.AWAIT,
+    TaskState.RESOLVING: Fate.AWAIT,
     TaskState.STOPPED: Fate.ROLL_BACK,
 }
 
 
-def decide_fate(arrival: Arrival, state: TaskState, *, is_previous: bool, is_superseded: bool) -> Fate:
-    """Say what becomes of another task.
+class Other(NamedTuple):
+    """Another task of the thread, as a run finds it."""
 
-    Args:
-        is_previous: The stored conversation ends with it, and is no copy of another thread's.
-        is_superseded: The run begins a task of the same conversation, and its user could have seen the other's pause.
-    """
+    state: TaskState
+    is_previous: bool = False  # the stored conversation ends with it, and is no copy of another thread's
+    is_superseded: bool = False  # it belongs to the conversation, and had begun or paused before this new message
+    is_idle: bool = False  # it has had neither an effect nor a pause
+    keeps_finished: bool = False
+
+
+def decide_fate(arrival: Arrival, other: Other) -> Fate:
+    """Say what becomes of another task."""
+    state, is_previous, is_superseded, *_ = other
+    if state in ACTIVE and is_superseded and other.is_idle and arrival.fences_talk:
+        return Fate.FENCE
+    if state is TaskState.STOPPED and other.keeps_finished:
+        return Fate.TAKE_OVER
+    if state is TaskState.SILENT and is_superseded and arrival.is_chat:
+        return Fate.TAKE_OVER
     if is_superseded and state is TaskState.PAUSED:
         if arrival.is_chat:
             return Fate.END_PAUSE
@@ -237,7 +278,7 @@ def read_intent(input: Continuation, state: TaskState) -> Action:
         return Action.REFUSE_DUPLICATE
     if input.is_empty and state in (*ROLLED_BACK, TaskState.UNKNOWN):
         return Action.RETRY
-    if input.is_finished and state in (TaskState.SUCCEEDED, TaskState.KEPT_OPEN):
+    if input.is_finished and state in (*KEPT, TaskState.SUCCEEDED, TaskState.KEPT_OPEN):
         return Action.SHOW
     if input.is_answer or state is TaskState.KEPT_OPEN:
         return Action.RESUME

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.contract import Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.abandoned_calls import REFUSED_LATER
@@ -85,11 +86,13 @@ def describe_rollback(
     """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
     lines = [f"{'The previous' if is_previous else 'An earlier'} {_FAILED}"]
     if not is_rollback_over(task):
-        return f"{lines[0]} Its actions are being undone."
+        writes = [call for call in calls.values() if call.side_effect_classification is not Effect.NONE]
+        named = (f"- {call.tool_name}: being undone{quote_arguments(call, list_parameters)}" for call in writes)
+        return "\n".join([f"{lines[0]} Its actions are being undone, which may fail.", *named])
     for step in reversed(task.steps):
         call = f" (call {step.call_id})" if step.call_id else ""
         residue = f"; it leaves behind: {step.residue}" if step.residue else ""
-        arguments = _quote_arguments(calls.get(step.step_id), list_parameters)
+        arguments = quote_arguments(calls.get(step.step_id), list_parameters)
         lines.append(f"- {step.tool_name}: {step.fate}{residue}{call}{arguments}")
     if any(step.is_open for step in task.steps):
         lines.append("An operator will decide on what is not undone. Do not assume that it is present or gone.")
@@ -107,11 +110,11 @@ def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
 def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -> str:
     """List the calls that are in effect although the conversation does not show them."""
     lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
-    lines += [f"- {call.tool_name}{_quote_arguments(call, list_parameters)}" for call in calls[-CALLS_MAX:]]
+    lines += [f"- {call.tool_name}{quote_arguments(call, list_parameters)}" for call in calls[-CALLS_MAX:]]
     return "\n".join(lines) if calls else ""
 
 
-def _quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:
+def quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:
     """Return a space and a call's arguments, or "". Many models never see the ids of calls."""
     given = {}
     if call is not None:

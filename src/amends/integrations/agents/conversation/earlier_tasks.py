@@ -18,9 +18,11 @@ import os
 import threading
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import replace
+from functools import partial
 from weakref import WeakValueDictionary
 
-from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision, Fate, decide_fate
+from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision, Fate, Other, decide_fate
 from amends.integrations.agents.conversation.differences import (
     PAUSED_NOTE,
     REFUSED_NOTE,
@@ -32,10 +34,14 @@ from amends.integrations.agents.conversation.differences import (
     is_untold,
     list_refused_later,
 )
+from amends.integrations.agents.conversation.lost_calls import LostCalls
+from amends.integrations.agents.conversation.notes import Note
+from amends.integrations.agents.conversation.open_tasks import end_stopped_task
 from amends.integrations.agents.conversation.paused_calls import PausedCalls, read_calls
 from amends.integrations.agents.conversation.task_state import ACTIVE, ROLLED_BACK, TaskState
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks, is_recent
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
+from amends.integrations.agents.options import Settings
 from amends.producers import Story
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
@@ -49,16 +55,17 @@ from amends.producers.extension.model import (
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
+from amends.schemas.rules.interrupted_turns import HELD_MS, SETTLED, is_answered, is_interrupted, is_uncontinued
 from amends.schemas.rules.late_requests import UNCHANGED
-from amends.schemas.rules.threads import BOOKMARK
-from amends.tools.definition.durations import Duration, duration_ms
-from amends.tools.errors import LedgerUnavailable
+from amends.schemas.rules.threads import BOOKMARK, NO_EFFECTS
+from amends.tools.definition.durations import duration_ms
+from amends.tools.errors import AlreadyRunning
 
 logger = logging.getLogger(__name__)
 
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
-STARTS_WITHIN_RECORDS = 20_000
-"""How much of its partition is read for an undone task's arguments. Its rollback may have come days later."""
+SUPERSEDED = "a newer message arrived before it had any effect"
+TALK_WAITS_MS = 2_000
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
@@ -76,28 +83,31 @@ class EarlierTasks:
 
     Args:
         handle: The run's own workflow.
-        within: How long to wait for a rollback. A silent task gets `SILENT_FACTOR` times as long.
 
     Attributes:
         ahead_since_ms: When the run began, if that was before its workflow's start.
         shown: What the stored conversation shows, if it is known to end with the previous task.
+        results: The calls whose results the model will see.
+        put_off: The tasks whose undos only the run's side effects wait for.
         ended_pauses: The workflow ids of the paused tasks that it has ended.
         has_withdrawn_request: Whether one of them had a call that needed an operator's approval.
         refused_later: The tools whose calls a service has refused since their task gave its answer.
     """
 
     def __init__(
-        self, handle: WorkflowHandle, tasks: ThreadTasks, arrival: Arrival, decision: Decision, within: Duration
+        self, handle: WorkflowHandle, tasks: ThreadTasks, arrival: Arrival, decision: Decision, settings: Settings
     ) -> None:
         self._handle = handle
         self._ledger = tasks.ledger
         self._tasks = tasks
         self._arrival = arrival
         self._decision = decision
-        self._within_ms = duration_ms(within)
+        self._within_ms = duration_ms(settings.report_within)
+        self._settings = settings
         self._id = handle.config.workflow_id
         self._statuses = tasks.statuses
         self._watched: set[str] = set()  # the tasks that were running, and may yet be stopped
+        self._taken_over: set[str] = set()
         self._undone: list[str] = []
         self._children: list[WorkflowEcho] = []
         self._paused_id: str | None = None  # the thread's latest task, if it is paused
@@ -110,6 +120,10 @@ class EarlierTasks:
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
         self.paused_calls = PausedCalls()
+        self.results = Shown()
+        self.lost = LostCalls()
+        self.put_off: set[str] = set()
+        self._may_put_off = False
         self._settling = threading.Lock()
         self._is_closed = False
         _running[os.getpid(), self._id] = self
@@ -121,7 +135,7 @@ class EarlierTasks:
     @property
     def has_running(self) -> bool:
         """Whether another task was still running at the last check."""
-        return bool(self._watched)
+        return bool(self._watched or self.put_off)
 
     def settle(self) -> list[str]:
         """Find the other tasks, roll back those that were stopped, and wait for that. Return the running ones.
@@ -139,13 +153,17 @@ class EarlierTasks:
         if (since_ms := self.ahead_since_ms) is not None:  # nor has this one seen those that have ended meanwhile
             unseen = (id for id, it in self._statuses.items() if it and it.timestamp_ms >= since_ms)
             self._overlapping.update(id for id in unseen if id != previous_id)
-        for id in dict.fromkeys([*self._statuses, previous_id]):
+        self._may_put_off = self._arrival.is_chat and self.ahead_since_ms is None
+        for id in dict.fromkeys([*self._statuses, *self._decision.continues, previous_id]):
             if id is not None and id != self._id:
                 self._settle(id)
+        self._settle_unfinished_children()
+        self._may_put_off = False
         self._overlapping.update(self._watched)
+        self._load_lost()
         # A framework that has saved nothing of a failed task does not name it. One without calls says nothing.
         known = list(filter(None, self._statuses.values()))
-        ended = (each for each in known if each.steps or each.phase in _ANSWERED)
+        ended = (each for each in known if (each.steps and each.phase in TURNED_PHASES) or is_answered(each))
         latest = max(ended, key=lambda each: each.started_at_ms, default=None)
         if latest is not None:
             is_unlisted_rollback = latest.phase in TURNED_PHASES and latest.workflow_id not in self._undone
@@ -157,7 +175,7 @@ class EarlierTasks:
             self.refused_later = list_refused_later(filter(self._is_of_conversation, known), last_told)
         if self._arrival.retry:
             # An earlier try may not have got its note, or the conversation has gone back to before it.
-            answered_ms = max((each.started_at_ms for each in known if each.phase in _ANSWERED), default=0)
+            answered_ms = max((each.started_at_ms for each in known if is_answered(each)), default=0)
             failed = (each.workflow_id for each in known if each.steps and each.started_at_ms > answered_ms)
             self._undone = [id for id in dict.fromkeys([*self._undone, *failed]) if not self._is_replaced(id)]
         others = (each for id, each in self._statuses.items() if each and id != self._id)
@@ -167,6 +185,48 @@ class EarlierTasks:
             if is_paused:
                 self._paused_id = last.workflow_id
         return list(self._watched)
+
+    def _settle_unfinished_children(self) -> None:
+        """Undo the sub-agents that were at work when their turn was interrupted. Each is an unfinished call."""
+        for turn in self._list_interrupted():
+            for id in self._tasks.read_events(turn.workflow_id).children:
+                child = self._ledger.last_status(id)
+                if child and (child.phase is Phase.RUNNING or child.open_undos):
+                    self._settle(id)
+
+    def _list_interrupted(self) -> list[WorkflowEcho]:
+        """Return the turns that were interrupted since the conversation's last answer, or that this run continues."""
+        own = [each for each in self._statuses.values() if each and self._is_of_conversation(each)]
+        answered_ms = max((each.started_at_ms for each in own if is_answered(each)), default=0)
+        turns = (each for each in own if is_interrupted(each) and NO_EFFECTS not in each.attributes)
+        return [it for it in turns if it.started_at_ms >= answered_ms or it.workflow_id in self._decision.continues]
+
+    def _load_lost(self) -> None:
+        self.lost.load(self._list_interrupted(), partial(read_calls, self._ledger), self.results)
+
+    def list_kept(self) -> list[StepEvent]:
+        """Return the lost calls that stay."""
+        return [each.event for each in self.lost.calls if each.stays]
+
+    def continues_children(self) -> bool:
+        """Return whether the run begins a task in place of an interrupted one that had sub-agents."""
+        continues = self._decision.continues[-1:] if self._decision.action is Action.BEGIN else ()
+        return any(self._tasks.read_events(id).children for id in continues)
+
+    def note_answer(self) -> None:
+        """Tell operators that the conversation has gone on after its interrupted turns. Never waits."""
+        now_ms = clock.wall_ms()
+        for task in filter(None, self._statuses.values()):
+            if is_uncontinued(task) and self._is_of_conversation(task) and now_ms < task.timestamp_ms + HELD_MS:
+                beat = WorkflowEvent(
+                    task.workflow_id,
+                    task.epoch,
+                    WorkflowStatus.HEARTBEAT,
+                    workflow_offset=task.workflow_offset,
+                    timestamp_ms=now_ms,
+                    attributes=Note(interruption=SETTLED).to_attributes(),
+                )
+                self._ledger.send(beat, lambda _: None)
 
     def _is_replaced(self, id: str) -> bool:
         """Return whether a retry need not hear of a task whose work neither the world nor the conversation has."""
@@ -182,8 +242,13 @@ class EarlierTasks:
         return {
             each.workflow_id: build_workflow_story(each)
             for each in statuses
-            if each.steps and self._is_of_conversation(each)
+            if (each.steps or each.open_undos) and self._is_of_conversation(each)
         }
+
+    def read_starts(self, ids: Collection[str]) -> dict[str, StepEvent]:
+        """Return the STARTED of these undone tasks' calls, by step id."""
+        tasks = filter(None, map(self._statuses.get, ids))
+        return {id: started for task in tasks for id, started in self._tasks.read_starts(task).items()}
 
     @property
     def has_undone_work(self) -> bool:
@@ -220,10 +285,16 @@ class EarlierTasks:
         The calls that the others have made by now are added to `paused_calls`.
         """
         with self._settling:
+            for id in list(self.put_off):
+                self._follow(id)
+                self._load_lost()
+                self.put_off.discard(id)
             for id in list(self._watched):
                 self._settle(id)
                 if id in self._watched and (status := self._tasks.find(id)) and not status.parent_workflow_id:
                     self.paused_calls.read(self._ledger, status, "running", overlaps=True)
+                else:
+                    self._load_lost()
 
     def warn_of_overlap(self) -> None:
         """Before an effect, warn once if another task of the thread is running."""
@@ -259,7 +330,7 @@ class EarlierTasks:
 
     def find_bookmark(self) -> str:
         """Return the bookmark of the conversation's last successful task, or ""."""
-        answered = (it for it in self._statuses.values() if it and it.phase in _ANSWERED)
+        answered = (it for it in self._statuses.values() if it and is_answered(it))
         last = max(filter(self._is_of_conversation, answered), key=lambda each: each.started_at_ms, default=None)
         return "" if last is None else last.attributes.get(BOOKMARK, "")
 
@@ -269,7 +340,8 @@ class EarlierTasks:
         if last is None and shown.call_ids is None:  # nothing says which tasks came after the conversation's end
             return []
         calls = []
-        for task in filter(None, self._statuses.values()):
+        interrupted = self._list_interrupted()
+        for task in (each for each in self._statuses.values() if each and each not in interrupted):
             is_later = last is None or task.started_at_ms > last.started_at_ms
             is_cut = task is last and shown.call_ids is not None and not shown.is_whole
             if task.phase in _ANSWERED and (is_later or is_cut) and self._is_of_conversation(task):
@@ -284,7 +356,7 @@ class EarlierTasks:
         for task in filter(None, self._statuses.values()):
             ids = [step.call_id for step in task.steps if shown.has_call(step.call_id)]
             if task.phase in TURNED_PHASES and any(f"(call {id})" not in told for id in ids):
-                parts.append(describe_rollback(task, self._read_starts(task), list_parameters, is_previous=False))
+                parts.append(describe_rollback(task, self._tasks.read_starts(task), list_parameters, is_previous=False))
         return parts
 
     def describe(self, list_parameters: ListParameters) -> list[str]:
@@ -295,13 +367,17 @@ class EarlierTasks:
         if previous is not None and previous.phase in TURNED_PHASES and not self._is_replaced(previous.workflow_id):
             undone[previous.workflow_id] = previous
         # A task that was refused before its first call must not hide the rollback that it was refused for.
-        tasks = [each for each in undone.values() if each.steps] or list(undone.values())[-1:]
+        tasks = [each for each in undone.values() if each.steps or each.open_undos]
+        if not tasks and not self._arrival.is_chat:
+            tasks = list(undone.values())[-1:]
         own = sorted(filter(self._is_of_conversation, tasks), key=lambda each: each.started_at_ms)
         parts = [
-            describe_rollback(it, self._read_starts(it), list_parameters, is_previous=it is previous) for it in own
+            describe_rollback(it, self._tasks.read_starts(it), list_parameters, is_previous=it is previous)
+            for it in own
         ]
         if foreign := [each for each in tasks if each not in own]:
             parts.append(describe_foreign_rollbacks(foreign))
+        parts.append(self.lost.describe(list_parameters))
         parts += map(REFUSED_NOTE.format, self.refused_later)
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
@@ -309,29 +385,30 @@ class EarlierTasks:
             parts.append(PAUSED_NOTE)
         return parts
 
-    def _read_starts(self, task: WorkflowEcho) -> dict[str, StepEvent]:
-        """Return the STARTED of each of a task's first calls, by step id."""
-        last = min(task.folded_to, task.workflow_offset + STARTS_WITHIN_RECORDS)
-        with suppress(LedgerUnavailable):  # the note then names the calls without their arguments
-            history = self._ledger.history(task.workflow_id, task.workflow_offset, last) if task.steps else ()
-            return {it.step_id: it for _, it in history if isinstance(it, StepEvent) and it.input_payload}
-        return {}
-
     def _decide(self, id: str, state: TaskState, *, has_overlapped: bool) -> Fate:
         previous = self._decision.previous
+        status = self._statuses[id]
         is_previous = previous is not None and id == previous.id == self._arrival.name(previous.task or "").id
         is_new = self._decision.action is Action.BEGIN and not has_overlapped
-        is_superseded = is_new and self._is_of_conversation(self._statuses[id])
-        return decide_fate(self._arrival, state, is_previous=is_previous, is_superseded=is_superseded)
+        other = Other(state, is_previous, is_new and self._is_of_conversation(status))
+        if state in ACTIVE:
+            events = self._tasks.read_events(id)
+            is_idle = not (events.has_effects or events.may_have_paused or self._is_oldest([id]))
+            other = other._replace(is_idle=is_idle, keeps_finished=events.keeps_finished)
+        return decide_fate(self._arrival, other)
 
     def _settle(self, id: str) -> None:
-        if _is_running_here(id):
-            self._watched.add(id)
-            return
-        state = self._tasks.find_state(id)
+        state = TaskState.RUNNING if _is_running_here(id) and self._tasks.find(id) else self._tasks.find_state(id)
         overlaps = state in ACTIVE or id in self._overlapping
         fate = self._decide(id, state, has_overlapped=id in self._watched)
-        if fate in (Fate.END_PAUSE, Fate.DISCARD_PAUSE):
+        if fate is Fate.FENCE and (status := self._statuses[id]):
+            self._write(self._build_failure(status, SUPERSEDED))
+        elif _is_running_here(id):
+            self._watched.add(id)
+            return
+        elif fate is Fate.TAKE_OVER:
+            self._take_over(id)
+        elif fate in (Fate.END_PAUSE, Fate.DISCARD_PAUSE):
             self._end_pause(id, fate)
         elif state is TaskState.KEPT_OPEN:
             logger.warning(
@@ -356,6 +433,13 @@ class EarlierTasks:
                 self.paused_calls.read(self._ledger, status, "paused", overlaps=overlaps)
             elif overlaps and state is TaskState.SUCCEEDED:  # this run's model has not seen it
                 self.paused_calls.read(self._ledger, status, "finished", overlaps=True)
+
+    def _take_over(self, id: str) -> None:
+        if self._tasks.can_acquire:  # or else a live owner would lose the task too
+            self._taken_over.add(id)
+            hasty = replace(self._settings, report_within="1ms")
+            with suppress(AlreadyRunning):
+                end_stopped_task(id, hasty, keeps_finished=self._tasks.read_events(id).keeps_finished)
 
     def end_paused_child(self, id: str) -> bool:
         """End a paused sub-agent that a chat goes on without, and wait for that. Return False if it is not paused."""
@@ -412,9 +496,18 @@ class EarlierTasks:
                 fate = self._decide(id, state, has_overlapped=True)
                 if status is not None and fate is Fate.ROLL_BACK:
                     self._write(self._build_failure(status, f"it was stopped, and task {self._id} began in its thread"))
+                elif fate is Fate.TAKE_OVER:
+                    self._take_over(id)
                 elif fate is not Fate.AWAIT:
                     return state
-                if state is TaskState.SILENT:
+                if (
+                    self._may_put_off
+                    and state not in ACTIVE
+                    and clock.elapsed_ms() - began_ms >= min(TALK_WAITS_MS, within_ms)
+                ):
+                    self.put_off.add(id)
+                    return state
+                if state in (TaskState.SILENT, TaskState.RESOLVING) or id in self._taken_over:
                     within_ms = SILENT_FACTOR * self._within_ms
                 left_ms = began_ms + within_ms - clock.elapsed_ms()
                 if left_ms <= 0 or self._is_closed:

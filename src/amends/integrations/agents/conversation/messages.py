@@ -10,6 +10,7 @@ the message with `answering`, the task's id is derived from that name, and a fur
 | has succeeded without effects | runs again where amends cannot tell it from Regenerate |
 | was cancelled or killed | rolls it back, and runs if that ends within `report_within` |
 | has failed and was undone | runs |
+| was interrupted, with `chat="keep"` | continues it |
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
 | was not entirely undone, or was rolled back by an operator | raises `RolledBack` |
 
@@ -27,7 +28,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 from amends.integrations.agents.conversation.decisions import digest_name
-from amends.integrations.agents.conversation.notices import Notice, drop_replaced, join_notices
+from amends.integrations.agents.conversation.notices import Notice, NoticeItem, drop_replaced, list_items, write_notice
 
 logger = logging.getLogger(__name__)
 
@@ -42,10 +43,14 @@ class Turn:
     @property
     def notice(self) -> str:
         """What failed, was undone or was skipped, or "". Show it once the agent has returned or raised."""
-        text = join_notices(drop_replaced(self._notices))
-        if any(notice.is_unjudged for notice in self._notices):  # an abandoned stream is closed only later
-            return f"{text} This request has not finished, so what was done for it may be undone.".lstrip()
-        return text
+        return write_notice(self.notice_items)
+
+    @property
+    def notice_items(self) -> tuple[NoticeItem, ...]:
+        """The notice as data."""
+        items = list_items(drop_replaced(self._notices))
+        is_open = any(notice.is_unjudged for notice in self._notices)  # an abandoned stream is closed only later
+        return (*items, NoticeItem("unfinished")) if is_open else items
 
 
 _current: ContextVar[Turn | None] = ContextVar("amends_turn", default=None)

@@ -82,6 +82,7 @@ class Note(msgspec.Struct, omit_defaults=True):
         open_children: Replaces the earlier list.
         awaits_approvals: Replaces the earlier list.
         bookmark: How the stored conversation ends, for the thread's next task (`schemas.rules.threads`).
+        interruption: See `schemas.rules.interrupted_turns`.
         paused_at: The response of each call that waits, by its id, for a conversation that cannot name its task.
     """
 
@@ -99,6 +100,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     open_children: OpenChildren | None = None
     awaits_approvals: WaitingCalls | None = None
     bookmark: str = ""
+    interruption: str = ""
     paused_at: dict[str, str] = {}
 
     def to_attributes(self) -> dict[str, str]:

@@ -1,18 +1,69 @@
 """The notice: what a person must know beside the model's answer. No I/O.
 
-It names tools, and never quotes their arguments or errors, so an application can show it to its user as it is.
+It is a list of items, and a text that is made from them. It names each call by its contract's label, and never quotes
+an error, so an application can show it to its user as it is.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.producers import Story
+from amends.producers.extension.model import decoded_contract
 from amends.schemas.commands import ToldStep
+from amends.schemas.contract import stays_after_undo
+from amends.schemas.facts import StepEvent
+from amends.schemas.rules.labels import read_label
 from amends.tools.errors import AlreadyRunning, Rejected, WorkflowTurned
+
+_SENTENCES = {
+    "kept": "This request was interrupted. These steps were done by then: {}.",
+    "not_done": "{} was not done.",
+    "unknown": "{} did not finish, and is being checked.",
+    "not_repeated": "{} was asked for again, and was not repeated.",
+    "failed": "This request did not finish.",
+    "undone": "These steps of it were undone: {}.",
+    "stays": "These steps of it could not be taken back: {}.",
+    "may_remain": "These steps of it may remain, and are being checked: {}.",
+    "undoing": "What was done for it is being undone, and some of it may remain.",
+    "unconfirmed": "This request could not be confirmed, so it may be undone. If so, the next reply will say it.",
+    "unfinished": "This request has not finished, so what was done for it may be undone.",
+    "earlier_kept": "These steps of an interrupted request were already done: {}.",
+    "earlier_undone": "These steps of an earlier request were undone: {}.",
+    "earlier_stays": "These steps of an earlier request could not be taken back: {}.",
+    "earlier_may_remain": "These steps of an earlier request may remain, and are being checked: {}.",
+    "earlier_undoing": "What was done for an earlier request is being undone, and some of it may remain.",
+    "refused_later": "{} was accepted earlier, but was not done.",
+    "other_version": "These steps of another version of this conversation are still in effect: {}.",
+    "approval_withdrawn": "The step that was waiting for approval was not done. Please ask again if you want it.",
+    "busy": "An earlier request is still in progress. Please send this one again in a moment.",
+    "duplicate": "This request has arrived before or is out of date, so nothing more was done for it.",
+    "expired": "This request belongs to an earlier one that has failed or expired. Please ask again.",
+    "not_started": "This request could not be started, so nothing was done for it.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class NoticeItem:
+    """One fact of a notice, for an application that has its own words or language.
+
+    Attributes:
+        kind: What has become of a call of this request: `kept` after an interruption, `not_done`, `unknown` or
+            `not_repeated`, or in a rollback `undone`, `stays` or `may_remain`. For an earlier request, these are
+            `earlier_kept`, `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `refused_later` and
+            `other_version`. These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
+            `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired` and `not_started`.
+        tool: The tool's name, or "".
+        label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
+    """
+
+    kind: str
+    tool: str = ""
+    label: str = ""
 
 
 @dataclass(slots=True)
@@ -22,15 +73,16 @@ class Notice:
     failed: list[CallRecord] = field(default_factory=list)
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
     succeeded: set[str] = field(default_factory=set)  # tools
-    replaced: list[str] = field(default_factory=list)  # tools that failed, and then succeeded in another call
     not_repeated: list[str] = field(default_factory=list)
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
     discarded_pause: str | None = None
     has_withdrawn_request: bool = False  # that pause had a call that needed an operator's approval
     refusal: BaseException | None = None  # why the run was not started
     report: Story | None = None  # of the run's own rollback
-    done_before: str = ""  # the tools that had succeeded in the stopped task that the run resumes
-    standing: list[str] = field(default_factory=list)  # tools whose calls only another branch shows
+    done_before: list[CallRecord] = field(default_factory=list)  # what had succeeded when the task was interrupted
+    kept: list[StepEvent] = field(default_factory=list)  # the calls of interrupted turns that the conversation lacks
+    standing: list[StepEvent] = field(default_factory=list)  # the calls that only another branch shows
+    starts: dict[str, StepEvent] = field(default_factory=dict)  # by step id, for the labels
     refused_later: list[str] = field(default_factory=list)  # tools whose calls in earlier turns were never carried out
     thread: str | None = None
     may_be_undone: bool = False  # the run's success or pause is not in the ledger
@@ -40,59 +92,86 @@ class Notice:
         """Note tools that have succeeded. That may make up for their failures in earlier sub-agents."""
         self.succeeded |= tools
         recovered = [call for call in self.failed if call.tool in tools and call.took_effect is False]
-        self.replaced += [call.tool for call in recovered]
         self.failed = [call for call in self.failed if call not in recovered]
 
     def include(self, inner: Notice) -> None:
         """Add what a sub-agent has to tell."""
         self.note_successes(inner.succeeded)
         self.failed += inner.failed
+        self.starts |= inner.starts
         self.undone_alone |= inner.undone_alone
-        self.replaced += inner.replaced
         self.not_repeated += inner.not_repeated
         self.may_be_undone |= inner.may_be_undone
 
-    def list_sentences(self) -> list[str]:
-        """Return the sentences, some of which may be empty or repeated."""
-        sentences = [_describe_undos(report, "an earlier request") for report in self.undone_before.values()]
-        sentences += [f"{tool} was accepted earlier, but was not done." for tool in self.refused_later]
-        if self.standing:
-            tools = ", ".join(dict.fromkeys(self.standing))
-            sentences.append(f"These steps of another version of this conversation are still in effect: {tools}.")
+    def list_items(self) -> list[NoticeItem]:
+        """Return what there is to tell, perhaps with repeats."""
+        items = [item for report in self.undone_before.values() for item in self._list_undos(report, "earlier_")]
+        items += [self._name("refused_later", tool) for tool in self.refused_later]
+        items += [NoticeItem("other_version", each.tool_name, read_label(each)) for each in self.standing]
+        items += [NoticeItem("earlier_kept", each.tool_name, read_label(each)) for each in self.kept]
         if self.has_withdrawn_request:
-            sentences.append("The step that was waiting for approval was not done. Please ask again if you want it.")
+            items.append(NoticeItem("approval_withdrawn"))
         if self.refusal is not None:
-            return [*sentences, _describe_refusal(self.refusal)]
+            return [*items, NoticeItem(_classify_refusal(self.refusal))]
         if self.report is not None:
-            return [*sentences, "This request did not finish.", _describe_undos(self.report, "it")]
-        if self.done_before:
-            sentences.append(f"This request was interrupted. These steps were done by then: {self.done_before}.")
+            return [*items, NoticeItem("failed"), *self._list_undos(self.report, "")]
+        items += [self._name("kept", call.tool, call._step_id) for call in self.done_before]
         for call in self.failed:
             is_gone = call.took_effect is False or call._step_id in self.undone_alone
-            outcome = "was not done" if is_gone else "did not finish, and is being checked"
-            sentences.append(f"{call.tool} {outcome}.")
-        sentences += [f"One try of {tool} failed, and a different one succeeded." for tool in self.replaced]
-        sentences += [f"{tool} was asked for again, and was not repeated." for tool in self.not_repeated]
-        if self.may_be_undone:
-            sentences.append(
-                "This request could not be confirmed, so it may be undone. If so, the next reply will say it."
-            )
-        return sentences
+            items.append(self._name("not_done" if is_gone else "unknown", call.tool, call._step_id))
+        for tool in self.not_repeated:
+            labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
+            items.append(NoticeItem("not_repeated", tool, labels.pop() if len(labels) == 1 else tool))
+        return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
+
+    def _name(self, kind: str, tool: str, step_id: str = "") -> NoticeItem:
+        started = self.starts.get(step_id)
+        label = read_label(started) if started else tool
+        return NoticeItem(kind, tool, tool if started and label == started.tool_name else label)
+
+    def _list_undos(self, report: Story, prefix: str) -> list[NoticeItem]:
+        if not report.complete:
+            return [NoticeItem(f"{prefix}undoing")]
+        staying = tuple(filter(self._stays, report.undone))
+        fates = {
+            "undone": [it for it in report.undone if it not in staying],
+            "stays": staying,
+            "may_remain": report.open,
+        }
+        return [self._name(prefix + fate, name_step(it), it.step_id) for fate in fates for it in reversed(fates[fate])]
+
+    def _stays(self, step: ToldStep) -> bool:
+        """Return whether a step's undo has left it in place, as that of an email does."""
+        started = self.starts.get(step.step_id)
+        contract = decoded_contract(started.contract) if started else None
+        return contract is not None and stays_after_undo(contract)
 
 
-def join_notices(notices: Iterable[Notice]) -> str:
-    """Return the text of some notices, with each sentence once."""
-    sentences = (sentence for notice in notices for sentence in notice.list_sentences() if sentence)
-    return " ".join(dict.fromkeys(sentences))
+def list_items(notices: Iterable[Notice]) -> tuple[NoticeItem, ...]:
+    """Return the items of some notices, each once."""
+    return tuple(dict.fromkeys(item for notice in notices for item in notice.list_items()))
+
+
+def write_notice(items: Iterable[NoticeItem]) -> str:
+    """Return the English text of these items."""
+    sentences: list[str] = []
+    for kind, group in groupby(items, lambda item: item.kind):
+        sentence = _SENTENCES[kind]
+        if sentence.startswith("{}"):
+            labels = [it.label if it.label == it.tool else it.label[:1].upper() + it.label[1:] for it in group]
+            sentences += map(sentence.format, labels)
+        else:
+            sentences.append(sentence.format(", ".join(dict.fromkeys(item.label for item in group))))
+    return " ".join(sentences)
 
 
 def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
     """Yield the notices of one request, without what a try of which nothing remains says before a later try."""
     for number, notice in enumerate(notices):
         is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
-        is_replaced = is_tried_again and notice.report is not None and notice.report.is_undone
+        is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
         if is_replaced:
-            yield replace(notice, report=None, failed=[], replaced=[], not_repeated=[], done_before="")
+            yield replace(notice, report=None, failed=[], not_repeated=[], done_before=[])
         else:
             yield notice
 
@@ -102,22 +181,9 @@ def name_step(step: ToldStep) -> str:
     return "delegated work" if " " in step.tool_name and not step.call_id else step.tool_name
 
 
-def _describe_undos(report: Story, request: str) -> str:
-    if not report.complete:
-        return f"What was done for {request} is being undone, and some of it may remain."
-    undone = ", ".join(dict.fromkeys(name_step(step) for step in reversed(report.undone)))
-    left = ", ".join(dict.fromkeys(name_step(step) for step in reversed(report.open)))
-    sentences = [f"These steps of {request} were undone: {undone}."] if undone else []
-    if left:
-        sentences.append(f"These steps of {request} may remain, and are being checked: {left}.")
-    return " ".join(sentences)
-
-
-def _describe_refusal(error: BaseException) -> str:
+def _classify_refusal(error: BaseException) -> str:
     if isinstance(error, EarlierTaskOpen) and error.retry_safe:
-        return "An earlier request is still in progress. Please send this one again in a moment."
+        return "busy"
     if isinstance(error, AlreadyRunning | Rejected | EarlierTaskOpen):
-        return "This request has arrived before or is out of date, so nothing more was done for it."
-    if isinstance(error, WorkflowTurned):
-        return "This request belongs to an earlier one that has failed or expired. Please ask again."
-    return "This request could not be started, so nothing was done for it."
+        return "duplicate"
+    return "expired" if isinstance(error, WorkflowTurned) else "not_started"

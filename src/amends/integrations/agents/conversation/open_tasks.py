@@ -21,18 +21,21 @@ would without the rule.
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
 from uuid import uuid4
 
+from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
 from amends.integrations.agents.errors import build_busy_error, with_advice
 from amends.integrations.agents.options import Settings
 from amends.producers import Runtime, Story, workflow
-from amends.producers.extension import Exclusive, clock, configure
+from amends.producers.extension import Exclusive, clock, configure, handle_of
 from amends.producers.extension.model import Acknowledged, not_written
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
-from amends.tools.errors import Rejected
+from amends.schemas.rules.interrupted_turns import UNCONTINUED
+from amends.tools.errors import Rejected, WorkflowTurned
 
 
 class OpenTasks:
@@ -96,8 +99,25 @@ def fail_task(id: str, reason: str, settings: Settings, exclusive: Exclusive | N
     Raises:
         AmendsError: As on entering a `workflow`.
     """
-    options = {**settings.of_workflow, "on_existing": "resume_only", "parent": None, "detached": True}
-    resumed = workflow(id, undo_abandoned=True, **options)
-    configure(resumed, exclusive=exclusive)
-    with resumed:
+    with _resume(id, settings, exclusive) as resumed:
         return resumed.fail(reason, within=settings.report_within)
+
+
+def end_stopped_task(id: str, settings: Settings, *, keeps_finished: bool) -> None:
+    """Take over a stopped or dead task, and end it as its lease would. Blocks.
+
+    Raises:
+        AlreadyRunning: It is alive.
+    """
+    with suppress(WorkflowTurned, Rejected), _resume(id, settings, Exclusive("")) as resumed:
+        if keeps_finished:
+            save_notes(handle_of(resumed), lambda: [Note(interruption=UNCONTINUED)])
+        else:
+            resumed.fail("it had stopped, and a message arrived", within=settings.report_within)
+
+
+def _resume(id: str, settings: Settings, exclusive: Exclusive | None) -> workflow:
+    own = {"on_existing": "resume_only", "parent": None, "detached": True, "confirm_within": "2s", "confirm": "warn"}
+    resumed = workflow(id, undo_abandoned=True, **{**settings.of_workflow, **own})
+    configure(resumed, exclusive=exclusive)
+    return resumed

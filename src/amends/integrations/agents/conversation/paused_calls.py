@@ -28,9 +28,20 @@ from typing import Any, Literal
 from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
 from amends.integrations.agents.toolbox import declares_effects
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, Ledger, filter_by_run
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import ALLOW, COMPARE, HANDLER, Contract, Effect
-from amends.schemas.facts import StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent
+from amends.schemas.facts import (
+    ACCEPTED,
+    INTERRUPTED,
+    Decision,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+)
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.arguments.expressions import paths_read
@@ -136,7 +147,11 @@ class PausedCalls:
 
 
 def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
-    """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks."""
+    """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks.
+
+    If the call has given a result, or was found to have taken effect,
+    the event has the status SUCCEEDED and that output.
+    """
     statuses = [task]
     seen = {task.workflow_id}
     started: dict[str, StepEvent] = {}  # by attempt
@@ -154,7 +169,15 @@ def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
                     started[event.attempt] = event
                 elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
                     started.pop(event.attempt, None)
-            elif isinstance(event, UndoEvent) and event.status is UndoStatus.UNDONE:
+                elif event.attempt in started:
+                    started[event.attempt] = _with_outcome(started[event.attempt], event)
+            elif isinstance(event, Resolution) and event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
+                started = {attempt: each for attempt, each in started.items() if attempt not in event.attempts}
+            elif isinstance(event, Resolution) and event.decision is Decision.PRESENT:
+                for attempt, each in started.items():
+                    if each.step_id == event.step_id and each.status is not StepStatus.SUCCEEDED:
+                        started[attempt] = _as_success(each, event.output_payload)
+            elif isinstance(event, UndoEvent) and event.status in (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO):
                 undone.add(event.step_id)
             elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
                 seen.add(id)
@@ -162,6 +185,17 @@ def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
                 if child is not None and child.phase not in TURNED_PHASES:
                     statuses.append(child)
     return [step for step in started.values() if step.step_id not in undone]
+
+
+def _as_success(started: StepEvent, output: bytes | None) -> StepEvent:
+    return replace(started, status=StepStatus.SUCCEEDED, output_payload=output, optional=False)
+
+
+def _with_outcome(started: StepEvent, event: StepEvent) -> StepEvent:
+    error = event.error and event.error.type
+    if event.status is StepStatus.SUCCEEDED or error == ACCEPTED:
+        return _as_success(started, None if event.payload_digest else event.output_payload)
+    return replace(started, optional=True) if error == INTERRUPTED else started  # it has only paused its run
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -1,8 +1,8 @@
 """Tells from the ledger what has become of an earlier task of a thread. No I/O.
 
 A cancelled run's last heartbeat names the exception, so a stopped task is known at once. A killed process leaves no
-such trace, and looks like a running one until its next event arrives or its lease expires. amends does not guess
-sooner, because the lease is what protects a process that is only slow.
+such trace, and looks like a running one until its next event arrives or its lease expires. Only a chat asks
+sooner, by trying to take it over.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from amends.schemas.contract import Effect
 from amends.schemas.facts import PAUSED, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import DEFAULT, FailedBy, Policy, UnreadablePolicy, decode_policy
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
+from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED, is_interrupted
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
@@ -36,12 +37,15 @@ class TaskState(Enum):
     KEPT_OPEN = auto()  # It waits for the thread's next message.
     LEFT_OPEN = auto()  # It is open on purpose in another way, or its policy keeps it open.
     SUCCEEDED = auto()
+    INTERRUPTED = auto()  # It has kept its finished calls without giving its answer.
+    RESOLVING = auto()  # The same, but its unfinished calls are still being resolved and undone.
     ROLLING_BACK = auto()
     UNDONE = auto()  # It has failed by itself, and nothing of it remains.
     BARRED = auto()  # Its rollback has left something, or was an operator's.
 
 
 ACTIVE = (TaskState.RUNNING, TaskState.SILENT, TaskState.STOPPED)
+KEPT = (TaskState.INTERRUPTED, TaskState.RESOLVING)
 ROLLED_BACK = (TaskState.ROLLING_BACK, TaskState.UNDONE, TaskState.BARRED)
 
 
@@ -53,6 +57,9 @@ def judge_task(status: WorkflowEcho | None, read_events: Callable[[], TaskEvents
         if not is_rollback_over(status):
             return TaskState.ROLLING_BACK
         return TaskState.UNDONE if judge_attempt(status) is Attempt.UNDONE else TaskState.BARRED
+    if is_interrupted(status):
+        is_busy = status.open_undos or (status.phase is Phase.FINISHING and not status.incidents_open)
+        return TaskState.RESOLVING if is_busy else TaskState.INTERRUPTED
     if status.phase is not Phase.RUNNING:
         return TaskState.SUCCEEDED
     events = read_events()
@@ -91,11 +98,13 @@ class TaskEvents:
         self.paused_at: dict[str, str] = {}
         self.has_only_talked = False
         self.may_have_paused = True
+        self.keeps_finished = False
+        self.children: list[str] = []
         self._asking: dict[str, WorkflowEvent] = {}  # by instance, each STARTED that may have been refused
         self._policy = DEFAULT
         self._lease_ms: int | None = None
         self._last: WorkflowEvent | None = None  # the owner's latest event that sets a lease or reports a failure
-        self._is_task = self._has_effects = self._is_alive = self._is_announced = False
+        self._is_task = self.has_effects = self._is_alive = self._is_announced = False
 
     @property
     def is_kept(self) -> bool:
@@ -115,7 +124,7 @@ class TaskEvents:
                 self.has_only_talked = False
                 self._is_alive |= is_news and event.status in (StepStatus.STARTED, StepStatus.HEARTBEAT)
                 if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
-                    self._has_effects = True
+                    self.has_effects = True
             elif isinstance(event, WorkflowEvent) and event.writer is Party.AGENT:
                 self._is_alive |= is_news and event.status is WorkflowStatus.HEARTBEAT
                 self._add_workflow_event(offset, event)
@@ -124,6 +133,7 @@ class TaskEvents:
         if offset == self.workflow_offset:
             self.has_only_talked = True
             self.may_have_paused = False
+            self.keeps_finished = KEEPS_FINISHED in event.attributes
             self._policy = _read_policy(event)
             self._is_task = UNDO_ABANDONED in event.attributes
         if event.status is WorkflowStatus.STARTED:
@@ -136,7 +146,9 @@ class TaskEvents:
             self.turn = self.next_turn
             self._change_owner(accepted)
         self.may_have_paused |= PAUSED in event.attributes
-        self._has_effects |= event.status is WorkflowStatus.CHILD_STARTED
+        if event.status is WorkflowStatus.CHILD_STARTED:
+            self.has_effects = True
+            self.children += [] if event.detached else [event.child_workflow_id or ""]
         if (note := read_note(event)).continued_by:
             self._add_claim(note, event.timestamp_ms)
         elif event.instance == self.owner:
@@ -182,7 +194,7 @@ class TaskEvents:
             return TaskState.LEFT_OPEN
         if last.error is not None:  # if a reported failure does not count, only the lease can end the task
             return TaskState.STOPPED if FailedBy.ERROR in failed_by else TaskState.SILENT
-        return TaskState.SILENT if self._has_effects and not self._is_alive else TaskState.RUNNING
+        return TaskState.SILENT if self.has_effects and not self._is_alive else TaskState.RUNNING
 
 
 def _read_policy(started: WorkflowEvent) -> Policy:

@@ -12,9 +12,13 @@ from amends.producers import Runtime
 from amends.producers.extension import Scan, TaskLookup, clock
 from amends.producers.extension.model import NEWEST, HistoryGone, filter_by_run
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import StepEvent
 from amends.schemas.rules.threads import name_thread
+from amends.tools.errors import LedgerUnavailable
 
 RECENT_MS = 15 * 60_000
+STARTS_WITHIN_RECORDS = 20_000
+"""How much of its partition is read for an undone task's arguments. Its rollback may have come days later."""
 
 
 class ThreadTasks:
@@ -33,6 +37,7 @@ class ThreadTasks:
         self, runtime: Runtime, thread: str | None = None, form: IdForm | None = None, agent: str | None = None
     ) -> None:
         self.ledger = runtime.ledger
+        self.can_acquire = runtime.can_acquire
         self.statuses: dict[str, WorkflowEcho | None] = {}
         self.is_brief = False
         self._lookup = TaskLookup(runtime.ledger, runtime.settings.standing_within_ms)
@@ -67,6 +72,15 @@ class ThreadTasks:
                 events.add(filter_by_run(self.ledger.history(id, events.next_offset, last), status.workflow_offset))
             self._read_at[id] = status
         return events
+
+    def read_starts(self, task: WorkflowEcho) -> dict[str, StepEvent]:
+        """Return the STARTED of each of an undone task's first calls, by step id."""
+        last = min(task.folded_to, task.workflow_offset + STARTS_WITHIN_RECORDS)
+        if task.steps or task.open_undos:
+            with suppress(LedgerUnavailable):  # the calls are then named without their arguments
+                history = self.ledger.history(task.workflow_id, task.workflow_offset, last)
+                return {it.step_id: it for _, it in history if isinstance(it, StepEvent) and it.input_payload}
+        return {}
 
     def list_all(self, joining: str = "", *, is_vital: bool = False) -> list[WorkflowEcho]:
         """Read the thread's tasks, and return them with some of their children. See `TaskLookup.list_thread`."""

@@ -27,7 +27,7 @@ from amends.integrations.agents.conversation.decisions import Action, Continuati
 from amends.integrations.agents.conversation.differences import Shown, join_note
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.conversation.notices import join_notices
+from amends.integrations.agents.conversation.notices import NoticeItem, list_items, write_notice
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import REPEATED_ID, RepeatedWorkflowId
 from amends.integrations.agents.invocation import ToolInvocation
@@ -104,7 +104,17 @@ class Run:
     @property
     def notice(self) -> str:
         """What failed, was undone or was skipped, in sentences for the user, or "". Read it when the run has ended."""
-        return join_notices([self._context.notice])
+        return write_notice(self.notice_items)
+
+    @property
+    def notice_items(self) -> tuple[NoticeItem, ...]:
+        """The notice as data."""
+        return list_items([self._context.notice])
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether the run has ended without its answer and has kept its finished calls, as `chat="keep"` does."""
+        return self._context.is_interrupted and self.report is None
 
     @property
     def failed(self) -> tuple[CallRecord, ...]:
@@ -194,6 +204,17 @@ class Run:
             is_whole: That branch is known to go to the end of the previous task.
         """
         self._reports.shown = Shown(None if shown is None else frozenset(shown), is_whole)
+
+    def note_results(self, ids: Iterable[str]) -> None:
+        """Report, before the start, the calls whose successful results the model will see.
+
+        Without this, it is told of every call of an interrupted turn, and its first repeat of each is not made.
+        """
+        self._reports.results = Shown(frozenset(ids))
+
+    def forbid_continuing(self) -> None:
+        """Report, before the start, that this resume must not become a new task, because it has calls in progress."""
+        self._reports.may_continue = False
 
     def save_bookmark(self, bookmark: str) -> None:
         """Before the end, record a short text about how a conversation ends that has no place for a task's id."""
@@ -460,6 +481,10 @@ class Run:
     def give_up(self, reason: str) -> None:
         """Report that the framework ends the run unfinished without raising, as at a step limit. The run then fails."""
         self._reports.gave_up = self._reports.gave_up or reason
+
+    def reject(self, reason: str) -> None:
+        """Report that the application or a guardrail rejects the run, which is then undone even with `chat="keep"`."""
+        self._reports.objection = reason or "the application rejected it"
 
     def finish(self, result: T, *, unanswered: str = "") -> T:
         """Report the framework's final result, and return it.

@@ -100,6 +100,11 @@ class RunContext:
         self.is_child = outer is not None and not self.options.get("detached") and "parent" not in self.options
         self.notice: Notice = Notice(thread=request.thread)
         self.turn_message = join_turn(self.notice, unrelated) if outer is None else ""
+        self.root: RunContext = outer.root if outer is not None and self.is_child else self
+        self.keeps_finished = settings.keeps_finished and self.is_root
+        if settings.keeps_finished and not self.keeps_finished:
+            logger.warning('chat="keep" acts as chat=True in this run, because another workflow encloses it.')
+        self.is_interrupted = False
         self._is_named_by_parent = False
         own = self._name_own_task()
         message = self.turn_message if own.task != request.task else ""
@@ -187,6 +192,8 @@ class RunContext:
             may_be_unsaved=request.may_be_unsaved,
             discards_pause=reports.discards_pause,
             discards_kept_task=reports.discards_kept_task,
+            fences_talk=self.settings.fences_talk,
+            continues_turns=self.keeps_finished and reports.may_continue,
             is_resume=request.resuming,
             retry=reports.retry,
             approves_nothing=reports.approves_nothing and self.settings.is_chat and self.outer is None,
@@ -228,6 +235,7 @@ class RunContext:
             tracking=Tracking.UNLESS_ABANDONED,
             exclusive=exclusive,
             shortens_waits=True,
+            keeps_finished=self.keeps_finished,
             keeps_answer=task_settings.is_chat and not (has_own_rule or self.is_child),  # only a root's is reported
         )
 
@@ -373,7 +381,7 @@ class RunContext:
     def find_standing(self, shown: Shown, last_id: str | None) -> str:
         """Put the calls that a branch lacks into the notice, and return their part of the note. Blocks."""
         calls = [] if self.earlier is None else self.earlier.find_standing(shown, last_id)
-        self.notice.standing += [call.tool_name for call in calls]
+        self.notice.standing += calls
         return describe_standing(calls, self.toolbox.list_parameters)
 
     def has_unsettled(self, call_id: str | None = None) -> bool:

@@ -1,6 +1,9 @@
 """The end of a run: whether its task succeeds, fails or stays open, and what the caller receives.
 
-An exception rolls the workflow back, and then propagates with the report as a note. `RolledBack` has the `workflow_id`,
+With `chat="keep"`, an exception or a limit keeps the finished calls, unless a guardrail has caused it.
+
+Otherwise, an exception rolls the workflow back, and then propagates with the report as a note.
+`RolledBack` has the `workflow_id`,
 the rollback's `report` and the framework's `result`. After any run, `agent.last_run` has its `workflow_id`, `outcome`,
 `report` and whether it is `paused`. If runs overlap, use `on_end=`, which is called with each of them.
 
@@ -25,10 +28,13 @@ import asyncio
 import hashlib
 import logging
 import re
+from collections.abc import Collection
+from contextlib import suppress
 
 from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.conversation.decisions import Action
+from amends.integrations.agents.conversation.earlier_tasks import SUPERSEDED
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import name_step
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after, name_pause
@@ -39,9 +45,10 @@ from amends.integrations.agents.ending import (
     find_replaced,
     find_unexplained,
     find_unrecovered,
+    is_objection,
     why_failed,
 )
-from amends.integrations.agents.errors import REPEATED_ID, NotProtected, RolledBack, build_bare_report
+from amends.integrations.agents.errors import REPEATED_ID, EarlierTaskOpen, NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.states import State
@@ -52,9 +59,10 @@ from amends.producers.extension.model import TURNED_PHASES, success_not_written
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.keys import CREDIT_PREFIX
+from amends.schemas.rules.interrupted_turns import UNCONTINUED
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 from amends.tools.definition.durations import DefaultDuration, duration_ms
-from amends.tools.errors import AlreadyRunning, WorkflowTurned
+from amends.tools.errors import AlreadyRunning, AmendsError, WorkflowTurned
 
 logger = logging.getLogger(__name__)
 
@@ -111,12 +119,18 @@ class _End:
             needs_verdict = self._is_judged() and (cause is None or self._may_keep_open(cause))
             if needs_verdict:
                 cause = await self._find_verdict(mode, cause)
-            if isinstance(cause, str | Exception) and self._is_judged():
+            if run.keeps_finished and self._is_judged() and not isinstance(cause, str | None):
+                run.is_interrupted = not (self._reports.objection or is_objection(cause))
+            run.is_interrupted &= workflow.status() not in TURNED_PHASES
+            if run.is_interrupted and isinstance(cause, Exception | None):  # a stopped run can still be resumed
+                await self._keep_finished(mode)
+            elif isinstance(cause, str | Exception) and self._is_judged():
                 run.report = await mode.either(workflow.fail, workflow.fail_async, cause, within=settings.report_within)
         except BaseException as interruption:  # the workflow must still be closed; `_raise_for` deals with the cause
             cause = interruption
         try:
-            await mode.exit(workflow, cause if isinstance(cause, BaseException) else None)
+            is_success = run.is_interrupted and isinstance(cause, Exception)
+            await mode.exit(workflow, cause if isinstance(cause, BaseException) and not is_success else None)
             if run.state is State.KEPT_OPEN and workflow.status() in TURNED_PHASES:
                 run.move(State.ENDED)
                 report = await mode.blocking(run.look_up_report)
@@ -130,6 +144,8 @@ class _End:
         except AlreadyRunning as taken:
             cause = taken
         finally:
+            if isinstance(cause, str) and SUPERSEDED in str(run.report) and not self._calls.journal.starts:
+                cause = run.report = None  # it has only talked, so its answer stands
             is_pause_taken_over = run.is_paused and isinstance(cause, AlreadyRunning)
             if run.state is State.ENDING or is_pause_taken_over:
                 run.move(State.ENDED)
@@ -146,6 +162,17 @@ class _End:
                 await mode.blocking(self._credit_parent, credits)
 
     # --- exceptions and pauses --------------------------------------------------------------------------------------
+
+    async def _keep_finished(self, mode: Mode) -> None:
+        """Prepare the success of an interrupted turn, which abandons its unfinished calls."""
+        run = self._run
+        run.names.save(Note(interruption=UNCONTINUED))
+        with suppress(AmendsError):  # the processor resolves them later, and the caller must get its own error
+            if run.children.paused:
+                await mode.blocking(self._end_declined_children)
+            if not self._calls.journal.can_resolve_later():
+                await self._calls.resolve(mode)
+        self._abandon_unreported()
 
     async def _start_for_pause(self, mode: Mode) -> BaseException | None:
         """Start a run that has gone ahead if it pauses, so that it can be resumed. Return what has interrupted that."""
@@ -235,11 +262,13 @@ class _End:
         lost = self._calls.journal.find_steps_only_of(self._reports.unanswered)
         kept = tuple(call for call in self._calls.journal.calls() if call._step_id not in lost)
         try:
-            if why_failed(self._build_ending(kept), self._settings.succeeded, is_chat=True):
+            if why_failed(
+                self._build_ending(kept), self._settings.succeeded, is_chat=True, excuses_all=run.keeps_finished
+            ):
                 return None
         except Exception:  # an operator can still undo what is kept, but not redo what is undone
             logger.exception("the `succeeded` rule raised an exception at a pause of workflow %r", run.workflow.id)
-        may_be_known = run.is_resumed or self._reports.is_pause_unnamed
+        may_be_known = run.keeps_finished or run.is_resumed or self._reports.is_pause_unnamed
         at_expiry = may_be_known and not handle.config.is_beside_0_5
         return PreparedSuccess((*handle.abandoned_steps(), *sorted(lost)), handle.handled_requests(), at_expiry)
 
@@ -375,7 +404,13 @@ class _End:
         is_chat = self._settings.is_chat and self._workflow.status() is Phase.RUNNING
         if error is not None:
             return error
-        if why := why_failed(ending, self._settings.succeeded, is_chat=is_chat):
+        if run.keeps_finished and is_chat:
+            run.is_interrupted = bool(ending.gave_up) and not (self._reports.objection or is_objection(ending.gave_up))
+            if run.is_interrupted:
+                return None
+        if why := self._reports.objection or why_failed(
+            ending, self._settings.succeeded, is_chat=is_chat, excuses_all=run.keeps_finished and is_chat
+        ):
             return why
         has_default_rule = self._settings.succeeded is None and not is_chat
         is_clean = all(call.succeeded for call in calls)
@@ -452,6 +487,9 @@ class _End:
         if not self._calls.is_enforced:
             return
         calls = [call for call in journal.calls() if not call.from_earlier_turn]
+        notice.starts |= journal.starts
+        for call in calls:  # a turn that has lost its lease may have got the result of a call that is undone
+            call.succeeded &= call._step_id not in self._list_abandoned()
         if cause is None:
             notice.note_successes({call.tool for call in calls if call._is_successful_write})
         else:
@@ -459,7 +497,6 @@ class _End:
         if not all(call.succeeded for call in calls):
             notice.failed += find_unrecovered(calls, (), run.toolbox.alternatives())
             notice.failed += [call for call in find_unexplained(calls) if call not in notice.failed]
-            notice.replaced += find_replaced(calls, {call.tool for call in notice.failed})
             notice.undone_alone |= self._list_undone_alone()
         invalid = self._calls.invalid_tool
         if invalid and invalid not in journal.not_run:
@@ -470,6 +507,11 @@ class _End:
         notice.may_be_undone |= self._may_lose_work(cause)
         if isinstance(cause, AlreadyRunning):
             notice.refusal = cause
+        elif run.is_interrupted and run.report is None:
+            notice.done_before = [call for call in calls if call._is_successful_write and call._step_id]
+            notice.kept += run.earlier.list_kept() if run.earlier and run.decision.continues else []
+            if isinstance(cause, EarlierTaskOpen) and not notice.done_before:
+                notice.refusal = cause
         elif cause is not None and not run.is_paused:
             notice.report = run.report or Story("The run has stopped.", complete=False)
         if run.outer is not None:
@@ -488,6 +530,10 @@ class _End:
             return cause is None and not outcome.in_ledger
         return self._run.is_paused and handle.has_pending_writes()
 
+    def _list_abandoned(self) -> Collection[str]:
+        status = None if self._calls.handle is None else self._calls.handle.status
+        return () if status is None or not self._run.keeps_finished else status.abandoned
+
     def _list_undone_alone(self) -> set[str]:
         status = None if self._calls.handle is None else self._calls.handle.status
         if status is None:
@@ -499,7 +545,8 @@ class _End:
         id = self._workflow.id
         if run.earlier is not None:
             run.earlier.close()
-        if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded):
+        if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded) and not run.is_interrupted:
+            run.earlier.note_answer()
             if run.note and not self._reports.has_read_note:
                 logger.warning("workflow %r has succeeded, but its model was never given this note: %s", id, run.note)
             for child in sorted(run.children.unlisted):

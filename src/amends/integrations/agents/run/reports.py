@@ -16,6 +16,9 @@ class Reports:
 
     result: Any = None  # finish
     pause_reason: str | None = None  # pause
+    objection: str = ""  # reject
+    results: Shown = field(default_factory=Shown)  # note_results
+    may_continue: bool = True  # forbid_continuing
     gave_up: str = ""  # give_up
     has_progressed: bool = False  # note_progress
     is_cancelled: bool = False  # note_cancellation

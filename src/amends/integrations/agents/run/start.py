@@ -35,16 +35,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from itertools import takewhile
 
 from amends.integrations._modes import Mode
 from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.calls import Calls
-from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision, decide, name_tries
+from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision, decide
 from amends.integrations.agents.conversation.differences import describe_standing, join_note
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notes import Note, read_notes
-from amends.integrations.agents.conversation.open_tasks import OpenTasks, fail_task
+from amends.integrations.agents.conversation.open_tasks import OpenTasks, end_stopped_task
 from amends.integrations.agents.conversation.task_state import TaskEvents
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
 from amends.integrations.agents.conversation.turns import name_pause
@@ -59,10 +58,10 @@ from amends.integrations.agents.errors import (
 from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end
+from amends.integrations.agents.run.side_effects import guard_flow
 from amends.integrations.agents.run.states import State
 from amends.producers import Runtime
 from amends.producers.extension import (
-    Exclusive,
     clock,
     configure,
     handle_of,
@@ -122,7 +121,7 @@ async def start(run: RunContext, mode: Mode) -> None:
         run.notice.refusal = error
         await end(run, mode, error)
         raise
-    run.notice.is_unjudged = run.open_calls().is_enforced
+    run.notice.is_unjudged = run.open_calls().is_enforced and not run.keeps_finished
 
 
 def _may_have_earlier_tasks(run: RunContext) -> bool:
@@ -179,8 +178,7 @@ def _decide(run: RunContext, runtime: Runtime, arrival: Arrival, tasks: ThreadTa
         id = decision.name.id
         if not runtime.can_acquire:  # a live owner would lose the task too
             raise has_live_owner(id)
-        with suppress(WorkflowTurned):
-            fail_task(id, "it had stopped, and its message arrived again", run.settings, Exclusive(""))
+        end_stopped_task(id, run.settings, keeps_finished=tasks.read_events(id).keeps_finished)
         tasks.refresh(id)
         decision = decide(arrival, tasks)
     id = decision.name.id
@@ -213,7 +211,7 @@ def _catching_up(run: RunContext, runtime: Runtime, arrival: Arrival, began_ms: 
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run)
-        has_news = run.notice.standing or run.notice.refused_later or run.is_edited
+        has_news = run.earlier.lost.calls or run.notice.standing or run.notice.refused_later or run.is_edited
         if run.earlier.has_undone_work or run.earlier.has_paused or has_news:
             raise outdated
         run.note = ""
@@ -228,6 +226,9 @@ def _explain_rollback(run: RunContext, error: WorkflowTurned) -> RolledBack:
     id = run.workflow.id
     run.report = run.look_up_report() or build_bare_report(error)
     run.notice.undone_before[id] = run.report
+    with suppress(LedgerUnavailable):
+        if (runtime := run.find_runtime()) and (undone := (tasks := run.read_thread(runtime)).find(id)):
+            run.notice.starts |= tasks.read_starts(undone)
     message = (
         f"workflow {id!r} has been rolled back, so the run cannot be resumed: its checkpoint describes effects that "
         f"are gone. Start a new task.\n{run.report}"
@@ -254,8 +255,11 @@ def _set_up(run: RunContext, arrival: Arrival) -> None:
     run.calls = calls = Calls(run, run.workflow, runner, index, run.adapter, run.settings, run.toolbox)
     run.names.handle = handle
     if runtime is not None and handle is not None:
-        run.earlier = EarlierTasks(handle, run.read_thread(runtime), arrival, run.decision, run.settings.report_within)
+        run.earlier = EarlierTasks(handle, run.read_thread(runtime), arrival, run.decision, run.settings)
         run.earlier.shown = run.reports.shown
+        run.earlier.results = run.reports.results
+        if run.root.settings.is_chat and handle.is_enforced:
+            handle.guard_calls(partial(guard_flow, run.root, handle))
         run.held = HeldCalls(handle, runtime.ledger, run.settings)
         calls.must_wait = "approval_within_ms" in runtime.settings.model_fields_set
         calls.paused_calls = above.paused_calls if above and run.is_child else run.earlier.paused_calls
@@ -303,8 +307,7 @@ def _read_history(run: RunContext) -> None:
     resumes_stopped_run = run.decision.action is Action.RESUME and run.found_pause is None
     if run.settings.is_chat and resumes_stopped_run:
         # The stored conversation may lack what a stopped run did, so its model may deny that.
-        done = (call for call in calls.journal.calls() if call._is_successful_write)
-        run.notice.done_before = ", ".join(dict.fromkeys(call.tool for call in done))
+        run.notice.done_before = [call for call in calls.journal.calls() if call._is_successful_write]
     if resumes_stopped_run and (shown := run.reports.shown) is not None:
         made = {call._step_id for call in calls.journal.calls() if call._is_successful_write}
         starts = {it.step_id: it for it in events if isinstance(it, StepEvent) and it.input_payload}
@@ -358,12 +361,13 @@ def _meet_earlier_tasks(run: RunContext) -> None:
     if run.is_new_task:
         _meet_other_tasks(run)
         undone = run.earlier.list_undone()
-        if run.message:
-            earlier_tries = takewhile(lambda task: task != run.task, name_tries(run.message))
-            for task in earlier_tries:
-                undone.pop(run.name_task(task).id, None)  # this run does that work again
+        for id in run.decision.undone_tries:
+            undone.pop(id, None)  # this run does that work again
         run.notice.has_withdrawn_request = run.earlier.has_withdrawn_request
         run.notice.undone_before |= undone
+        run.notice.starts |= run.earlier.read_starts(undone)
+        if not run.decision.continues:  # a retry's answer covers them
+            run.notice.kept = run.earlier.list_kept()
         run.notice.refused_later = run.earlier.refused_later
         for id in run.earlier.ended_pauses:
             run.notice.discarded_pause = id

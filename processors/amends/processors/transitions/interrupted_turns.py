@@ -1,0 +1,33 @@
+"""End a chat's turn without undoing its finished calls (`schemas.rules.interrupted_turns`)."""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, replace
+from amends.processors.model.step_queries import call_status
+from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.abandoned_calls import ABANDONED
+from amends.schemas.rules.interrupted_turns import SETTLED, UNCONTINUED
+
+
+def mark(workflow: Workflow, interruption: str) -> None:
+    """Note that a turn was interrupted, or has been continued. One without effects needs nobody's attention."""
+    has_effects = any(step.effect is not NO_EFFECT and call_status(step) is not ABSENT for step in workflow.steps)
+    is_open = has_effects and SETTLED not in (interruption, workflow.header.interruption)
+    workflow.put_header(replace(workflow.header, interruption=UNCONTINUED if is_open else SETTLED))
+
+
+def build_success(workflow: Workflow) -> WorkflowEvent:
+    """Return the report of a turn whose agent is gone.
+
+    It names no reply time, because what a probe finds after that would count as late, and would stay.
+    """
+    unsure = (workflow.steps[number] for number in sorted(workflow.unsure))
+    unanswered = [step for step in unsure if step.outcome_offset == NOWHERE]
+    return WorkflowEvent(
+        workflow.header.workflow_id,
+        workflow.header.epoch,
+        WorkflowStatus.SUCCEEDED,
+        handled=tuple(step.step_id for step in unanswered if step.optional),
+        attributes={ABANDONED: " ".join(step.step_id for step in unanswered if not step.optional)},
+    )

@@ -1,0 +1,110 @@
+"""The calls of a chat's interrupted turns that its conversation does not show. No I/O.
+
+A turn books a flight, and is killed before its framework has stored anything. The customer sends her message again. The
+new model is told of the flight. If it books the flight all the same, it gets the recorded result instead.
+
+That happens once for each lost call, because the model then knows of it, and a further call is meant. Calls that the
+conversation shows are left alone for the same reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from amends.integrations.agents.conversation.differences import (
+    ARGUMENTS_CHARACTERS_MAX,
+    CALLS_MAX,
+    ListParameters,
+    Shown,
+    quote_arguments,
+)
+from amends.producers.extension.model import Call
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.contract import ALLOW, Idempotency
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
+from amends.schemas.rules.jobs import is_run_again
+from amends.schemas.rules.labels import read_label
+from amends.tools.arguments.resource_keys import resource_digests
+
+MADE_BY = "made_by"
+"""Attribute of a STARTED: the name of the tool whose code has made the call, a space, and a digest of its arguments."""
+
+
+class LostCall(NamedTuple):
+    """A call, as `read_calls` returns it. Unless it stays, its outcome is unknown or it is being undone."""
+
+    event: StepEvent
+    stays: bool
+    is_being_undone: bool
+
+
+class LostCalls:
+    """The lost calls that one run and its sub-agents must not repeat."""
+
+    def __init__(self) -> None:
+        self.calls: list[LostCall] = []
+        self._undone: list[str] = []  # the tools of unfinished calls that the conversation shows as finished
+        self._taken: dict[str, Call] = {}  # by step id
+        self._called: set[str] = set()
+
+    def load(self, tasks: list[WorkflowEcho], read: Callable[[WorkflowEcho], list[StepEvent]], shown: Shown) -> None:
+        """Replace what is known of the interrupted tasks."""
+        calls = {}
+        self._undone = []
+        for task in tasks:
+            abandoned = steps_in(task.attributes, ABANDONED)
+            self._undone += [
+                it.tool_name for it in task.steps if it.step_id in abandoned and shown.has_call(it.call_id)
+            ]
+            for event in read(task):
+                self._called.add(event.tool_name)
+                is_abandoned = event.step_id in abandoned
+                if not shown.has_step(event, task.workflow_id) and not event.optional:
+                    stays = event.status is StepStatus.SUCCEEDED and not is_abandoned
+                    calls[event.step_id] = LostCall(event, stays, is_abandoned and task.open_undos > 0)
+        self.calls = list(calls.values())
+
+    def describe(self, list_parameters: ListParameters) -> str:
+        """Return their part of the model's note. It quotes only results that the model would have seen."""
+        lines = [f"- {tool}: undone" for tool in self._undone]
+        for event, stays, is_being_undone in self.calls[-CALLS_MAX:]:
+            arguments = quote_arguments(event, list_parameters)
+            name = event.tool_name + arguments
+            if MADE_BY in event.attributes:
+                name = f"{event.attributes[MADE_BY].split()[0]} ({read_label(event)})"
+            unsure = "got no result, and is being undone" if is_being_undone else "may have taken effect"
+            lines.append(f"- {name}: {'in effect' if stays else unsure}")
+            if stays and arguments and event.output_payload and MADE_BY not in event.attributes:
+                lines[-1] += f"; it returned {event.output_payload.decode()[:ARGUMENTS_CHARACTERS_MAX]}"
+        return "\n".join(["An earlier request was interrupted after these calls:", *lines]) if lines else ""
+
+    def take(self, call: Call, digest: str) -> LostCall | None:
+        """Return the lost call that a call seems to repeat: an equal one, or else one for the same resources."""
+        contract = call.contract
+        self._called.add(contract.tool_name)
+        may_be_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
+        same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name]
+        if is_run_again(contract.tool_name):  # only the model's call tells transactions apart
+            made_by = (call.attributes or {}).get(MADE_BY, "")
+            found = [each for each in same_tool if each.event.attributes.get(MADE_BY) == made_by]
+        elif _may_repeat(call) or may_be_reverted:
+            found = []
+        else:
+            found = [each for each in same_tool if each.event.call_digest == digest]
+            if call.tool_call_id and call.own_key is None:  # a request's resource may stand for a whole service
+                touches = set(resource_digests(contract, call.arguments))
+                found += [each for each in same_tool if touches and touches == set(each.event.touches)]
+        # `setdefault` is atomic, so parallel calls take different ones.
+        return next((each for each in found if self._taken.setdefault(each.event.step_id, call) is call), None)
+
+
+def _may_repeat(call: Call) -> bool:
+    contract = call.contract
+    if contract.captures or contract.repeatable:
+        return True
+    if call.own_key is None:
+        return contract.duplicates == ALLOW
+    # Every request allows duplicates. It has an id if its key is not random, and then the service tells repeats apart.
+    return (call.is_key_shared and bool(call.call_id)) or contract.call.idempotency is Idempotency.NATURAL

@@ -1,0 +1,168 @@
+"""What the user, the model and the operator learn of an interrupted or undone turn, and who waits for it."""
+
+import asyncio
+import uuid
+from contextlib import suppress
+from typing import Annotated
+
+import pytest
+from tests.support.payment_rig import payment_rig
+from tests.support.payment_service import KEYED, REPLAYING, probe
+
+from amends.console.views.read_model import WorkflowFilter
+from amends.integrations import EarlierTaskOpen, NoticeItem, RolledBack, answering, without_notes
+from amends.integrations.tool_loop import protect
+from amends.schemas.serialization.codec import encode
+from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import Secret, compensable, contract, irreversible
+
+
+class Desk:
+    def __init__(self, **options):
+        self.done = []
+        self.is_down = False
+
+        @compensable("visits.book", label="a visit on {day} with {pin}")
+        def book(day: str, pin: Annotated[str, Secret] = "swordfish") -> str:
+            self.done.append(day)
+            return day
+
+        @book.undo(arguments={"day": "input.day"}, idempotency="natural", commutes=True)
+        def cancel(day: str) -> None:
+            if self.is_down:
+                raise ConnectionRefusedError
+            self.done.remove(day)
+
+        @compensable("mail.send", label="the email")
+        def mail(day: str) -> None: ...
+
+        @irreversible("bank.wire")
+        def wire(day: str) -> None:
+            self.done.append("wire")
+
+        mail.undo(idempotency="natural", commutes=True, residue="the customer has it")(lambda: None)
+        self.tools = protect([book, mail, wire], **{"chat": "keep", **options})
+
+    def turn(self, *tools, day="Monday", error=None, message=None):
+        expected = (AgentKilled, error or ())
+        with answering(message or uuid.uuid4()), suppress(*expected), self.tools.task(thread="chat") as task:
+            for tool in tools:
+                task.call_tools([(tool, {"day": day}, uuid.uuid4().hex)])
+            if error:
+                raise error
+            task.finish("Done.")
+        return task
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+def list_uncontinued(sandbox):
+    return [id for id in sandbox.workflows() if WorkflowFilter(interrupted=True).wants(sandbox.status(id))]
+
+
+@pytest.mark.parametrize("error", [ConnectionError, asyncio.CancelledError])
+def test_half_done_work_is_listed_until_the_chat_goes_on(sandbox, error):
+    desk = Desk()
+    half = desk.turn("book", error=error).run.workflow_id
+    sandbox.advance("2d")
+    desk.turn(error=ConnectionError)
+    assert list_uncontinued(sandbox) == [half]
+    assert desk.turn().run.notice_items == (NoticeItem("earlier_kept", "visits.book", "a visit on Monday with …"),)
+    assert (list_uncontinued(sandbox), desk.turn().note, desk.done, sandbox.incidents()) == ([], "", ["Monday"], [])
+
+
+def test_an_operator_can_roll_it_back_and_the_user_can_then_ask_again(sandbox):
+    desk = Desk()
+    sandbox.roll_back(desk.turn("book", error=ConnectionError).run.workflow_id)
+    assert (desk.done, list_uncontinued(sandbox)) == ([], [])
+    desk.turn("book")
+    assert desk.done == ["Monday"]
+
+
+def test_a_lost_call_is_replayed_once_also_for_a_redelivery_after_other_turns(sandbox):
+    desk = Desk()
+    desk.turn("book", error=ConnectionError, message="first")
+    desk.turn()
+    sandbox.advance("1d")
+    desk.turn("book", "book", message="first")
+    assert desk.done == ["Monday", "Monday"]
+
+
+def test_a_call_that_nobody_can_resolve_is_not_repeated_blindly(sandbox):
+    desk = Desk()
+    sandbox.kill_in("bank.wire")
+    desk.turn("wire")
+    sandbox.advance("5m")
+    assert "may have taken effect" in desk.turn("wire").note
+    assert (desk.done, len(sandbox.incidents())) == (["wire"], 1)
+
+
+@pytest.mark.parametrize(("declared", "new_key"), [(KEYED, lambda: None), (REPLAYING, lambda: str(uuid.uuid4()))])
+def test_an_intercepted_payment_is_not_made_again(declared, new_key):
+    with payment_rig(declared, probe=probe(by_key=True)) as rig:
+        paying = contract("pay", effect="none", label="your payment")
+        tools = protect({"pay": lambda: rig.pay(new_key())}, contracts=[paying], chat="keep")
+        for is_finished in (False, True):
+            with tools.task(thread="chat") as task:
+                assert "ch_1001" in task.call_tools([("pay", {}, uuid.uuid4().hex)])[0].text
+                if is_finished:
+                    task.finish("Paid.")
+            assert task.run.notice.endswith(": your payment.")
+        assert (len(rig.service.payments), rig.service.refunds) == (1, [])
+
+
+def test_only_a_side_effect_waits_for_an_undo(sandbox):
+    desk = Desk(chat=True)
+    desk.is_down = True
+    desk.turn("book", error=ConnectionError)
+    assert "visits.book: being undone" in desk.turn().note
+    with pytest.raises(EarlierTaskOpen):
+        desk.turn("book")
+    desk.is_down = False
+    sandbox.advance("20m")
+    desk.turn("book")
+    assert desk.done == ["Monday"]
+
+
+@pytest.mark.parametrize("mode", ["keep", True])
+def test_a_turn_that_a_message_has_passed_may_talk_but_not_act(sandbox, mode):
+    desk = Desk(chat=mode)
+    with desk.tools.task(thread="chat") as older:
+        sandbox.advance("1s")
+        desk.turn("book")
+        older.finish("Once upon a time.")
+    with pytest.raises(RolledBack), desk.tools.task(thread="chat") as clicked:  # noqa: PT012 - the block is the turn
+        sandbox.advance("1s")
+        desk.turn("book", day="Friday")
+        clicked.call_tools([("book", {"day": "Friday"}, "call")])
+    assert (desk.done, older.run.notice) == (["Monday", "Friday"], "")
+
+
+def test_the_notice_of_a_rollback_has_labels_and_calls_no_email_undone(sandbox):
+    desk = Desk(chat=True)
+    notice = desk.turn("book", "mail", day="{pin} <b>", error=ConnectionError).run.notice
+    assert notice == (
+        "This request did not finish. These steps of it were undone: a visit on {pin} <b> with …. "
+        "These steps of it could not be taken back: the email."
+    )
+    assert [each.kind for each in desk.turn().run.notice_items] == ["earlier_undone", "earlier_stays"]
+
+
+def test_no_option_and_no_older_processor_switches_keeping_off_in_silence(sandbox, caplog):
+    Desk().turn()
+    with pytest.raises(NewerThanRelease, match="keep"):
+        downgrader("0.7.0")(encode(sandbox.events()[0]))
+    Desk(requires=["book"])
+    assert "acts as chat=True" in caplog.text
+
+
+def test_notes_are_filtered_from_messages_and_from_their_parts():
+    note = "[Note from amends, not from the user] Undone."
+    mixed = {"role": "user", "content": [{"text": note}, {"text": "Hello?"}]}
+    shown = without_notes([{"content": note}, mixed, {"content": []}])
+    assert (shown, len(mixed["content"])) == ([{"role": "user", "content": [{"text": "Hello?"}]}, {"content": []}], 2)
