@@ -50,7 +50,11 @@ class ProtectedWorker(Worker):
         job = delivery.job
         if job.is_chat:
             with answering(job.id), self._chat.task(thread=job.id) as task:
-                _perform(delivery, partial(self._call_as_model, task))
+                try:
+                    _perform(delivery, partial(self._call_as_model, task))
+                except FinalError:
+                    task.run.reject("the request cannot be met")
+                    raise
                 task.finish("It is done.")
         else:
             self._run_batch_job(delivery)

@@ -12,6 +12,8 @@ import pytest
 from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
 from langchain_core.messages import AIMessage
 
+from amends.integrations import langchain
+
 HERE = Path(__file__).parent
 EXAMPLE = HERE.parents[1] / "examples" / "chat_service"
 
@@ -72,3 +74,10 @@ def build_app(request, trips):
             return request.param(model)
 
     return build
+
+
+@pytest.fixture
+def all_or_nothing(monkeypatch):
+    """Gives the example `chat=True`, which the desk has too."""
+    protect = langchain.protect
+    monkeypatch.setattr(langchain, "protect", lambda agent, **options: protect(agent, **{**options, "chat": True}))

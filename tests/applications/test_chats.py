@@ -59,6 +59,7 @@ def test_an_answered_chat_has_the_same_data_and_answers_as_without_amends(seed, 
 
 
 @pytest.mark.parametrize("seed", chosen_in_ci(SEEDS, SEEDS[: len(FAULTS)]))
+@pytest.mark.usefixtures("all_or_nothing")
 def test_after_an_error_or_a_kill_the_unanswered_work_is_undone_or_an_incident_names_it(seed, build_app, trips):
     chance = random.Random(f"fault {seed}")
     fault = FAULTS[seed % len(FAULTS)]

@@ -190,7 +190,7 @@ def in_brackets(error: str) -> str:
     return f" ({text})" if text else ""
 
 
-_GUARDRAIL = re.compile(r"Guardrail|ContentFilter|Moderation|PIIDetection")
+_GUARDRAIL = re.compile(r"(Guardrail|ContentFilter|Moderation|PIIDetection)(?!.*(Timeout|Unavailable|Connection))")
 _GUARDRAIL_TEXT = re.compile(r"refused or filtered|guardrail_intervened|content_filtered|failed guardrail.* validation")
 
 

@@ -84,13 +84,51 @@ def test_an_operator_can_roll_it_back_and_the_user_can_then_ask_again(sandbox):
     assert desk.done == ["Monday"]
 
 
-def test_a_lost_call_is_replayed_once_also_for_a_redelivery_after_other_turns(sandbox):
+def test_a_lost_call_is_replayed_also_for_a_redelivery_after_other_turns(sandbox):
     desk = Desk()
     desk.turn("book", error=ConnectionError, message="first")
     desk.turn()
     sandbox.advance("1d")
     desk.turn("book", "book", message="first")
-    assert desk.done == ["Monday", "Monday"]
+    assert desk.done == ["Monday"]
+
+
+def test_a_model_is_warned_if_a_later_call_may_have_reverted_a_lost_one(sandbox):
+    desk = Desk()
+    desk.turn("book", error=ConnectionError)
+    with desk.tools.task(thread="chat") as task:
+        calls = enumerate(["wire", "book", "book"])
+        results = [task.call_tools([(tool, {"day": "Monday"}, str(id))])[0] for id, tool in calls]
+        task.finish("Done.")
+    assert ("has reverted" in results[1].text, desk.done) == (True, ["Monday", "wire", "Monday"])
+
+
+def test_another_call_for_the_same_resource_does_not_use_up_the_replay(sandbox):
+    cart = []
+    adding = contract("add", effect="irreversible", resources=["input.day"])
+    tools = protect({"add": lambda day, item: cart.append(item)}, contracts=[adding], chat="keep")
+    for items in (["pen"], ["ink", "pen", "ink"]):
+        with answering("first"), tools.task(thread="chat") as task:
+            for item in items:
+                task.call_tools([("add", {"day": "Monday", "item": item}, uuid.uuid4().hex)])
+    assert cart == ["pen", "ink"]
+
+
+def test_an_objection_stands_although_the_user_then_presses_stop(sandbox):
+    desk = Desk()
+    with suppress(asyncio.CancelledError), desk.tools.task(thread="chat") as task:
+        task.call_tools([("book", {"day": "Monday"}, "call")])
+        task.run.reject("too dear")
+        raise asyncio.CancelledError
+    sandbox.advance("10m")
+    assert desk.done == []
+
+
+def test_a_rule_that_raises_undoes_the_turn(sandbox):
+    desk = Desk(succeeded=lambda _: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        desk.turn("book")
+    assert desk.done == []
 
 
 def test_a_call_that_nobody_can_resolve_is_not_repeated_blindly(sandbox):
@@ -98,7 +136,8 @@ def test_a_call_that_nobody_can_resolve_is_not_repeated_blindly(sandbox):
     sandbox.kill_in("bank.wire")
     desk.turn("wire")
     sandbox.advance("5m")
-    assert "may have taken effect" in desk.turn("wire").note
+    task = desk.turn("wire", "wire")
+    assert ("may have taken effect" in task.note, task.run.notice_items[0].kind) == (True, "earlier_may_remain")
     assert (desk.done, len(sandbox.incidents())) == (["wire"], 1)
 
 

@@ -121,7 +121,7 @@ class EarlierTasks:
         self.refused_later: list[str] = []
         self.paused_calls = PausedCalls()
         self.results = Shown()
-        self.lost = LostCalls()
+        self.lost = LostCalls(is_retry=bool(decision.continues))
         self.put_off: set[str] = set()
         self._may_put_off = False
         self._settling = threading.Lock()

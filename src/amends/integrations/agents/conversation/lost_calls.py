@@ -3,8 +3,8 @@
 A turn books a flight, and is killed before its framework has stored anything. The customer sends her message again. The
 new model is told of the flight. If it books the flight all the same, it gets the recorded result instead.
 
-That happens once for each lost call, because the model then knows of it, and a further call is meant. Calls that the
-conversation shows are left alone for the same reason.
+After a new message, that happens once for each lost call, because the model then knows of it, and a further call is
+meant. Calls that the conversation shows are left alone for the same reason.
 """
 
 from __future__ import annotations
@@ -43,10 +43,12 @@ class LostCall(NamedTuple):
 class LostCalls:
     """The lost calls that one run and its sub-agents must not repeat."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_retry: bool) -> None:
+        self._is_retry = is_retry
         self.calls: list[LostCall] = []
         self._undone: list[str] = []  # the tools of unfinished calls that the conversation shows as finished
-        self._taken: dict[str, Call] = {}  # by step id
+        self._taken: dict[tuple[str, bool], Call] = {}  # by step id, and by whether the call was equal
+        self._written: list[set[str]] = []  # the resources of each side effect that this run has made
         self._called: set[str] = set()
 
     def load(self, tasks: list[WorkflowEcho], read: Callable[[WorkflowEcho], list[StepEvent]], shown: Shown) -> None:
@@ -84,20 +86,40 @@ class LostCalls:
         """Return the lost call that a call seems to repeat: an equal one, or else one for the same resources."""
         contract = call.contract
         self._called.add(contract.tool_name)
-        may_be_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
+        is_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
         same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name]
+        touches = set(resource_digests(contract, call.arguments))
         if is_run_again(contract.tool_name):  # only the model's call tells transactions apart
             made_by = (call.attributes or {}).get(MADE_BY, "")
             found = [each for each in same_tool if each.event.attributes.get(MADE_BY) == made_by]
-        elif _may_repeat(call) or may_be_reverted:
+        elif _may_repeat(call) or is_reverted:
             found = []
         else:
             found = [each for each in same_tool if each.event.call_digest == digest]
-            if call.tool_call_id and call.own_key is None:  # a request's resource may stand for a whole service
-                touches = set(resource_digests(contract, call.arguments))
-                found += [each for each in same_tool if touches and touches == set(each.event.touches)]
-        # `setdefault` is atomic, so parallel calls take different ones.
-        return next((each for each in found if self._taken.setdefault(each.event.step_id, call) is call), None)
+            if _is_models(call) and not found:  # a request's resource may stand for a whole service
+                unclaimed = (each for each in same_tool if (each.event.step_id, True) not in self._taken)
+                found = [each for each in unclaimed if touches and touches == set(each.event.touches)]
+        for lost in found:
+            is_equal = lost.event.call_digest == digest
+            # `setdefault` is atomic, so parallel calls take different ones.
+            is_first = self._taken.setdefault((lost.event.step_id, is_equal), call) is call
+            if is_first or not lost.stays or (is_equal and self._is_retry and _is_models(call)):
+                return lost
+        self._written.append(touches)
+        return None
+
+    def may_be_outdated(self, lost: LostCall, call: Call) -> bool:
+        """Return whether a later message's call, such as a cancellation, may have changed what a lost call did."""
+        if self._is_retry or not _is_models(call):
+            return False
+        event = lost.event
+        others = (each.event for each in self.calls if each.event.workflow_id != event.workflow_id)
+        later = [*self._written, *(set(it.touches) for it in others if it.timestamp_ms >= event.timestamp_ms)]
+        return any(not (touches and event.touches) or touches.intersection(event.touches) for touches in later)
+
+
+def _is_models(call: Call) -> bool:
+    return bool(call.tool_call_id) and call.own_key is None and not is_run_again(call.contract.tool_name)
 
 
 def _may_repeat(call: Call) -> bool:

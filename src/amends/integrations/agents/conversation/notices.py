@@ -81,6 +81,7 @@ class Notice:
     report: Story | None = None  # of the run's own rollback
     done_before: list[CallRecord] = field(default_factory=list)  # what had succeeded when the task was interrupted
     kept: list[StepEvent] = field(default_factory=list)  # the calls of interrupted turns that the conversation lacks
+    unsure: list[StepEvent] = field(default_factory=list)  # their calls that are unresolved or still being undone
     standing: list[StepEvent] = field(default_factory=list)  # the calls that only another branch shows
     starts: dict[str, StepEvent] = field(default_factory=dict)  # by step id, for the labels
     refused_later: list[str] = field(default_factory=list)  # tools whose calls in earlier turns were never carried out
@@ -109,6 +110,7 @@ class Notice:
         items += [self._name("refused_later", tool) for tool in self.refused_later]
         items += [NoticeItem("other_version", each.tool_name, read_label(each)) for each in self.standing]
         items += [NoticeItem("earlier_kept", each.tool_name, read_label(each)) for each in self.kept]
+        items += [NoticeItem("earlier_may_remain", each.tool_name, read_label(each)) for each in self.unsure]
         if self.has_withdrawn_request:
             items.append(NoticeItem("approval_withdrawn"))
         if self.refusal is not None:

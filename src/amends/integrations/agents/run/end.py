@@ -126,6 +126,8 @@ class _End:
                 await self._keep_finished(mode)
             elif isinstance(cause, str | Exception) and self._is_judged():
                 run.report = await mode.either(workflow.fail, workflow.fail_async, cause, within=settings.report_within)
+            elif cause is not None and self._reports.objection and self._is_judged():  # its lease would keep the calls
+                await mode.either(workflow.fail, workflow.fail_async, self._reports.objection, within="1ms")
         except BaseException as interruption:  # the workflow must still be closed; `_raise_for` deals with the cause
             cause = interruption
         try:
@@ -255,7 +257,7 @@ class _End:
         handle = self._calls.handle
         if self._error is not None and self._is_rejected_resume(self._error):
             return run.found_success
-        if handle is None or not handle.is_enforced:
+        if handle is None or not handle.is_enforced or self._reports.objection:
             return None
         if run.is_child and not run.is_resumed:
             return None
@@ -352,6 +354,8 @@ class _End:
                 await self._calls.resolve(mode)
             return self._decide(cause if isinstance(cause, Exception) else None)
         except Exception as own:  # from the ledger or the user's rule
+            if not isinstance(own, AmendsError):
+                self._reports.objection = "its `succeeded` rule raised an exception"
             return own
 
     def _end_declined_children(self) -> None:
@@ -505,11 +509,14 @@ class _End:
         notice.failed += journal.not_run.values()
         notice.not_repeated += journal.not_repeated
         notice.may_be_undone |= self._may_lose_work(cause)
+        if run.earlier is not None:
+            notice.unsure = [each.event for each in run.earlier.lost.calls if not each.stays]
+            if run.decision.continues and (run.is_interrupted or run.report is not None):  # no answer covers them
+                notice.kept += run.earlier.list_kept()
         if isinstance(cause, AlreadyRunning):
             notice.refusal = cause
         elif run.is_interrupted and run.report is None:
             notice.done_before = [call for call in calls if call._is_successful_write and call._step_id]
-            notice.kept += run.earlier.list_kept() if run.earlier and run.decision.continues else []
             if isinstance(cause, EarlierTaskOpen) and not notice.done_before:
                 notice.refusal = cause
         elif cause is not None and not run.is_paused:

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.lost_calls import MADE_BY
+from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
 from amends.integrations.agents.run.context import RunContext, find_position
@@ -34,14 +35,19 @@ def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Ca
     _, invocation = find_position()
     if invocation is not None and invocation.tool.name != call.contract.tool_name:
         call = replace(call, attributes=_describe_maker(invocation))
-    own_digest = handle.digest(call) if root.earlier.lost.calls else ""
+    if not root.earlier.lost.calls:
+        return (yield from proceed(call))
+    own_digest = handle.digest(call)
     lost = root.earlier.lost.take(call, own_digest)
     if lost is None:
         return (yield from proceed(call))
-    why = f"{call.contract.tool_name} was not run, because an interrupted request"
+    why = f"{called_as(call.contract)} was not run, because an interrupted request"
     if not lost.stays:
         raise EarlierCallUnknown(f"{why} may have made that call. Ask the user before you make it again.")
     result = call.result(lost.event.output_payload)
+    if root.earlier.lost.may_be_outdated(lost, call):
+        message = f"{why} has already made such a call. If a later call has reverted that, make it again. Its result:"
+        raise EarlierCallDone(message, None if result is MISSING else result)
     if result is MISSING or lost.event.call_digest != own_digest:
         message = f"{why} has already made such a call. If the user wants a further one, make it again. Its result:"
         raise EarlierCallDone(message, None if result is MISSING else result)
