@@ -5,6 +5,7 @@
 
 import os
 import random
+import re
 from collections import Counter
 from unittest.mock import patch
 
@@ -16,6 +17,9 @@ from amends.testing import AgentKilled, Sandbox
 
 FIRST, _, LAST = os.environ.get("CONVERSATION_SEEDS", "0-15").partition("-")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
+# A notice names the desk's calls by their tools, and the example's by their labels.
+SEAT = r"(change_seat|change to seat \w+)"
+EXTRA = r"(book_extra|Your \w+)"
 FAULTS = ("model error", "kill in the model", "kill before a write", "kill after a write")
 
 
@@ -49,11 +53,11 @@ def test_an_answered_chat_has_the_same_data_and_answers_as_without_amends(seed, 
     assert chat.read_trip() == plain.turns[-1].trip, str(chat)
 
     notices = [turn.notice for turn in chat.turns]
-    assert [number for number, text in enumerate(notices) if "book_extra was asked for again" in text] == repeats
+    assert [number for number, text in enumerate(notices) if re.search(f"{EXTRA} was asked", text)] == repeats
     told = " ".join(notices)
     results = PROSE.findall(plain.turns[-1].reply["text"])
-    for tool, refusal in {"change_seat": "Error", "book_extra": "Sorry"}.items():
-        is_told = f"{tool} was not done" in told or f"{tool} failed" in told
+    for tool, refusal in {SEAT: "Error", EXTRA: "Sorry"}.items():
+        is_told = bool(re.search(f"{tool} was not done", told))
         assert is_told == any(result.startswith(refusal) for result in results), str(chat)
     assert "undone" not in told, str(chat)
 
@@ -88,7 +92,7 @@ def test_after_an_error_or_a_kill_the_unanswered_work_is_undone_or_an_incident_n
         sandbox.advance("3d")
         incidents = sandbox.incidents()
 
-    if "write" in fault and any("change_seat" in turn.notice for turn in chat.turns[:answered]):
+    if "write" in fault and any(re.search(SEAT, turn.notice) for turn in chat.turns[:answered]):
         # A refused seat is read again later, and the write of a killed call looks as if that request had landed late.
         incidents = [each for each in incidents if (each.tool_name, each.kind) != ("change_seat", "contradiction")]
     # Otherwise only a booking that was cut off needs an operator, because nothing can tell whether it was made.
@@ -101,7 +105,7 @@ def test_after_an_error_or_a_kill_the_unanswered_work_is_undone_or_an_incident_n
     assert Counter(extras_before) <= Counter(extras) <= Counter(at_most), str(chat)
 
 
-def test_a_message_is_remembered_for_an_hour(build_app, trips, monkeypatch):
+def test_a_message_is_remembered_after_its_task_is_evicted(build_app, trips, monkeypatch):
     plan = [[("change_seat", {"seat": "7C"})]]
     with Sandbox() as sandbox:
         # Kafka may compact a success away once the processor has evicted it, whereas the sandbox keeps every status.
@@ -119,4 +123,4 @@ def test_a_message_is_remembered_for_an_hour(build_app, trips, monkeypatch):
         assert duplicate.trip == ("9F", [])
         sandbox.advance("10m")
         chat.say([])  # the processor evicts by the time of the ledger's records
-        assert chat.say(plan, id="first").trip == ("7C", [])
+        assert chat.say(plan, id="first").trip == ("9F", [])

@@ -135,6 +135,16 @@ def test_the_trip_is_booked_once_even_where_the_plain_chat_books_twice(cells):
     assert (wrong, set(control)) == ({}, {True, False})
 
 
+def test_a_retry_after_stop_has_no_notice_if_the_conversation_shows_the_calls():
+    with Sandbox():
+        chat = Chat("plain", chat="keep")
+        chat.fault = Stopped, "after flight"
+        with pytest.raises(Stopped):
+            chat.send(REQUEST)
+        chat.send(None)
+    assert (chat.booked, chat.graph.last_run.notice) == (WANTED, "")
+
+
 @pytest.mark.parametrize("mode", ["keep", True])
 def test_a_note_is_stored_only_after_a_rollback_and_stands_before_the_newest_message(mode):
     with Sandbox():

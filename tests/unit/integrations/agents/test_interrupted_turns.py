@@ -141,7 +141,10 @@ def test_a_call_that_nobody_can_resolve_is_not_repeated_blindly(sandbox):
     assert (desk.done, len(sandbox.incidents())) == (["wire"], 1)
 
 
-@pytest.mark.parametrize(("declared", "new_key"), [(KEYED, lambda: None), (REPLAYING, lambda: str(uuid.uuid4()))])
+@pytest.mark.parametrize(
+    ("declared", "new_key"),
+    [(KEYED, lambda: None), (REPLAYING, lambda: str(uuid.uuid4())), (REPLAYING, iter(["run-1", "run-2"]).__next__)],
+)
 def test_an_intercepted_payment_is_not_made_again(declared, new_key):
     with payment_rig(declared, probe=probe(by_key=True)) as rig:
         paying = contract("pay", effect="none", label="your payment")

@@ -89,8 +89,10 @@ class LostCalls:
         is_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
         same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name]
         touches = set(resource_digests(contract, call.arguments))
+        made_by = (call.attributes or {}).get(MADE_BY, "")
+        if call.own_key and call.call_id:  # its chosen key may name another order, or merely another run
+            same_tool = [each for each in same_tool if each.event.attributes.get(MADE_BY, "") == made_by]
         if is_run_again(contract.tool_name):  # only the model's call tells transactions apart
-            made_by = (call.attributes or {}).get(MADE_BY, "")
             found = [each for each in same_tool if each.event.attributes.get(MADE_BY) == made_by]
         elif _may_repeat(call) or is_reverted:
             found = []
@@ -128,5 +130,4 @@ def _may_repeat(call: Call) -> bool:
         return True
     if call.own_key is None:
         return contract.duplicates == ALLOW
-    # Every request allows duplicates. It has an id if its key is not random, and then the service tells repeats apart.
-    return (call.is_key_shared and bool(call.call_id)) or contract.call.idempotency is Idempotency.NATURAL
+    return contract.call.idempotency is Idempotency.NATURAL  # every request allows duplicates

@@ -83,7 +83,7 @@ def answering(message_id: object) -> Iterator[Turn]:
     if not turn._notices:
         logger.warning(
             "no task began in answering(), so the request was not checked for duplicates. "
-            "A stream that is read after the block can run twice."
+            "A stream that is read after the block can run twice, so enter the block in its generator."
         )
 
 

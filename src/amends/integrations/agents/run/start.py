@@ -304,10 +304,12 @@ def _read_history(run: RunContext) -> None:
         ):
             raise build_answered_error(run.workflow.id, "pause")
     calls.journal.load(events, run.names.find_turn)
+    results = run.reports.results
     resumes_stopped_run = run.decision.action is Action.RESUME and run.found_pause is None
     if run.settings.is_chat and resumes_stopped_run:
         # The stored conversation may lack what a stopped run did, so its model may deny that.
-        run.notice.done_before = [call for call in calls.journal.calls() if call._is_successful_write]
+        done = (call for call in calls.journal.calls() if call._is_successful_write)
+        run.notice.done_before = [it for it in done if not (run.keeps_finished and results.has_call(it._call_id))]
     if resumes_stopped_run and (shown := run.reports.shown) is not None:
         made = {call._step_id for call in calls.journal.calls() if call._is_successful_write}
         starts = {it.step_id: it for it in events if isinstance(it, StepEvent) and it.input_payload}
