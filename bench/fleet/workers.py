@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from functools import partial
+from typing import Literal
 
 import httpx
 
@@ -43,7 +44,8 @@ class ProtectedWorker(Worker):
     def __init__(self, tools: Tools, retry_within: str | None) -> None:
         super().__init__(tools)
         self._retry_within = retry_within
-        self._chat = protect({each.value: tool for each, tool in tools.items()}, chat="keep", unclassified="allow")
+        chat: Literal["keep", True] = "keep" if retry_within else True
+        self._chat = protect({each.value: tool for each, tool in tools.items()}, chat=chat, unclassified="allow")
         self._call_ids = itertools.count()
 
     def run(self, delivery: Delivery) -> None:

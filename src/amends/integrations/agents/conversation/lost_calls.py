@@ -83,24 +83,26 @@ class LostCalls:
         return "\n".join(["An earlier request was interrupted after these calls:", *lines]) if lines else ""
 
     def take(self, call: Call, digest: str) -> LostCall | None:
-        """Return the lost call that a call seems to repeat: an equal one, or else one for the same resources."""
+        """Return the lost call that a call seems to repeat: an equal one, or else one that is like it."""
         contract = call.contract
         self._called.add(contract.tool_name)
         is_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
         same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name]
         touches = set(resource_digests(contract, call.arguments))
         made_by = (call.attributes or {}).get(MADE_BY, "")
-        if call.own_key and call.call_id:  # its chosen key may name another order, or merely another run
-            same_tool = [each for each in same_tool if each.event.attributes.get(MADE_BY, "") == made_by]
+        same_maker = [each for each in same_tool if each.event.attributes.get(MADE_BY, "") == made_by]
         if is_run_again(contract.tool_name):  # only the model's call tells transactions apart
-            found = [each for each in same_tool if each.event.attributes.get(MADE_BY) == made_by]
+            found = same_maker if made_by else []
         elif _may_repeat(call) or is_reverted:
             found = []
         else:
-            found = [each for each in same_tool if each.event.call_digest == digest]
-            if _is_models(call) and not found:  # a request's resource may stand for a whole service
-                unclaimed = (each for each in same_tool if (each.event.step_id, True) not in self._taken)
-                found = [each for each in unclaimed if touches and touches == set(each.event.touches)]
+            has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
+            equal = [it for it in (same_maker if has_chosen_key else same_tool) if it.event.call_digest == digest]
+            if made_by:  # the tool's code may have added the time or a new reference
+                alike = same_maker
+            else:
+                alike = [it for it in same_tool if _is_models(call) and touches and touches == set(it.event.touches)]
+            found = equal or [each for each in alike if (each.event.step_id, True) not in self._taken]
         for lost in found:
             is_equal = lost.event.call_digest == digest
             # `setdefault` is atomic, so parallel calls take different ones.
