@@ -77,9 +77,9 @@ def test_adk_api_server_runs_a_protected_app(deployment, tmp_path, monkeypatch):
         failed = read_events(post("/run_sse", body))
     assert answered[-2]["customMetadata"] == {"amends_notice": "book_flight was asked for again, and was not repeated."}
     assert answered[-1]["content"]["parts"] == [{"text": "Booked!"}]
-    assert "were undone: travel.hotel" in failed[-2]["customMetadata"]["amends_notice"]
+    assert "were done by then: travel.hotel" in failed[-2]["customMetadata"]["amends_notice"]
     assert failed[-1]["error"].startswith("ModelDown")
-    assert (World().booked(), World().cancelled()) == (["flight Rome"], ["hotel Rome"])
+    assert (World().booked(), World().cancelled()) == (["flight Rome", "hotel Rome"], [])
 
 
 def test_an_app_is_protected_once_and_its_sub_agents_are_children(backend, world):

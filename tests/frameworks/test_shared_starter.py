@@ -95,5 +95,5 @@ def test_the_printed_lines_protect_a_chat_and_show_each_notice(framework, driver
     assert "has arrived before" in shown.pop()
     with fails_with(ModelDown):
         send("m2")
-    assert "were undone" in shown.pop()
-    assert world.booked() == ["flight Rome"]
+    assert shown.pop().endswith("were done by then: travel.hotel.")
+    assert world.booked() == ["flight Rome", "hotel Rome"]

@@ -228,13 +228,15 @@ def example(request, model, backend, monkeypatch):
     return run
 
 
-def test_the_guides_loop_keeps_a_finished_trip_and_undoes_the_others(example, world):
+@pytest.mark.parametrize(("example", "is_chat"), [("openai", True), ("anthropic", False)], indirect=["example"])
+def test_only_the_guides_chat_keeps_an_unfinished_trip(example, is_chat, world):
     assert example(flight("Oslo") + car("Avis"), "Both are booked.") == "Both are booked."
     for city, ending in {"Kyiv": [Truncated("I")], "Rome": [flight()] * 9}.items():
-        with pytest.raises(RolledBack):
+        with nullcontext() if is_chat else pytest.raises(RolledBack):
             example(flight(city), *ending)
-    assert world.booked() == ["car Avis", "flight Oslo"]
-    assert world.cancelled() == ["flight Kyiv", "flight Rome"]
+    unfinished = ["flight Kyiv", "flight Rome"]
+    assert world.booked() == sorted(["car Avis", "flight Oslo", *(unfinished if is_chat else [])])
+    assert world.cancelled() == ([] if is_chat else unfinished)
 
 
 @pytest.mark.parametrize(("example", "is_chat"), [("openai", True), ("anthropic", False)], indirect=["example"])

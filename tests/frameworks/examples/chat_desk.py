@@ -31,4 +31,4 @@ class ScriptedModel(BaseChatModel):
 
 
 graph = create_agent(ScriptedModel(), [book_hotel])
-graph = protect(graph, chat=True)
+graph = protect(graph, chat="keep")

@@ -3,7 +3,7 @@ from pathlib import Path
 from amends.tools import KEY, Absent, Present, Step, StillThere, Undone, compensable
 
 
-@compensable("hotel.book", refused_when="output.status == 'sold out'")
+@compensable("hotel.book", label="the booking in {city}", refused_when="output.status == 'sold out'")
 def book_hotel(city: str, *, key: str = KEY) -> dict[str, str]:
     """Book a hotel."""
     if city == "Atlantis":

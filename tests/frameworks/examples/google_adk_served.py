@@ -6,4 +6,4 @@ from travel_tools import book_flight, book_hotel
 from amends.integrations.google_adk import protect
 
 root_agent = LlmAgent(name="travel", model=model, tools=[book_flight, book_hotel])
-app = protect(App(name="travel", root_agent=root_agent), contracts=["travel_tools"], chat=True)
+app = protect(App(name="travel", root_agent=root_agent), contracts=["travel_tools"], chat="keep")

@@ -2,7 +2,7 @@ from travel_tools import SCHEMAS, book_car, book_flight
 
 from amends.integrations.tool_loop import protect
 
-tools = protect([book_flight, book_car], contracts=["travel_tools"], chat=True)
+tools = protect([book_flight, book_car], contracts=["travel_tools"], chat="keep")
 
 
 def answer(client, model, messages, chat_id=None):
@@ -11,6 +11,8 @@ def answer(client, model, messages, chat_id=None):
         for _ in range(10):
             choice = client.chat.completions.create(model=model, messages=history, tools=SCHEMAS).choices[0]
             history.append(choice.message)
+            if choice.finish_reason == "content_filter":
+                task.run.reject("the answer was filtered")
             if choice.finish_reason in ("length", "content_filter"):
                 break
             if not choice.message.tool_calls:

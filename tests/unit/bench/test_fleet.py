@@ -124,3 +124,11 @@ def test_a_batch_job_is_refunded_between_tries_only_if_it_starts_afresh(day):
     assert (verdict.need_operator, verdict.charged_again["batch jobs"]) == (0, 0)
     assert verdict == day("complete", 6, **ROUGH)
     assert day("afresh", 6, **ROUGH).charged_again["batch jobs"] > 0
+
+
+@pytest.mark.slow
+def test_a_kept_chat_repeats_no_charge_and_its_retry_is_no_late_request(day, monkeypatch):
+    jobs = [replace(JOB, id=f"job-{n}", is_chat=True) for n in range(16)]
+    monkeypatch.setattr(Scenario, "list_jobs", lambda _: jobs)
+    verdict = day("complete", len(jobs), failed=0.3, killed=0.5)
+    assert (verdict.done.total(), verdict.need_operator) == (len(jobs), 0)
