@@ -4,15 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import date, time
 from numbers import Number
 from typing import Any
-
-from amends.schemas.contract import Contract
-from amends.schemas.facts import StepEvent
-from amends.schemas.payload.codec import UnreadablePayload, decode_payload
-from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 LABEL = "label"
 """Attribute of a contract. In a STARTED, it is the filled label of the tool whose code has made the call."""
@@ -31,12 +25,3 @@ def fill_label(label: str, arguments: Mapping[str, Any]) -> str:
         return " ".join(str(value).split())[:VALUE_CHARACTERS_MAX] if is_plain else "…"
 
     return FIELD.sub(fill, label)
-
-
-def read_label(started: StepEvent) -> str:
-    """Return a recorded call's label, or else its tool's name."""
-    label = ""
-    with suppress(UnreadablePayload, UnreadableRecord):
-        declared = decode_as(Contract, started.contract).attributes.get(LABEL, "")
-        label = fill_label(declared, decode_payload(started.input_payload or b"{}"))
-    return label or started.attributes.get(LABEL) or started.tool_name

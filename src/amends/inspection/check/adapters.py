@@ -26,6 +26,9 @@ def protect_with(adapter: str, agent: object, catalog: Catalog) -> Any:
     level = logger.level
     logger.setLevel(logging.ERROR)  # the report repeats what its warnings say
     try:
-        return protect(agent, contracts=[catalog])
+        protected = protect(agent, contracts=[catalog])
+        if adapter == "langchain" and not protected.protection.list_tools():
+            protect(agent)  # with contracts, it only logs that it finds nothing to record
+        return protected
     finally:
         logger.setLevel(level)

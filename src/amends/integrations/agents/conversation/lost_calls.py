@@ -19,13 +19,13 @@ from amends.integrations.agents.conversation.differences import (
     Shown,
     quote_arguments,
 )
+from amends.integrations.agents.conversation.notices import read_label
 from amends.producers.extension.model import Call
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import ALLOW, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.jobs import is_run_again
-from amends.schemas.rules.labels import read_label
 from amends.tools.arguments.resource_keys import resource_digests
 
 MADE_BY = "made_by"

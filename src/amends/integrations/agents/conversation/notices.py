@@ -7,6 +7,7 @@ an error, so an application can show it to its user as it is.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
@@ -15,9 +16,11 @@ from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.producers import Story
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.commands import ToldStep
-from amends.schemas.contract import stays_after_undo
+from amends.schemas.contract import Contract, stays_after_undo
 from amends.schemas.facts import StepEvent
-from amends.schemas.rules.labels import read_label
+from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.labels import LABEL, fill_label
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.errors import AlreadyRunning, Rejected, WorkflowTurned
 
 _SENTENCES = {
@@ -189,3 +192,12 @@ def _classify_refusal(error: BaseException) -> str:
     if isinstance(error, AlreadyRunning | Rejected | EarlierTaskOpen):
         return "duplicate"
     return "expired" if isinstance(error, WorkflowTurned) else "not_started"
+
+
+def read_label(started: StepEvent) -> str:
+    """Return a recorded call's label, or else its tool's name."""
+    label = ""
+    with suppress(UnreadablePayload, UnreadableRecord):
+        declared = decode_as(Contract, started.contract).attributes.get(LABEL, "")
+        label = fill_label(declared, decode_payload(started.input_payload or b"{}"))
+    return label or started.attributes.get(LABEL) or started.tool_name
