@@ -395,7 +395,7 @@ class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
         recorder = _add_recorder(options)
         try:
             result = await super().run(user_prompt, **options)
-        except Exception:
+        except Exception:  # every failure needs its notice, but a cancelled run has no reader
             await _send_notice(recorder, options.get("event_stream_handler"))
             raise
         await _send_notice(recorder, options.get("event_stream_handler"))

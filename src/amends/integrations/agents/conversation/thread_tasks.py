@@ -48,7 +48,7 @@ class ThreadTasks:
         self._read_at: dict[str, WorkflowEcho] = {}  # the status as of which each task's events were read
 
     def refresh(self, id: str) -> WorkflowEcho | None:
-        """Read a task's status anew. A message without a thread has an index of its own."""
+        """Read a task's status again. A message without a thread has an index of its own."""
         self.statuses[id] = self._lookup.find(id, *self._keys or [name_thread(id)], is_brief=self.is_brief)
         return self.statuses[id]
 

@@ -45,11 +45,10 @@ def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Ca
     if not lost.stays:
         raise EarlierCallUnknown(f"{why} may have made that call. Ask the user before you make it again.")
     result = call.result(lost.event.output_payload)
-    if root.earlier.lost.may_be_outdated(lost, call):
-        message = f"{why} has already made such a call. If a later call has reverted that, make it again. Its result:"
-        raise EarlierCallDone(message, None if result is MISSING else result)
-    if result is MISSING or lost.event.call_digest != own_digest:
-        message = f"{why} has already made such a call. If the user wants a further one, make it again. Its result:"
+    may_be_outdated = root.earlier.lost.may_be_outdated(lost, call)
+    if may_be_outdated or result is MISSING or lost.event.call_digest != own_digest:
+        condition = "a later call has reverted that" if may_be_outdated else "the user wants a further one"
+        message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
         raise EarlierCallDone(message, None if result is MISSING else result)
     if invocation is not None:
         invocation.skipped += 1
