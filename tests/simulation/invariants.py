@@ -281,8 +281,9 @@ def _check_abandoned_call(case: Case, world: World, effect: AppliedEffect) -> li
 
 
 def _was_missed(case: Case, world: World, effect: AppliedEffect) -> bool:
-    """Whether a probe found nothing before a late effect landed. Neither undos nor reports wait for such an effect."""
-    return effect.attempt in world.late_senders and effect.attempt in case.absent
+    """Whether a probe found nothing, or the user's next payment, before a late effect landed. Nothing waits for it."""
+    is_mistaken = any(each.undone and each.reference == effect.reference for each in world.next_payments.values())
+    return effect.attempt in world.late_senders and (effect.attempt in case.absent or is_mistaken)
 
 
 def _is_reported_as_abandoned(workflow: Workflow, step_id: str) -> bool:

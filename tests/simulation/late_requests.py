@@ -55,8 +55,8 @@ def _check_late_effect(case: Case, world: World, effect: AppliedEffect) -> Itera
     step = workflow.find(step_id)
     assert step is not None
     is_reported = any(incident.closed_at_ms is None for incident in step.incidents)
-    if call_status(step) is CallStatus.UNKNOWN and workflow.header.phase is Phase.RUNNING:
-        is_reported = bool(workflow.list_open_incidents())  # the call is probed once an operator ends the workflow
+    if call_status(step) is CallStatus.UNKNOWN and workflow.header.phase in (Phase.RUNNING, Phase.FINISHING):
+        is_reported = bool(workflow.list_open_incidents())  # the call follows once an operator lets the workflow end
     copies = [other for other in world.effects if other.reference == effect.reference and other.remains]
     is_wanted = len(copies) == 1 and bool(case.present[step_id])
     if not is_reported and not is_wanted:

@@ -115,7 +115,14 @@ class Admission:
             limiter = self._tool(after.tool_name, contract)
             is_late_answer = was.state is UndoState.DUE and not was.accepted_until_ms
             if was.state is UNDO_OPEN or is_late_answer or _was_accepted_since(was, contract, limiter.breaker):
+                self._assume_announced(limiter, before, at_ms)
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
+
+    def _assume_announced(self, limiter: Limiter, step: Step, at_ms: int) -> None:
+        """Have an incident closed that was due before `at_ms`, because a replaced processor may have published it."""
+        due = (step.overdue_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
+        if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):
+            self._set_breaker(limiter, dataclasses.replace(limiter.breaker, announced=1))
 
     def repaired(self, tool: str, by: str, at_ms: int) -> None:
         """Apply an operator's `retry` to the tool's breaker."""
@@ -138,15 +145,16 @@ class Admission:
     def incidents(self, now_ms: int, appended_at_ms: int) -> list[Incident]:
         """Return the breaker incidents that are due, and mark them as published.
 
-        Steps are overdue by the append time of the last record, because a replaced processor does not see them end.
+        An incident opens by the append time of the last record, because a replaced processor does not see outages end.
         """
         made: list[Incident] = []
         for limiter in list(self._watched) if self._watched else ():
             self._review_outage(limiter, appended_at_ms)
             at_ms = self._incident_due_ms(limiter)
+            by_ms = now_ms if limiter.breaker.announced else appended_at_ms
             if at_ms is None and not limiter.breaker.announced and not self.outages.runs[limiter.name]:
                 del self._watched[limiter]
-            elif at_ms is not None and at_ms <= now_ms:
+            elif at_ms is not None and at_ms <= by_ms:
                 made.append(self._publish(limiter, now_ms, appended_at_ms))
             self._review_down_tool(limiter)
         return made
@@ -490,7 +498,7 @@ class Admission:
         if not self._contended and not self._watched:  # fast path
             return None
         due = [limiter.next_ms(now_ms) for limiter in self._contended]
-        due.extend(self._incident_due_ms(limiter) for limiter in self._watched)
+        due.extend(self._incident_due_ms(limiter) for limiter in self._watched if limiter.breaker.announced)
         return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
     def is_stalled(self, slot: Slot, workflow: Workflow, now_ms: int) -> bool:
