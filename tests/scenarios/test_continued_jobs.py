@@ -365,15 +365,16 @@ def test_other_arguments_roll_the_run_back_even_if_the_job_catches_the_error(san
     assert_statement(sandbox, bank, 7, -7, 7)
 
 
-def test_an_item_after_the_cursor_is_not_paid_with_the_charge_of_an_equal_earlier_one(sandbox):
+@pytest.mark.parametrize("equal", [1, 2])
+def test_an_item_after_the_cursor_is_not_paid_with_the_charge_of_an_equal_earlier_one(sandbox, equal):
     batch = Batch(Bank(resources=["input.order"]))
-    invoices = [(1,), (2,), (1,), (3,)]
+    invoices = [(1,), (2,), (equal,), (3,)]
     stumble(lambda: batch.run(invoices[:2]))
     with pytest.raises(Rejected), job():
         batch.run(invoices)
     with job():
         batch.run(invoices)
-    assert_statement(sandbox, batch.bank, 1, 2, 3, -3, -2, -1, 1, 2, 1, 3)
+    assert_statement(sandbox, batch.bank, 1, 2, 3, -3, -2, -1, 1, 2, equal, 3)
 
 
 def test_a_progress_display_does_not_hide_a_charge_with_a_new_timestamp(sandbox):

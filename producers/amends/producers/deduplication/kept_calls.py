@@ -51,11 +51,12 @@ class KeptCalls:
         self._ahead = dict(self._unrepeated)
         self._fallbacks = find_fallbacks(calls)
         self._writes = Counter(each.value for each in kept.values())  # with those of this try
+        self._last_writes = {each.value: each.progress for each in kept.values()}
         self._equal_calls = Counter(step.call_digest for step in self.made)
         self._by_key = {(step.tool_name, step.key): step.call_digest for step in self.made if step.key}
         self._replayed: dict[str, Admit] = {}  # by step, the calls that only their arguments have identified
         self._last_step_id = ""
-        self._before_cursor: set[str] = set()  # the steps after whose replay the retry has moved a value on
+        self._before_cursor: set[str] = set()  # the replayed steps that the cursor had passed, and has passed again
 
     def must_set_again(self, call: Admit, step: KnownStep) -> bool:
         """Return whether the call repeats a kept step whose value may have been overwritten since."""
@@ -105,8 +106,8 @@ class KeptCalls:
             if is_restorable(call.contract) and self._list_ahead(call):  # a later call may have overwritten it
                 self._diverge(_OTHER_ARGUMENTS, tool_name)
             # A batch that has skipped items may have got the call of one of them for a later, equal item.
-            later = (each for each in self._unrepeated.values() if each.progress > self._progress[id])
-            is_behind_cursor = id in self._before_cursor and any(each.is_for(tool_name, ()) for each in later)
+            has_skipped = any(each.is_for(tool_name, ()) for each in self._unrepeated.values())
+            is_behind_cursor = id in self._before_cursor and has_skipped
             if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
                 self._diverge(_AMBIGUOUS, tool_name)
 
@@ -115,7 +116,7 @@ class KeptCalls:
         if not sets_value(call.contract, call.touches):
             if not call.is_named and self._list_ahead(call):
                 self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
-        elif self._writes[value] > 1:
+        elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
             self._before_cursor.add(self._last_step_id)
         self._writes[value] += 1
 
