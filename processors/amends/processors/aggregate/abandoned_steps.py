@@ -32,7 +32,7 @@ from amends.schemas.facts import Origin
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, ids_in
-from amends.schemas.rules.interrupted_turns import SETTLED
+from amends.schemas.rules.interrupted_turns import SETTLED, TOLD
 from amends.schemas.rules.late_requests import PROMPT_MS
 
 _NO_EFFECT = "it did not happen"  # releases up to 0.5.0 read this text during an upgrade
@@ -96,7 +96,7 @@ def is_set_again(workflow: Workflow, step: Step) -> bool:
 
     That is assumed once a chat has gone on after an interruption, because a probe cannot tell its retry's write apart.
     """
-    if workflow.header.interruption == SETTLED and named_records(step):
+    if workflow.header.interruption in (TOLD, SETTLED) and named_records(step):
         return True
     retries = later_equal_calls(workflow, step) if named_records(step) else []
     return any(not (is_abandoned(each) or each.handled or workflow.is_marked_step(each)) for each in retries)

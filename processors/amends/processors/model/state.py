@@ -22,7 +22,7 @@ from amends.schemas.facts import Origin
 from amends.schemas.later_updates import NO_WARNINGS, UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval
-from amends.schemas.rules.interrupted_turns import HELD_MS, UNCONTINUED
+from amends.schemas.rules.interrupted_turns import HELD_MS, TOLD, UNCONTINUED
 from amends.schemas.rules.lookups import Skips
 from amends.schemas.rules.shared_work import Verdict
 
@@ -452,7 +452,7 @@ class Header(Record, array_like=True, gc=False):
     @property
     def grace_from_ms(self) -> int:
         """Return when the grace period of a closed run begins."""
-        return self.closed_at_ms + (HELD_MS if self.interruption == UNCONTINUED else 0)
+        return self.closed_at_ms + (HELD_MS if self.interruption in (UNCONTINUED, TOLD) else 0)
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -7,14 +7,14 @@ from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, replace
 from amends.processors.model.step_queries import call_status
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED
-from amends.schemas.rules.interrupted_turns import SETTLED, UNCONTINUED
+from amends.schemas.rules.interrupted_turns import SETTLED
 
 
 def mark(workflow: Workflow, interruption: str) -> None:
     """Note that a turn was interrupted, or has been continued. One without effects needs nobody's attention."""
     has_effects = any(step.effect is not NO_EFFECT and call_status(step) is not ABSENT for step in workflow.steps)
     is_open = has_effects and SETTLED not in (interruption, workflow.header.interruption)
-    workflow.put_header(replace(workflow.header, interruption=UNCONTINUED if is_open else SETTLED))
+    workflow.put_header(replace(workflow.header, interruption=interruption if is_open else SETTLED))
 
 
 def build_success(workflow: Workflow) -> WorkflowEvent:

@@ -15,6 +15,7 @@ KEEPS_FINISHED = "keeps_finished"
 INTERRUPTION = "interruption"
 """Attribute of its status record, and of the heartbeat that sets it to one of these values."""
 UNCONTINUED = "uncontinued"  # it has effects, and its thread has had no answer since
+TOLD = "told"  # its thread has had an answer, but the conversation still lacks its calls
 SETTLED = "settled"
 
 HELD_MS = 3 * 86_400_000

@@ -15,7 +15,7 @@ from amends.integrations.tool_loop import protect
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import Secret, compensable, contract, irreversible
+from amends.tools import Rejected, Secret, compensable, contract, irreversible
 
 
 class Desk:
@@ -90,6 +90,45 @@ def test_a_lost_call_is_replayed_also_for_a_redelivery_after_other_turns(sandbox
     desk.turn()
     sandbox.advance("1d")
     desk.turn("book", "book", message="first")
+    assert desk.done == ["Monday"]
+
+
+def test_a_lost_call_is_held_back_once_after_a_turn_that_has_only_talked(sandbox):
+    desk = Desk()
+    desk.turn("book", error=ConnectionError)
+    for _ in range(2):
+        sandbox.advance("2h")
+        desk.turn()
+    assert desk.turn("book").run.notice == "A visit on Monday with … was asked for again, and was not repeated."
+    assert desk.done == ["Monday"]
+    desk.turn("book")
+    assert desk.done == ["Monday", "Monday"]
+
+
+@pytest.mark.parametrize(("calls", "done"), [(1, ["Monday"]), (2, ["Monday", "Mon"])])
+def test_a_retry_must_insist_on_a_call_that_may_be_a_lost_one_in_other_words(sandbox, calls, done):
+    desk = Desk()
+    desk.turn("book", error=ConnectionError, message="first")
+    desk.turn(*["book"] * calls, day="Mon", message="first")
+    assert desk.done == done
+
+
+def test_an_async_handler_may_return_its_stream_from_the_block(sandbox):
+    desk = Desk()
+
+    async def stream():
+        with desk.tools.task(thread="chat") as task:
+            task.call_tools([("book", {"day": "Monday"}, uuid.uuid4().hex)])
+            task.finish("Done.")
+
+    async def serve():
+        with answering("first"):
+            response = stream()
+        await asyncio.create_task(response)
+
+    asyncio.run(serve())
+    with pytest.raises(Rejected):
+        asyncio.run(serve())
     assert desk.done == ["Monday"]
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -55,7 +55,14 @@ from amends.producers.extension.model import (
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
-from amends.schemas.rules.interrupted_turns import HELD_MS, SETTLED, is_answered, is_interrupted, is_uncontinued
+from amends.schemas.rules.interrupted_turns import (
+    HELD_MS,
+    INTERRUPTION,
+    SETTLED,
+    TOLD,
+    is_answered,
+    is_interrupted,
+)
 from amends.schemas.rules.late_requests import UNCHANGED
 from amends.schemas.rules.threads import BOOKMARK, NO_EFFECTS
 from amends.tools.definition.durations import duration_ms
@@ -194,19 +201,22 @@ class EarlierTasks:
                 if child and (child.phase is Phase.RUNNING or child.open_undos):
                     self._settle(id)
 
-    def _list_interrupted(self) -> list[WorkflowEcho]:
+    def _list_interrupted(self, is_answer: Callable[[WorkflowEcho], bool] = is_answered) -> list[WorkflowEcho]:
         """Return the turns that were interrupted since the conversation's last answer, or that this run continues."""
         own = [each for each in self._statuses.values() if each and self._is_of_conversation(each)]
-        answered_ms = max((each.started_at_ms for each in own if is_answered(each)), default=0)
+        answered_ms = max((each.started_at_ms for each in own if is_answer(each)), default=0)
         turns = (each for each in own if is_interrupted(each) and NO_EFFECTS not in each.attributes)
         return [it for it in turns if it.started_at_ms >= answered_ms or it.workflow_id in self._decision.continues]
 
     def _load_lost(self) -> None:
-        self.lost.load(self._list_interrupted(), partial(read_calls, self._ledger), self.results)
+        unmet = self._list_interrupted(lambda each: is_answered(each) and NO_EFFECTS not in each.attributes)
+        untold = self._list_interrupted()
+        tasks = [each for each in unmet if each in untold or each.attributes[INTERRUPTION] == TOLD]
+        self.lost.load(tasks, untold, partial(read_calls, self._ledger), self.results)
 
     def list_kept(self) -> list[StepEvent]:
         """Return the lost calls that stay."""
-        return [each.event for each in self.lost.calls if each.stays]
+        return [each.event for each in self.lost.news if each.stays]
 
     def continues_children(self) -> bool:
         """Return whether the run begins a task in place of an interrupted one that had sub-agents."""
@@ -216,15 +226,18 @@ class EarlierTasks:
     def note_answer(self) -> None:
         """Tell operators that the conversation has gone on after its interrupted turns. Never waits."""
         now_ms = clock.wall_ms()
+        is_still_lost = self.lost.calls and not (self.lost.is_met or self._decision.continues)
+        mark = TOLD if is_still_lost else SETTLED
         for task in filter(None, self._statuses.values()):
-            if is_uncontinued(task) and self._is_of_conversation(task) and now_ms < task.timestamp_ms + HELD_MS:
+            is_outdated = is_interrupted(task) and task.attributes[INTERRUPTION] not in (mark, SETTLED)
+            if is_outdated and self._is_of_conversation(task) and now_ms < task.timestamp_ms + HELD_MS:
                 beat = WorkflowEvent(
                     task.workflow_id,
                     task.epoch,
                     WorkflowStatus.HEARTBEAT,
                     workflow_offset=task.workflow_offset,
                     timestamp_ms=now_ms,
-                    attributes=Note(interruption=SETTLED).to_attributes(),
+                    attributes=Note(interruption=mark).to_attributes(),
                 )
                 self._ledger.send(beat, lambda _: None)
 

@@ -3,8 +3,9 @@
 A turn books a flight, and is killed before its framework has stored anything. The customer sends her message again. The
 new model is told of the flight. If it books the flight all the same, it gets the recorded result instead.
 
-After a new message, that happens once for each lost call, because the model then knows of it, and a further call is
-meant. Calls that the conversation shows are left alone for the same reason.
+A call that is only like a lost one is not made either, and the model is told to repeat it if it is meant. After a new
+message, each of these happens once for each lost call, because the model then knows of it. Calls that the conversation
+shows are left alone for the same reason. A call stays lost until an answered turn has had an effect or has met it.
 """
 
 from __future__ import annotations
@@ -33,11 +34,15 @@ MADE_BY = "made_by"
 
 
 class LostCall(NamedTuple):
-    """A call, as `read_calls` returns it. Unless it stays, its outcome is unknown or it is being undone."""
+    """A call, as `read_calls` returns it. Unless it stays, its outcome is unknown or it is being undone.
+
+    It is no news if an answered turn, such as the one for "Hello?", has been told of it.
+    """
 
     event: StepEvent
     stays: bool
     is_being_undone: bool
+    is_news: bool
 
 
 class LostCalls:
@@ -51,27 +56,42 @@ class LostCalls:
         self._written: list[set[str]] = []  # the resources of each side effect that this run has made
         self._called: set[str] = set()
 
-    def load(self, tasks: list[WorkflowEcho], read: Callable[[WorkflowEcho], list[StepEvent]], shown: Shown) -> None:
+    @property
+    def news(self) -> list[LostCall]:
+        return [each for each in self.calls if each.is_news]
+
+    @property
+    def is_met(self) -> bool:
+        """Whether the conversation now shows the lost calls, because the model has tried to repeat one."""
+        return bool(self._taken)
+
+    def load(
+        self,
+        tasks: list[WorkflowEcho],
+        untold: list[WorkflowEcho],
+        read: Callable[[WorkflowEcho], list[StepEvent]],
+        shown: Shown,
+    ) -> None:
         """Replace what is known of the interrupted tasks."""
         calls = {}
         self._undone = []
         for task in tasks:
+            is_news = task in untold
             abandoned = steps_in(task.attributes, ABANDONED)
-            self._undone += [
-                it.tool_name for it in task.steps if it.step_id in abandoned and shown.has_call(it.call_id)
-            ]
+            undone = (it for it in task.steps if it.step_id in abandoned and is_news)
+            self._undone += [it.tool_name for it in undone if shown.has_call(it.call_id)]
             for event in read(task):
                 self._called.add(event.tool_name)
                 is_abandoned = event.step_id in abandoned
-                if not shown.has_step(event, task.workflow_id) and not event.optional:
-                    stays = event.status is StepStatus.SUCCEEDED and not is_abandoned
-                    calls[event.step_id] = LostCall(event, stays, is_abandoned and task.open_undos > 0)
+                stays = event.status is StepStatus.SUCCEEDED and not is_abandoned
+                if (stays or is_news) and not (event.optional or shown.has_step(event, task.workflow_id)):
+                    calls[event.step_id] = LostCall(event, stays, is_abandoned and task.open_undos > 0, is_news)
         self.calls = list(calls.values())
 
     def describe(self, list_parameters: ListParameters) -> str:
         """Return their part of the model's note. It quotes only results that the model would have seen."""
         lines = [f"- {tool}: undone" for tool in self._undone]
-        for event, stays, is_being_undone in self.calls[-CALLS_MAX:]:
+        for event, stays, is_being_undone, _ in self.news[-CALLS_MAX:]:
             arguments = quote_arguments(event, list_parameters)
             name = event.tool_name + arguments
             if MADE_BY in event.attributes:
@@ -87,22 +107,11 @@ class LostCalls:
         contract = call.contract
         self._called.add(contract.tool_name)
         is_reverted = contract.undo is not None and contract.undo.agent_tool in self._called
-        same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name]
         touches = set(resource_digests(contract, call.arguments))
-        made_by = (call.attributes or {}).get(MADE_BY, "")
-        same_maker = [each for each in same_tool if each.event.attributes.get(MADE_BY, "") == made_by]
-        if is_run_again(contract.tool_name):  # only the model's call tells transactions apart
-            found = same_maker if made_by else []
-        elif _may_repeat(call) or is_reverted:
-            found = []
-        else:
-            has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
-            equal = [it for it in (same_maker if has_chosen_key else same_tool) if it.event.call_digest == digest]
-            if made_by:  # the tool's code may have added the time or a new reference
-                alike = same_maker
-            else:
-                alike = [it for it in same_tool if _is_models(call) and touches and touches == set(it.event.touches)]
-            found = equal or [each for each in alike if (each.event.step_id, True) not in self._taken]
+        is_exempt = (_may_repeat(call) or is_reverted) and not is_run_again(contract.tool_name)
+        same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name and not is_exempt]
+        found = [each for each in same_tool if _is_equal(each.event, call, digest)]
+        found = found or [each for each in same_tool if self._is_alike(each.event, call, touches)]
         for lost in found:
             is_equal = lost.event.call_digest == digest
             # `setdefault` is atomic, so parallel calls take different ones.
@@ -112,6 +121,14 @@ class LostCalls:
         self._written.append(touches)
         return None
 
+    def _is_alike(self, lost: StepEvent, call: Call, touches: set[str]) -> bool:
+        """Return whether a call may be a lost one in other words. As in a job, a retry's needs no declared resource."""
+        if (lost.step_id, True) in self._taken:
+            return False
+        if MADE_BY in (call.attributes or {}):  # the tool's code may have added the time or a new reference
+            return _has_same_maker(lost, call)
+        return _is_models(call) and touches == set(lost.touches) and (self._is_retry or bool(touches))
+
     def may_be_outdated(self, lost: LostCall, call: Call) -> bool:
         """Return whether a later message's call, such as a cancellation, may have changed what a lost call did."""
         if self._is_retry or not _is_models(call):
@@ -120,6 +137,17 @@ class LostCalls:
         others = (each.event for each in self.calls if each.event.workflow_id != event.workflow_id)
         later = [*self._written, *(set(it.touches) for it in others if it.timestamp_ms >= event.timestamp_ms)]
         return any(not (touches and event.touches) or touches.intersection(event.touches) for touches in later)
+
+
+def _is_equal(lost: StepEvent, call: Call, digest: str) -> bool:
+    if is_run_again(lost.tool_name):  # only the model's call tells transactions apart
+        return False
+    has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
+    return lost.call_digest == digest and (not has_chosen_key or _has_same_maker(lost, call))
+
+
+def _has_same_maker(lost: StepEvent, call: Call) -> bool:
+    return lost.attributes.get(MADE_BY) == (call.attributes or {}).get(MADE_BY)
 
 
 def _is_models(call: Call) -> bool:

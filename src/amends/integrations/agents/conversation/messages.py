@@ -21,8 +21,10 @@ lists its task. One that continued a task that was kept open is remembered for 1
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import logging
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -54,6 +56,7 @@ class Turn:
 
 
 _current: ContextVar[Turn | None] = ContextVar("amends_turn", default=None)
+_unstarted: ContextVar[Turn | None] = ContextVar("amends_unstarted_turn", default=None)  # its stream is read later
 
 
 @contextmanager
@@ -61,7 +64,8 @@ def answering(message_id: object) -> Iterator[Turn]:
     """Name the message that the protected agent in this block answers, so that it has its effects only once.
 
     A further delivery of the message to the same thread raises `AlreadyRunning` or `Rejected` before any effect, unless
-    the first delivery has failed and was undone. Start one task in the block, and read its stream inside the block.
+    the first delivery has failed and was undone. Start one task in the block. An async handler may return its stream,
+    because a block in which no task has begun names that handler's next one. Sync code reads its stream in the block.
     Resumes and sub-agents are unaffected. The block receives a `Turn`, which has the notice for the user.
 
     Args:
@@ -75,15 +79,24 @@ def answering(message_id: object) -> Iterator[Turn]:
         raise ValueError(f"answering() needs the id of a message, not {message_id!r}.")
     turn = Turn(digest_name(str(message_id)))
     token = _current.set(turn)
+    _unstarted.set(None)
     try:
         yield turn
     finally:
         with suppress(ValueError):  # a server may run each step of a generator in another context
             _current.reset(token)
     if not turn._notices:
+        weakref.finalize(turn, _warn_if_unused, turn._notices)
+        with suppress(RuntimeError):  # a thread's context would pass the turn on to its next request
+            asyncio.get_running_loop()
+            _unstarted.set(turn)
+
+
+def _warn_if_unused(notices: list[Notice]) -> None:
+    if not notices:
         logger.warning(
             "no task began in answering(), so the request was not checked for duplicates. "
-            "A stream that is read after the block can run twice, so enter the block in its generator."
+            "Sync code must read its stream inside the block, so enter the block in its generator."
         )
 
 
@@ -94,6 +107,8 @@ def join_turn(notice: Notice, unrelated: Notice | None = None) -> str:
         unrelated: The notice of a run whose context the code has merely inherited. That run's turn is not joined.
     """
     turn = _current.get()
+    if turn is None and (unstarted := _unstarted.get()) and not unstarted._notices:
+        turn = unstarted
     if turn is None or any(each is unrelated for each in turn._notices):
         return ""
     turn._notices.append(notice)

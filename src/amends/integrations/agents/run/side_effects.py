@@ -46,7 +46,8 @@ def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Ca
         raise EarlierCallUnknown(f"{why} may have made that call. Ask the user before you make it again.")
     result = call.result(lost.event.output_payload)
     may_be_outdated = root.earlier.lost.may_be_outdated(lost, call)
-    if may_be_outdated or result is MISSING or lost.event.call_digest != own_digest:
+    is_same = lost.is_news and lost.event.call_digest == own_digest
+    if may_be_outdated or result is MISSING or not is_same:
         condition = "a later call has reverted that" if may_be_outdated else "the user wants a further one"
         message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
         raise EarlierCallDone(message, None if result is MISSING else result)

@@ -211,7 +211,7 @@ def _catching_up(run: RunContext, runtime: Runtime, arrival: Arrival, began_ms: 
         yield
         if _may_have_earlier_tasks(run):
             _meet_earlier_tasks(run)
-        has_news = run.earlier.lost.calls or run.notice.standing or run.notice.refused_later or run.is_edited
+        has_news = run.earlier.lost.news or run.notice.standing or run.notice.refused_later or run.is_edited
         if run.earlier.has_undone_work or run.earlier.has_paused or has_news:
             raise outdated
         run.note = ""
