@@ -287,7 +287,7 @@ class Case:
                 self.abandoned.setdefault(step_id, offset)
             if header.keeps_finished and isinstance(event, Timeout):  # its agent is gone, and has named none
                 for step in workflow.steps:
-                    if not self.present[step.step_id]:
+                    if not (self.present[step.step_id] or self.is_rolled_back(workflow, step.step_id)):
                         self.abandoned.setdefault(step.step_id, offset)
         if header.phase is Phase.SUCCEEDED:
             self.succeeded.setdefault(header.started_offset, offset)

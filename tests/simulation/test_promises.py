@@ -18,6 +18,7 @@ REGRESSION_SEEDS = {
     3300279148: "a replaced processor opened a breaker's incident by its clock, after that breaker had closed",
     4000271734: "checker: the report of an abandoned call waited for a success that waited for an operator",
     4000276544: "checker: expected an order for a late request whose probe had found the user's next payment",
+    4100275322: "checker: took the steps of a rollback to a savepoint for those that a dead turn had abandoned",
     3300272724: "after a breaker closed, queued runs held all permits for their lost commands",
     3200273142: "a lagging processor let an undo overtake one whose outage had already ended",
     3200277775: "checker: a job's lease expired while it waited for the confirmation of its start",
