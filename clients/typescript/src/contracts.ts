@@ -54,6 +54,8 @@ export interface Contract {
   amount?: string
   /** What a customer is told that a call does, such as `a visit on {day}`. */
   label?: string
+  /** With false, an irreversible call, such as an email, stays when `undo` takes the other calls back. */
+  pivot?: boolean
   currency?: string
   amount_unit?: 'major' | 'minor' | number
   version?: string

@@ -144,31 +144,35 @@ export class Link {
 
   /** Send a request once. */
   async post<Reply>(path: string, body: object): Promise<Reply & { sinceSent: () => number }> {
-    const { url, token } = this.#gateway
-    const request = new Request(`${url.replace(/\/+$/, '')}/v1/${path}`, {
-      method: 'POST',
-      headers: { 'content-type': 'application/json', ...(token && { authorization: `Bearer ${token}` }) },
-      body: toJson({ ...body, run_id: this.#runId }),
-      signal: AbortSignal.timeout(TIMEOUT_MS),
-    })
     const sinceSent = stopwatch()
-    let status = 0
-    let problem: Problem
-    try {
-      const response = await fetch(request)
-      status = response.status
-      const reply = await response.json()
-      if (response.ok) {
-        this.sinceHeard = stopwatch()
-        return { ...reply, sinceSent }
-      }
-      if (typeof reply.error !== 'string' || typeof reply.message !== 'string') throw new Error('not from a gateway')
-      problem = reply
-    } catch (error) {
-      const why = status ? `status ${status}` : describe((error as Error).cause ?? error)
-      const message = `The gateway at ${new URL(url).host} gave no usable answer (${why}).`
-      problem = { error: status === 413 ? 'too_large' : 'unavailable', message, retry_safe: status !== 413 }
-    }
-    throw new GatewayError(problem)
+    const reply = await send<Reply>(this.#gateway, path, { ...body, run_id: this.#runId }, TIMEOUT_MS)
+    this.sinceHeard = stopwatch()
+    return { ...reply, sinceSent }
   }
+}
+
+/** Send any request to a gateway once. Throws `GatewayError`. */
+export async function send<Reply>(gateway: Gateway, path: string, body: object, timeoutMs: number): Promise<Reply> {
+  const { url, token } = gateway
+  const request = new Request(`${url.replace(/\/+$/, '')}/v1/${path}`, {
+    method: 'POST',
+    headers: { 'content-type': 'application/json', ...(token && { authorization: `Bearer ${token}` }) },
+    body: toJson(body),
+    signal: AbortSignal.timeout(timeoutMs),
+  })
+  let status = 0
+  let problem: Problem
+  try {
+    const response = await fetch(request)
+    status = response.status
+    const reply = await response.json()
+    if (response.ok) return reply
+    if (typeof reply.error !== 'string' || typeof reply.message !== 'string') throw new Error('not from a gateway')
+    problem = reply
+  } catch (error) {
+    const why = status ? `status ${status}` : describe((error as Error).cause ?? error)
+    const message = `The gateway at ${new URL(url).host} gave no usable answer (${why}).`
+    problem = { error: status === 413 ? 'too_large' : 'unavailable', message, retry_safe: status !== 413 }
+  }
+  throw new GatewayError(problem)
 }

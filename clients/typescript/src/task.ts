@@ -41,6 +41,8 @@ export interface TaskOptions {
   retry_delay?: Duration
   /** How long the process may be silent before its task is rolled back. Default: `30s`. */
   lease?: Duration
+  /** For how long the application may `undo` the task after its end. */
+  undo_for?: Duration
   deadline?: Duration
   pause?: Duration
   resolve_within?: Duration

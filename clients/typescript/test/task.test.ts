@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { after, before, beforeEach, test } from 'node:test'
-import { type Contract, Objection, Refused, runTask, type Task, undoHandler } from '../src/index.ts'
+import { type Contract, Objection, Refused, receipt, runTask, type Task, undo, undoHandler } from '../src/index.ts'
 import { type Sandbox, startSandbox } from '../src/testing.ts'
 import { contracts, shop } from './shop.ts'
 
@@ -17,6 +17,16 @@ const order = (task: Task<'order'>, item: string) => task.call('order', { item }
 test('a task returns its value once its success is confirmed', async () => {
   const { value, outcome } = await runTask({ contracts }, (task) => order(task, 'pen'))
   assert.deepEqual([outcome, shop.orders.get(value.id)], ['succeeded', 'pen'])
+})
+
+test('a finished task is undone once, and only for its own thread', async () => {
+  const options = { contracts, thread: 'ada', message: 'first', undo_for: '1h' } as const
+  const { workflowId } = await runTask(options, (task) => order(task, 'pen'))
+  assert.equal((await undo(workflowId, { thread: 'bob' })).refusal, 'unknown')
+  await assert.rejects(undo(workflowId, { thread: undefined as never }), { code: 'invalid' })
+  assert.equal((await receipt('first', { thread: 'ada' })).can_undo, true)
+  for (const id of [workflowId, 'first']) assert.equal((await undo(id, { thread: 'ada' })).is_undone, true)
+  assert.deepEqual(shop.log, ['order pen', 'cancel pen'])
 })
 
 test('an error undoes the task, and is the cause of the TaskError', async () => {

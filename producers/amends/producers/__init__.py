@@ -1,6 +1,7 @@
 """The agent-side library, which records tool calls in the ledger so that they can be undone.
 
 `workflow` opens a workflow and records every declared tool called inside it. `recorder` records any other side effect.
+`receipt` and `undo` show and take back finished work.
 """
 
 from typing import TYPE_CHECKING
@@ -14,6 +15,8 @@ from amends.producers.model.rollback_report import Story, WorkflowReport
 from amends.producers.recorder import RecordedStep, Recorder, recorder
 from amends.producers.run_id import current_run_id
 from amends.producers.standalone import use
+from amends.producers.undoing.client import receipt, receipt_async, undo, undo_async
+from amends.producers.undoing.receipts import Change, Receipt
 from amends.producers.workflow import workflow
 from amends.schemas._aliases import install_aliases
 from amends.schemas._lazy_exports import install_lazy_exports
@@ -25,10 +28,12 @@ if TYPE_CHECKING:
 __all__ = [
     "AlreadyDone",
     "CallResult",
+    "Change",
     "Failed",
     "LeftOpen",
     "Outcome",
     "ProducerSettings",
+    "Receipt",
     "RecordedStep",
     "Recorder",
     "Runtime",
@@ -41,8 +46,12 @@ __all__ = [
     "default_runtime",
     "look_up",
     "look_up_async",
+    "receipt",
+    "receipt_async",
     "recorder",
     "set_default_runtime",
+    "undo",
+    "undo_async",
     "use",
     "workflow",
 ]

@@ -32,6 +32,7 @@ from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
+from amends.schemas.rules.undo_requests import UNDO_FOR_MAX_MS
 from amends.tools.arguments.secrets import is_secret, redact_secrets
 from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_ms
@@ -87,6 +88,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         remember_for: How long to refuse a job that has succeeded, or that an operator has ended, instead of one hour.
             It implies `on_existing="retry"`, and has no effect on a workflow with a parent.
         fail_on: With `retry_within`, the exceptions that give the job up at once, as `fail` does.
+        undo_for: For how long after its end the application may `undo` the workflow, up to 14 days. Its id stays in
+            use for that long. Child workflows inherit this.
         lease: How long the agent may go without a heartbeat before the workflow counts as failed.
         deadline: How long the workflow may run, regardless of heartbeats, before it counts as failed. There is no
             deadline by default. Resuming a workflow does not change its deadline.
@@ -156,7 +159,11 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         retry_within: Duration | None = None,
         remember_for: Duration | None = None,
         fail_on: tuple[type[Exception], ...] = (),
+        undo_for: Duration | None = None,
     ) -> None:
+        undo_for_ms = 0 if undo_for is None else duration_ms(undo_for)
+        if undo_for_ms > UNDO_FOR_MAX_MS:
+            raise ValueError(f"undo_for must be at most 14 days, not {undo_for!r}")
         if gate is not None and not isinstance(gate, Gate):
             raise TypeError(
                 f"workflow {id!r}: gate must be a Gate that names the workflow's tools, such as "
@@ -202,6 +209,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             retry_within_ms=0 if retry_within is None else duration_ms(retry_within),
             remember_for_ms=0 if remember_for is None else duration_ms(remember_for),
             fail_on=fail_on,
+            undo_for_ms=undo_for_ms,
         )
         self._session = Session(id, options)
         self._block: Block | None = None

@@ -12,7 +12,7 @@ from typing import Any
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from pydantic import ValidationError
 
-from amends.gateway.protocol import Body, Call, End, Open, Problem, RefusalError, RunRequest
+from amends.gateway.protocol import Body, Call, End, Open, Problem, ReceiptRequest, RefusalError, RunRequest, Undo
 from amends.gateway.service import Gateway
 from amends.producers.callbacks.app import Receive, Scope, Send, read_body
 from amends.tools.errors import AmendsError, ContractError
@@ -21,11 +21,13 @@ from amends.tools.signing.callback_tokens import UnknownToken
 log = logging.getLogger("amends.gateway")
 
 BODY_BYTES_MAX = 2_000_000
-OPERATIONS: dict[str, tuple[type[RunRequest], Callable[..., Any]]] = {
+OPERATIONS: dict[str, tuple[type[Body], Callable[..., Any]]] = {
     "/v1/open": (Open, Gateway.open),
     "/v1/call": (Call, Gateway.call),
     "/v1/heartbeat": (RunRequest, Gateway.heartbeat),
     "/v1/end": (End, Gateway.end),
+    "/v1/receipt": (ReceiptRequest, Gateway.receipt),
+    "/v1/undo": (Undo, Gateway.undo),
 }
 
 

@@ -23,7 +23,7 @@ from amends.tools.overrides.request_spec import require_mapping
 OPTIONS = (
     *("agent_name", "requires", "optional", "unclassified", "overlap", "retries", "retry_delay", "lease", "deadline"),
     *("pause", "resolve_within", "report_within", "confirm_within", "tenant", "release", "requested_by", "traceparent"),
-    "chat",
+    *("chat", "undo_for"),
 )
 # A gateway that records an outcome from its ticket alone could not apply a tool's own rules for its results.
 _LEFT_OUT = {

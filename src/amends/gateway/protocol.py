@@ -127,6 +127,40 @@ class Ended(Body):
     """The tool of each call that was skipped, because an equal call had succeeded."""
 
 
+class ReceiptRequest(Body):
+    id: Annotated[str, Field(max_length=1_000)]
+    """The `workflow_id` or the `message` of a task that had the option `undo_for`."""
+    thread: Id | None
+    """The conversation of the user who asks. Any other work is `unknown`. With null, you check whose work it is."""
+    later: bool = False
+    """Whether to include the thread's later turns, as for Edit."""
+
+
+class Undo(ReceiptRequest):
+    reason: str = ""
+    """Why the work is rejected, for operators and for the next model."""
+    by: str = ""
+    """Who has asked, for the audit trail."""
+    again: bool = False
+    """Whether the message may run again under its id."""
+    run: str = ""
+    """The receipt's `run`. A task that has neither a thread nor a message needs it with `again`."""
+
+
+class Receipt(Body):
+    id: str
+    run: str
+    text: str
+    """What was changed or undone, and any refusal, for the user."""
+    changes: list[dict[str, str]]
+    """The `tool`, `state`, `label` and `call_id` of each call."""
+    can_undo: bool
+    is_undone: bool
+    until_ms: int
+    refusal: str
+    """Why the work cannot be undone, such as `expired` or `changed`. It is empty if it can."""
+
+
 class Problem(Body):
     error: str
     """The kind of refusal, such as `invalid`, `run_gone`, `already_running` or `pending`."""

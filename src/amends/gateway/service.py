@@ -1,4 +1,4 @@
-"""The four operations of the gateway, and its sessions. Every request can be repeated."""
+"""The operations of the gateway, and its sessions. Every request can be repeated."""
 
 from __future__ import annotations
 
@@ -7,11 +7,24 @@ import time
 
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
-from amends.gateway.protocol import Beat, Call, End, Ended, Instruction, Open, Opened, RefusalError, RunRequest
+from amends.gateway.protocol import (
+    Beat,
+    Call,
+    End,
+    Ended,
+    Instruction,
+    Open,
+    Opened,
+    Receipt,
+    ReceiptRequest,
+    RefusalError,
+    RunRequest,
+    Undo,
+)
 from amends.gateway.session import HOLD_S, Session, hold
 from amends.gateway.settings import GatewaySettings
 from amends.gateway.tickets import Tickets
-from amends.producers import default_runtime
+from amends.producers import default_runtime, receipt_async, undo_async
 
 
 class Gateway:
@@ -62,6 +75,14 @@ class Gateway:
         if instruction.do == "stop":
             self._find(request)  # the call may be the first to learn that its session has been replaced
         return instruction
+
+    async def receipt(self, request: ReceiptRequest) -> Receipt:
+        """Say what a task has changed, and whether it can be undone."""
+        return Receipt(**(await receipt_async(**request.model_dump(exclude_none=True))).as_json())
+
+    async def undo(self, request: Undo) -> Receipt:
+        """Take a finished task back. Unlike the other requests, this one can take 30 seconds."""
+        return Receipt(**(await undo_async(**request.model_dump(exclude_none=True))).as_json())
 
     async def heartbeat(self, request: RunRequest) -> Beat:
         """Show that the client is alive."""

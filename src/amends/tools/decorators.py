@@ -87,8 +87,14 @@ class DeclaredTool(Protocol[P, R_co]):
         """Declare the handler that finds out whether the call took effect. It receives the `Step`."""
         ...
 
-    def verify(self, handler: VerifyHandler, /) -> VerifyHandler:
-        """Declare the handler that checks whether the undo took effect. It can take any of the undo's arguments."""
+    @overload
+    def verify(self, handler: VerifyHandler, /) -> VerifyHandler: ...
+    @overload
+    def verify(self, /, *, guards: bool) -> Callable[[VerifyHandler], VerifyHandler]:
+        """Declare the handler that checks whether the undo took effect. It can take any of the undo's arguments.
+
+        With `guards`, it also runs before the undo and in a dry check, and can answer `InUse` to prevent the undo.
+        """
         ...
 
     @overload
@@ -300,13 +306,15 @@ def _probe(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack
     return declare if function is None else declare(function)
 
 
-def _verify(tool: Tool, function: F | None = None, /, **options: object) -> F:
-    if function is None or options:
+def _verify(tool: Tool, function: F | None = None, /, *, guards: bool = False, **options: object) -> Any:
+    if options:
         raise ContractError(
-            f"{tool.location}: declare the verify handler of {tool.name} without parentheses, as `.verify`. "
-            "It takes no options, because it uses the undo's arguments and lease."
+            f"{tool.location}: the verify handler of {tool.name} takes no options but `guards`, because it uses the "
+            "undo's arguments and lease."
         )
-    tool.add_verify(_handler(tool, Role.VERIFY, function))
+    if function is None:
+        return functools.partial(_verify, tool, guards=guards)
+    tool.add_verify(dataclasses.replace(_handler(tool, Role.VERIFY, function), guards=guards))
     return function
 
 

@@ -13,6 +13,7 @@ from amends.compensators.declarative.connections import Connection, connection_f
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.schemas.contract import PYTHON
 from amends.schemas.rules.late_requests import UNCHANGED, VERIFY_ARGUMENTS
+from amends.schemas.rules.undo_requests import DRY_ROLE
 from amends.tools.definition.handlers import Role
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
@@ -66,6 +67,8 @@ def find_sync_handlers(tools: HandlerRegistry) -> dict[HandlerName, str]:
 
 def role_of_probe(command: ProbeCommand) -> Role:
     """Return which of the tool's handlers answers a probe command."""
+    if DRY_ROLE in command.attributes:
+        return {"undo": Role.UNDO, "verify": Role.VERIFY}.get(command.attributes[DRY_ROLE], Role.CAPTURE)
     if VERIFY_ARGUMENTS in command.attributes:
         return Role.VERIFY
     return Role.CAPTURE if UNCHANGED in command.attributes else Role.PROBE

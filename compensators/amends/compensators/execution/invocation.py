@@ -51,7 +51,7 @@ from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.errors import NoHandler
 from amends.tools.http_errors import is_unavailable
 from amends.tools.registry import HandlerRegistry
-from amends.tools.runner import running
+from amends.tools.runner import DryCheckPassed, running
 from amends.tools.step import handled_step
 
 log = logging.getLogger(__name__)
@@ -200,6 +200,8 @@ def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer
 
 
 def _answer_for_error(tools: HandlerRegistry, asked: Invocation, error: BaseException) -> Answer:
+    if isinstance(error, DryCheckPassed):
+        return Succeeded()
     if isinstance(error, NoHandler):
         return not_deployed(asked.role, exception_to_failure(error))
     delay_ms = error_delay_ms(error, datetime.now(UTC))

@@ -25,6 +25,7 @@ from amends.schemas.rules.approvals import Approval
 from amends.schemas.rules.interrupted_turns import HELD_MS, TOLD, UNCONTINUED
 from amends.schemas.rules.lookups import Skips
 from amends.schemas.rules.shared_work import Verdict
+from amends.schemas.rules.undo_requests import Intent
 
 NOWHERE = -1
 """An unknown or unset offset. Also used for unset step and attempt numbers."""
@@ -448,11 +449,19 @@ class Header(Record, array_like=True, gc=False):
     undone_tools: str = ""  # the `UNDONE_TOOLS` of its job's earlier runs
     keeps_finished: bool = False  # an interruption keeps its finished calls (`schemas.rules.interrupted_turns`)
     interruption: str = ""  # its `INTERRUPTION`
+    undo_for_ms: int = 0  # `schemas.rules.undo_requests` explains this and the following fields
+    message: str = ""
+    continues: str = ""
+    intent: Intent | None = None
+    undone_by: str = ""
+    objection: str = ""
 
     @property
     def grace_from_ms(self) -> int:
-        """Return when the grace period of a closed run begins."""
-        return self.closed_at_ms + (HELD_MS if self.interruption in (UNCONTINUED, TOLD) else 0)
+        """Return when the grace period of a closed run begins. The thread's index has a turn without calls."""
+        held_ms = HELD_MS if self.interruption in (UNCONTINUED, TOLD) else 0
+        is_talk = self.thread and not (self.steps or self.parent_link)
+        return self.closed_at_ms + (held_ms if is_talk or held_ms > self.undo_for_ms else self.undo_for_ms)
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -24,6 +24,7 @@ from amends.processors.model.state import (
     Attempt,
     AttemptState,
     CallStatus,
+    Header,
     Step,
     StoredIncident,
     StoredRollback,
@@ -308,3 +309,8 @@ def has_undo_warnings(steps: Iterable[Step]) -> tuple[bool, bool]:
     """Return, for each of the two sentences of `find_undo_warnings`, whether the undo of any step has said it."""
     warnings = list(filter(any, map(find_undo_warnings, steps)))
     return any(update for update, _ in warnings), any(recount for _, recount in warnings)
+
+
+def stays_on_request(step: Step, header: Header) -> bool:
+    """Whether the application's undo leaves an irreversible call in place as declared, which is no loss."""
+    return step.loss_accepted_by == header.undone_by != ""

@@ -9,6 +9,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
+from amends.processors.transitions.undo_requests import build_offer
 from amends.processors.transitions.waiting_jobs import find_takeover
 from amends.schemas.commands import Phase
 from amends.schemas.facts import OUTLASTED, PAUSED, PAUSED_UNTIL
@@ -29,6 +30,7 @@ from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import CALLERS, SHARED
 from amends.schemas.rules.threads import BOOKMARK
+from amends.schemas.rules.undo_requests import OBJECTION, OFFER, UNDONE_BY
 
 _TOOLS_MAX = 10
 
@@ -60,6 +62,12 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         found[BOOKMARK] = header.bookmark
     if header.refusal:
         found[BLOCKED] = header.refusal
+    if header.undo_for_ms and (offer := build_offer(workflow)):
+        found[OFFER] = json.dumps(offer, separators=(",", ":"))
+    if header.undone_by:
+        found[UNDONE_BY] = header.undone_by
+    if header.objection:
+        found[OBJECTION] = header.objection
     if header.is_revoked:
         found[REVOKED] = "true"
     may_be_retried = header.asked_offset != header.started_offset or header.retry_within_ms or header.remember_for_ms

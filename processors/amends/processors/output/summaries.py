@@ -29,6 +29,7 @@ from amends.processors.model.step_queries import (
     is_doubted_refusal,
     is_marked,
     outstanding_status,
+    stays_on_request,
 )
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
@@ -201,7 +202,7 @@ def fate(workflow: Workflow, step: Step) -> str:
         return "no effect was found" if step.recheck_at_ms and not is_doubted_refusal(step) else "did not happen"
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
-    outcome = _OF_UNDO[undo.state]
+    outcome = "stays in effect" if stays_on_request(step, workflow.header) else _OF_UNDO[undo.state]
     if undo.state not in CLOSED_UNDO:
         if (later := find_awaited_step(workflow, step)) is not None:
             return f"waits for the decision on {later.tool_name}, a later write to the same record"

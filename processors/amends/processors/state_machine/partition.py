@@ -31,6 +31,7 @@ from amends.processors.output.backlog import (
 from amends.processors.output.outbox import Outbox, SentRecords, dead_record
 from amends.processors.output.status import status_signature
 from amends.processors.planning.compensation_plan import Plan, plan
+from amends.processors.planning.dry_checks import list_dry_checks
 from amends.processors.planning.timeouts import armed_timers, build_timeout, put_off, soonest_ms
 from amends.processors.state_machine.apply import EventApplier
 from amends.processors.state_machine.lane_control import LaneControl
@@ -51,6 +52,7 @@ from amends.processors.throttling.admission import Admission
 from amends.processors.throttling.circuit_breaker import Breaker
 from amends.schemas.commands import Incident, Phase
 from amends.schemas.rules.lookups import LOOKUP_KEY
+from amends.schemas.rules.undo_requests import DRY_ROLE
 
 _FINISHING: Final = Phase.FINISHING
 
@@ -307,7 +309,7 @@ class Partition:
             # A buffered request may already have rolled this child back. Withhold its status record, so that no call
             # passes the fence until the replay ends.
             sent.echo = status_signature(workflow)
-        may_command = workflow.outstanding or self._admission.concerns(slot, workflow)
+        may_command = workflow.outstanding or header.intent or self._admission.concerns(slot, workflow)
         made = self._plan_commands(slot, workflow, sent, now_ms) if may_command else None
         wake_ms = self._outbox.fill(workflow, sent, made, now_ms)
         self._wakes.set(slot, wake_ms)
@@ -334,6 +336,10 @@ class Partition:
                 down_tools=admission.down_tools,
                 appended_at_ms=self._appended_at_ms,
             )
+        if workflow.header.intent:
+            made = made or Plan([], self.folded_to)
+            checks = list_dry_checks(workflow, self.folded_to, now_ms)
+            made.commands += [each for each in checks if each.lane in self._terms.lanes]
         admission.look(slot, workflow)
         if made is not None and made.is_held_up:
             admission.give_up_waiting(slot, workflow)
@@ -344,7 +350,7 @@ class Partition:
         if made is not None and made.commands:
             made.commands = admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
         inquiries = admission.inquiries
-        if inquiries.concern(slot, workflow):
+        if workflow.header.intent or inquiries.concern(slot, workflow):
             made = made or Plan([], self.folded_to)
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
             if (again_ms := inquiries.next_ms(slot)) is not None:
@@ -352,7 +358,8 @@ class Partition:
         has_outage = bool(admission.down_tools or admission.outages.tools)
         workflow.is_stalled = has_outage and admission.is_stalled(slot, workflow, now_ms)
         for command in () if made is None else made.commands:
-            self._lanes.unserved.commanded(slot, command, now_ms)
+            if DRY_ROLE not in command.attributes:  # the user is told, and nothing waits
+                self._lanes.unserved.commanded(slot, command, now_ms)
         return made
 
     def _evict_due_runs(self) -> None:

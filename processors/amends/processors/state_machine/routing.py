@@ -63,7 +63,7 @@ def closed_at_ms(workflow: Workflow) -> int | None:
         return None
     if header.sharing is not None and header.sharing.verdict in UNDECIDED and not workflow.is_rolled_back:
         return None
-    return header.grace_from_ms if header.interruption else header.closed_at_ms  # this saves a call
+    return header.grace_from_ms if header.interruption or header.undo_for_ms else header.closed_at_ms  # saves a call
 
 
 def is_past_grace(workflow: Workflow, at_ms: int, grace_ms: int) -> bool:

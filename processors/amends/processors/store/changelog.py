@@ -62,6 +62,7 @@ from amends.schemas.facts import Origin
 from amends.schemas.later_updates import UndoWarnings
 from amends.schemas.rules.amounts import Money
 from amends.schemas.rules.approvals import Approval, ApprovalState
+from amends.schemas.rules.undo_requests import Intent
 
 LAYOUT = 7
 """Increment this when you add a field. A partition record without the number has layout 1.
@@ -333,6 +334,7 @@ _read_header = _row_reader(
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,
     shards=tuple,
+    intent=Intent._make,
     skips=_pairs,
     stop=lambda row: AgentStop(StopKind(row[0]), *row[1:]),
     relative_calls=_rows(lambda *row: HeardCall._make(tuple(each) if type(each) is list else each for each in row)),

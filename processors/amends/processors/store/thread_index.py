@@ -3,6 +3,7 @@
 A thread is kept for at least 15 minutes after its last change, and then while there is room. Threads whose last change
 was a rollback or left a task open have room of their own, so that a busy fleet's successes do not displace what a
 conversation has yet to be told. Of a thread's tasks, and of the threads, those without effects are forgotten first.
+A thread with work that the application may still undo is not displaced, because that undo must find the later turns.
 """
 
 from __future__ import annotations
@@ -13,16 +14,14 @@ from contextlib import suppress
 
 from amends.processors.store.changelog import THREAD_PREFIX
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.rules.threads import NO_EFFECTS, Task, decode_tasks, encode_tasks
+from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, NO_EFFECTS, Task, decode_tasks, encode_tasks
+from amends.schemas.rules.undo_requests import OFFER, read_offer
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 ROOM_BYTES = 64_000_000
-"""For the successful threads, and again for the others, over all partitions. A turn takes about 240 bytes."""
+"""For each kind of thread, over all partitions. A turn takes about 240 bytes."""
 THREAD_OVERHEAD_BYTES = 300
 KEPT_AT_LEAST_MS = 15 * 60_000
-CLOSED_TASKS_MAX = 20
-NEWEST_KEPT = 5
-"""These stay even without effects. They show what the model was told, and their messages may arrive again."""
 OPEN_TASKS_MAX = 100
 
 
@@ -54,12 +53,14 @@ class ThreadIndex:
         self._succeeded = _Threads()
         self._others = _Threads()
         self._idle = _Threads()  # without effects; they get the room that `_succeeded` leaves
-        self._kinds = self._idle, self._succeeded, self._others
+        self._undoable = _Threads()
+        self._kinds = self._idle, self._succeeded, self._others, self._undoable
         self._changed: dict[str, None] = {}
 
     def find(self, thread: str) -> bytes | None:
         """Return a thread's encoded entries, or None if it is unknown."""
         found = self._succeeded.get(thread) or self._others.get(thread) or self._idle.get(thread)
+        found = found or self._undoable.get(thread)
         return None if found is None else found[1]
 
     def add(self, thread: str, task: Task, *, is_joining: bool = False) -> None:
@@ -86,7 +87,10 @@ class ThreadIndex:
         threads = self._others
         if (last := _read_status(tasks[-1])) and last.phase is Phase.SUCCEEDED:
             threads = self._idle if all(map(_is_idle, tasks)) else self._succeeded
-        threads.put(thread, tasks[-1].changed_at_ms, encode_tasks(tasks))
+        data = encode_tasks(tasks)
+        if threads is not self._idle and OFFER.encode() in data:
+            threads = self._undoable
+        threads.put(thread, tasks[-1].changed_at_ms, data)
 
     def _remove(self, thread: str) -> None:
         for threads in self._kinds:
@@ -100,6 +104,9 @@ class ThreadIndex:
                 thread = next(iter(threads))
                 age_ms = now_ms - threads[thread][0]
                 is_displaced = threads.size_bytes > room_bytes and age_ms > KEPT_AT_LEAST_MS
+                if is_displaced and threads is self._undoable:
+                    offers = map(read_offer, filter(None, map(_read_status, decode_tasks(threads[thread][1]))))
+                    is_displaced = all(offer.until_ms < now_ms for offer in offers if offer)
                 if age_ms <= self._kept_ms and not is_displaced:
                     break
                 threads.discard(thread)

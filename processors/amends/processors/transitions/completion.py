@@ -9,7 +9,7 @@ from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
 from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
-from amends.processors.model.step_queries import call_status, find_recheck_ms
+from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
 from amends.schemas.commands import Phase
@@ -70,7 +70,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     lost = (
         workflow.outstanding
         or child_side.is_gone(header)
-        or any(s.undo is not None and s.undo.state is _LOSS for s in workflow.steps)
+        or any(s.undo is not None and s.undo.state is _LOSS and not stays_on_request(s, header) for s in workflow.steps)
     )
     return Phase.CLOSED_WITH_LOSS if lost else Phase.COMPENSATED
 

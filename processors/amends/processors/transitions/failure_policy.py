@@ -64,12 +64,12 @@ def has_failed(workflow: Workflow) -> bool:
 def is_past_pivot(workflow: Workflow) -> bool:
     """Whether a pivot call may have taken effect and is not marked for compensation."""
     return any(
-        _is_pivot(workflow, step) and step.number not in workflow.marked and call_status(step) is not CallStatus.ABSENT
+        is_pivot(workflow, step) and step.number not in workflow.marked and call_status(step) is not CallStatus.ABSENT
         for step in workflow.steps
     )
 
 
-def _is_pivot(workflow: Workflow, step: Step) -> bool:
+def is_pivot(workflow: Workflow, step: Step) -> bool:
     contract = workflow.contract_of(step)
     if contract is None or contract.pivot is None:
         return step.effect is Effect.IRREVERSIBLE

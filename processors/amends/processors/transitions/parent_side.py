@@ -62,6 +62,7 @@ from amends.schemas.rules.parent_child import (
     UNBORN,
     int_attribute,
 )
+from amends.schemas.rules.undo_requests import UNDONE_BY
 
 CHILD_WAITS = "child_waits"
 
@@ -149,7 +150,9 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
     child_id = step.child.workflow_id
     others = [s for s in workflow.steps if s.child is not None and s.child.workflow_id == child_id]
     since_ms = min((other.first_at_ms for other in others), default=step.first_at_ms)
-    skips = {CHILD_SKIPS: header.child_skips} if header.child_skips else {}
+    inherited = {CHILD_SKIPS: header.child_skips} if header.child_skips else {}
+    if header.undone_by:
+        inherited[UNDONE_BY] = header.undone_by
     return WorkflowEvent(
         workflow_id=child_id,
         epoch=0,
@@ -162,7 +165,7 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
         child_started_at_ms=step.first_at_ms,
         timestamp_ms=now_ms,
         traceparent=header.traceparent,
-        attributes={CHILD_STARTED_OFFSET: str(_started_offset(step)), SINCE_MS: str(since_ms), **skips},
+        attributes={CHILD_STARTED_OFFSET: str(_started_offset(step)), SINCE_MS: str(since_ms), **inherited},
         destroyed_by=find_destroyer(workflow, step),
         relative_calls=list_calls(workflow, min(other.first_offset for other in (step, *others))),
     )

@@ -43,6 +43,7 @@ from amends.processors.transitions import (
     failure_policy,
     two_person_rule,
     unanswered_calls,
+    undo_requests,
 )
 from amends.processors.transitions.compensation import end_resending, put
 from amends.processors.transitions.timeout_events import apply_timeout
@@ -72,6 +73,7 @@ from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
 from amends.schemas.rules.ownership import IF_BEGUN_BY
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
+from amends.schemas.rules.undo_requests import FINDING
 
 _STARTED: Final = StepStatus.STARTED
 _HEARTBEAT: Final = StepStatus.HEARTBEAT
@@ -119,6 +121,9 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         if IF_BEGUN_BY in event.attributes and event.attributes[IF_BEGUN_BY] != header.scope:
             return
     elif type(event) is Resolution:
+        if FINDING in event.attributes:
+            undo_requests.apply_finding(workflow, event)
+            return
         if action_of(event) is Action.ACKNOWLEDGE:
             acknowledgements.acknowledge_page(workflow, event)
             return

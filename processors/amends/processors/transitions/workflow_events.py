@@ -42,6 +42,7 @@ from amends.processors.transitions import (
     rollback,
     shared_children,
     unanswered_calls,
+    undo_requests,
     waiting_jobs,
 )
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
@@ -70,6 +71,7 @@ from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.shared_work import SHARED
 from amends.schemas.rules.threads import BOOKMARK, find_thread
 from amends.schemas.rules.unanswered_pauses import IF_UNANSWERED
+from amends.schemas.rules.undo_requests import UNDO_FOR, UNDO_FOR_MAX_MS, UNDO_REQUEST, UNDONE_BY
 
 AGENT: Final = Party.AGENT
 RESUMPTIONS_MAX = 16
@@ -127,6 +129,9 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             keeps_finished=KEEPS_FINISHED in event.attributes,
         )
     )
+    if UNDO_FOR in event.attributes:
+        undo_for_ms = min(max(0, int_attribute(event, UNDO_FOR)), UNDO_FOR_MAX_MS)
+        workflow.put_header(replace(workflow.header, undo_for_ms=undo_for_ms))
     if event.attributes.get(ON_EXISTING) == RETRY:
         waiting_jobs.read_options(workflow, event)
     if (unread := policy_error(workflow.header)) is not None:
@@ -176,6 +181,9 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply any WorkflowEvent other than STARTED."""
+    if UNDO_REQUEST in event.attributes:
+        undo_requests.apply_request(workflow, event, offset, at_ms)
+        return
     if BLOCKED in event.attributes:
         _apply_refusal(workflow, event, offset, at_ms)
         return
@@ -188,6 +196,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.put_header(replace(workflow.header, if_unanswered=event.attributes[IF_UNANSWERED]))
         if BOOKMARK in event.attributes:
             workflow.put_header(replace(workflow.header, bookmark=truncate_text(event.attributes[BOOKMARK])))
+        if event.attributes:
+            undo_requests.apply_notes(workflow, event)
         if REPLIES_WITHIN in event.attributes:
             unanswered_calls.note_reply(workflow, event, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and event.attributes:
@@ -216,6 +226,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.with_incident("stray", f"{parent} requested its rollback, but is not its parent", offset, at_ms)
             return
         child_side.asked(workflow, event, offset)
+        if UNDONE_BY in event.attributes:
+            undo_requests.accept_staying_calls(workflow, event.attributes[UNDONE_BY])
         relative_undos.hear(workflow, event.relative_calls, offset)
         review_relative_calls(workflow, offset, at_ms)
         review_deleting_undos(workflow, offset, at_ms)

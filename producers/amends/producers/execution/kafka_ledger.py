@@ -39,6 +39,7 @@ from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, Un
 from amends.schemas.keys import archive_key, partition_for, record_key
 from amends.schemas.rules.abandoned_calls import RESOLVE
 from amends.schemas.rules.status_shards import STATUS_SHARD
+from amends.schemas.rules.undo_requests import UNDO_REQUEST
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as, encode_value
 from amends.schemas.serialization.headers import Headers, headers_of
 from amends.schemas.text import shell_command
@@ -243,8 +244,10 @@ class KafkaLedger:
         return readable_shards(self._settings)
 
     def _naming_shard(self, event: Fact) -> Fact:
-        """Add this process's shard to a workflow's STARTED or a status query."""
-        if type(event) is not WorkflowEvent or not (event.status is _STARTED or RESOLVE in event.attributes):
+        """Add this process's shard to a workflow's STARTED, a status query or a request for an undo."""
+        if type(event) is not WorkflowEvent:
+            return event
+        if not (event.status is _STARTED or RESOLVE in event.attributes or UNDO_REQUEST in event.attributes):
             return event
         shard = self._status_reader.shard_for(record_key(event.workflow_id))
         return event if shard is None else replace(event, attributes={**event.attributes, STATUS_SHARD: str(shard)})

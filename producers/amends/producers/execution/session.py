@@ -115,6 +115,7 @@ class Options(Record):
     retries: bool = False
     retry_within_ms: int = 0
     remember_for_ms: int = 0
+    undo_for_ms: int = 0
     fail_on: tuple[type[Exception], ...] = ()
 
 
@@ -236,6 +237,9 @@ class Session:
         config = self._terms(runtime, self._instance_around(runtime) or mark, outer)
         if options.retries and not (observe or parent or options.parent):  # a parent decides for its child
             config = replace(config, retry_within_ms=options.retry_within_ms, remember_for_ms=options.remember_for_ms)
+        above = options.parent or parent
+        if not observe and (options.undo_for_ms or above):
+            config = replace(config, undo_for_ms=max(options.undo_for_ms, above.undo_for_ms if above else 0))
         if (tracer := find_tracer()) is not None:
             attributes = {"amends.workflow.id": self.id, "amends.agent.id": config.agent_id}
             self.span = start_span(tracer, f"workflow {config.agent_id}".strip(), attributes, options.traceparent)

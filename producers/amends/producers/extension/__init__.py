@@ -39,6 +39,7 @@ from amends.producers.extension.joining import (
 )
 from amends.producers.flows.lifecycle import Exclusive
 from amends.producers.gating import Gate, GateRequest
+from amends.producers.undoing.client import perform
 
 __all__ = [
     "OBSERVING_WAITS_MS",
@@ -66,6 +67,7 @@ __all__ = [
     "in_own_thread",
     "mark_as_run",
     "pause_for_message",
+    "perform",
     "prepare_runtime",
     "recording_runtime",
     "unbind",

@@ -48,6 +48,9 @@ from amends.producers.model.ledger import (
 from amends.producers.model.outcome import Call, Inconclusive, NotDone, Reported, failure
 from amends.producers.model.rollback_report import build_workflow_report, build_workflow_story, is_rollback_over
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
+from amends.producers.undoing.flow import Undoing
+from amends.producers.undoing.receipts import read_label
+from amends.producers.undoing.work import Request, Work, has_changes, order_of
 from amends.tools.definition.handlers import qualified_name
 
 __all__ = [
@@ -84,25 +87,31 @@ __all__ = [
     "ReadHistory",
     "ReadImage",
     "Reported",
+    "Request",
     "Result",
     "Returned",
     "ScopeConfig",
     "StatusView",
     "Tracking",
+    "Undoing",
     "Unwritten",
+    "Work",
     "Write",
     "build_workflow_report",
     "build_workflow_story",
     "decoded_contract",
     "failure",
     "filter_by_run",
+    "has_changes",
     "has_live_owner",
     "is_rollback_over",
     "is_rolled_back",
     "not_written",
+    "order_of",
     "overloaded",
     "probe_flow",
     "qualified_name",
+    "read_label",
     "resolve_flow",
     "success_not_written",
     "workflow_event",

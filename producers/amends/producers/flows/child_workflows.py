@@ -60,6 +60,7 @@ class ParentReference(Record):
     tenant: str = ""
     destroyed_by: str = ""  # a call that has destroyed data for good. The text form says only that there is one.
     release: str = ""
+    undo_for_ms: int = 0
 
     def __str__(self) -> str:
         name = "+".join([_ENDED if self.has_ended else _NAME, *map(str, self.finished)])
@@ -69,6 +70,8 @@ class ParentReference(Record):
             name += f"@{self.tenant.encode().hex()}"
         if self.release:
             name += f"~{self.release.encode().hex()}"
+        if self.undo_for_ms:
+            name += f"!{self.undo_for_ms}"
         return f"{name}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
 
     def may_be_parent_of(self, child: StatusView) -> bool:
@@ -80,11 +83,12 @@ class ParentReference(Record):
     def read(cls, text: str) -> Self:
         """Parse the output of `str(reference)`. Raises `ValueError` for any other text."""
         head, *numbers = text.split(":", 4)
+        head, _, undo_for = head.partition("!")
         head, tilde, release = head.partition("~")
         head, at, tenant = head.partition("@")
         name, *finished = head.removesuffix(_HAS_DESTROYED).split("+")
         workflow_id = numbers.pop() if len(numbers) == 4 else ""
-        are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished))
+        are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished, undo_for or "0"))
         is_well_formed = are_numbers and all(
             _HEX.fullmatch(label) for has, label in ((at, tenant), (tilde, release)) if has
         )
@@ -96,7 +100,9 @@ class ParentReference(Record):
         tenant, release = (bytes.fromhex(label).decode(errors="replace") for label in (tenant, release))
         deletion = f"an earlier call of its parent {workflow_id}" if head.endswith(_HAS_DESTROYED) else ""
         offsets = tuple(map(int, finished))
-        return cls(workflow_id, offset, epoch, lease_ms, offsets, name == _ENDED, tenant, deletion, release)
+        return cls(
+            workflow_id, offset, epoch, lease_ms, offsets, name == _ENDED, tenant, deletion, release, int(undo_for or 0)
+        )
 
 
 class Announced(Record):
@@ -184,6 +190,7 @@ def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = (), destroye
         tenant,
         deletion,
         release,
+        config.undo_for_ms,
     )
 
 

@@ -67,6 +67,7 @@ class ScopeConfig(Record):
     gate: CallGate | None = None
     retry_within_ms: int = 0  # these two are set only for a job without a parent (`schemas.rules.jobs`)
     remember_for_ms: int = 0
+    undo_for_ms: int = 0  # a child has at least its parent's
 
     def approval_ms(self, contract: Contract) -> int | None:
         """Return how long an approval request for this tool stays valid, or None if it needs no approval."""

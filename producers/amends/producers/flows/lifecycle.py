@@ -67,6 +67,7 @@ from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, IF_BEGUN_BY, ON_EXISTING, PAUSED_BY, SILENT_SINCE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
 from amends.schemas.rules.threads import THREAD
+from amends.schemas.rules.undo_requests import UNDO_FOR
 from amends.tools.errors import AlreadyRunning
 
 SUPERSEDED = "another scope has resumed the workflow, and only that scope can report its success or failure"
@@ -503,6 +504,8 @@ def _build_started_event(
         attributes[KEEPS_ANSWER] = "true"
     if opening.keeps_finished and not opening.observe:
         attributes[KEEPS_FINISHED] = "true"
+    if config.undo_for_ms:
+        attributes[UNDO_FOR] = str(config.undo_for_ms)
     if config.tenant:
         attributes[TENANT] = config.tenant
     if config.release:

@@ -63,7 +63,7 @@ A retry's STARTED hands the list on to its run. After a success, it has only tho
 """
 
 REVOKED = "revoked"
-"""Attribute of a status record: an operator has rolled the run back although it had not failed."""
+"""Attribute of a status record: an operator or the application has rolled the run back, and it must not run again."""
 
 STALLED = "stalled"
 """Attribute of a status record: the rollback waits for a reported outage, so a retry should not hold its worker.
@@ -108,7 +108,7 @@ class Attempt(Enum):
     FINISHING = "has reported a success that is not final yet"
     NEEDS_OPERATOR = "was not entirely undone, and waits for an operator's decision"
     SUCCEEDED = "has succeeded"
-    REVOKED = "was rolled back by an operator"
+    REVOKED = "was rolled back by an operator or by the application"
     LEFT_EFFECT = "has left an effect that is not undone"
 
 

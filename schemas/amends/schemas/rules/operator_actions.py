@@ -31,6 +31,7 @@ from amends.schemas.rules.incident_decisions import (
     UNVERIFIED_DECISION,
     decision_word,
 )
+from amends.schemas.rules.undo_requests import UNDO_REQUEST
 
 ACTION = "action"
 """Attribute of a `Resolution`: an `Action` value."""
@@ -122,7 +123,8 @@ def action_of(event: Fact | None) -> Action | None:
 def action_name(event: Resolution | WorkflowEvent) -> str:
     """Return the name under which the audit trail lists an operator's event."""
     if isinstance(event, WorkflowEvent):
-        return "undo" if event.status is WorkflowStatus.ROLLBACK_REQUESTED else event.status.lower()
+        is_undo = event.status is WorkflowStatus.ROLLBACK_REQUESTED or UNDO_REQUEST in event.attributes
+        return "undo" if is_undo else event.status.lower()
     action = action_of(event) or (Decision.RETRY if event.decision is Decision.REPLAY_PLAN else None)
     return decision_word(event) if action is None else action.value
 

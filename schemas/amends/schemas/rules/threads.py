@@ -35,6 +35,9 @@ BOOKMARK = "bookmark"
 NO_EFFECTS = "no_effects"
 """The attribute of a task's status record if it has succeeded, and has only talked and read."""
 KEY_LENGTH = 32
+CLOSED_TASKS_MAX = 20
+NEWEST_KEPT = 5
+"""These stay even without effects. They show what the model was told, and their messages may arrive again."""
 _TASK = "task"
 
 

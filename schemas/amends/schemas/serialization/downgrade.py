@@ -92,6 +92,7 @@ from amends.schemas.rules.late_requests import DOUBTED, LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.retries import NO_EFFECT
+from amends.schemas.rules.undo_requests import UNDO_FOR
 from amends.schemas.serialization.codec import (
     RECORDS,
     Record,
@@ -155,7 +156,12 @@ NEW_WORDS: Mapping[str, frozenset[Enum]] = {"0.1.0": frozenset({TimeoutKind.WIND
 NEW_ATTRIBUTES: Mapping[str, frozenset[str]] = {"0.1.0": frozenset({ENCRYPTED, REQUESTS}), "0.2.0": frozenset({LANE})}
 """For each release, the contract attributes that were added after it and that it must not ignore."""
 
-_OPTIONS_OF_0_8 = {RETRY_WITHIN: "retry_within", REMEMBER_FOR: "remember_for", KEEPS_FINISHED: 'chat="keep"'}
+_OPTIONS_OF_0_8 = {
+    RETRY_WITHIN: "retry_within",
+    REMEMBER_FOR: "remember_for",
+    KEEPS_FINISHED: 'chat="keep"',
+    UNDO_FOR: "undo_for",
+}
 _ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {LATER_UPDATE, RECOUNT, PAUSE_KIND, UNDONE_STEPS}
 _KEY_REFUSED = "key_refused_when"
 _NEW_IN_PROBES = frozenset({"written", "unclear_when"})

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Header, Step
 from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent
+from amends.schemas.rules.undo_requests import CONFIRM, UNDO_REQUEST
 
 APPLIED = "applied"
 UNCONFIRMED = "unconfirmed"
@@ -36,7 +37,10 @@ class RunState(NamedTuple):
 
 
 def is_operator_decision(event: Fact | None) -> bool:
-    return isinstance(event, (Resolution, WorkflowEvent)) and event.writer is Party.PERSON
+    """Return whether an event belongs in the audit trail, as the application's undo does too."""
+    if not isinstance(event, (Resolution, WorkflowEvent)):
+        return False
+    return event.writer is Party.PERSON or event.attributes.get(UNDO_REQUEST) == CONFIRM
 
 
 def find_outcome(event: Fact, offset: int, before: RunState | None, after: Workflow | None) -> tuple[str, str]:
@@ -60,5 +64,5 @@ def find_outcome(event: Fact, offset: int, before: RunState | None, after: Workf
 
 
 def _decided(header: Header) -> Header:
-    """Return a header without the position, which every event changes."""
-    return replace(header, folded_to=0)
+    """Return a header without what even an ignored event changes."""
+    return replace(header, folded_to=0, fenced_offset=0, shards=(), skips=(), intent=None)

@@ -31,6 +31,7 @@ from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.threads import parse_report
+from amends.schemas.rules.undo_requests import CONFIRM, FINDING, INTEND, UNDO_REQUEST, WITHDRAW
 
 _STEP = {
     StepStatus.REQUESTED: "is waiting for approval",
@@ -64,6 +65,7 @@ _WORKFLOW = {
     WorkflowStatus.ROLLBACK_REQUESTED: "rollback requested",
     WorkflowStatus.CHILD_CLOSED: "child workflow replied",
 }
+_UNDO_REQUEST = {INTEND: "undo announced", WITHDRAW: "undo withdrawn by a new message", CONFIRM: "undo requested"}
 CLOSED_AS = {
     "": "",
     "RUNNING": "destroyed data that cannot be restored",
@@ -176,7 +178,7 @@ def _undo(event: UndoEvent) -> str:
 def _workflow(event: WorkflowEvent) -> str:
     if PAUSED in event.attributes:
         return f"paused for up to {spell_duration(event.lease_ms or 0)}: {event.attributes[PAUSED]}"
-    line = _WORKFLOW[event.status]
+    line = _UNDO_REQUEST.get(event.attributes.get(UNDO_REQUEST, ""), _WORKFLOW[event.status])
     if abandoned := steps_in(event.attributes, ABANDONED):
         noun = "step" if len(abandoned) == 1 else "steps"
         line += f", without the abandoned {noun} {', '.join(step_id[:8] for step_id in abandoned)}"
@@ -191,6 +193,8 @@ def _workflow(event: WorkflowEvent) -> str:
 
 
 def _resolution(event: Resolution) -> str:
+    if FINDING in event.attributes:
+        return f"dry check: {event.attributes[FINDING]}"
     action = action_of(event)
     name = decision_word(event) if action is None else action
     line = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")

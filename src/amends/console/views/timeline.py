@@ -35,6 +35,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET, int_attribute
 from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
+from amends.schemas.rules.undo_requests import UNDO_REQUEST
 from amends.schemas.text import shell_command
 
 UNREADABLE = "unreadable record"
@@ -179,7 +180,9 @@ def _belongs(item: LedgerEntry, begin: int) -> bool:
 
 def is_heartbeat(event: Fact | None) -> bool:
     return (isinstance(event, StepEvent) and event.status is StepStatus.HEARTBEAT) or (
-        isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT and PAUSED not in event.attributes
+        isinstance(event, WorkflowEvent)
+        and event.status is WorkflowStatus.HEARTBEAT
+        and event.attributes.keys().isdisjoint((PAUSED, UNDO_REQUEST))
     )
 
 

@@ -58,6 +58,7 @@ from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, 
 from amends.integrations.agents.options import Options
 from amends.integrations.agents.protection import Protection
 from amends.integrations.agents.run import Run
+from amends.integrations.agents.run.undoing import undo_last_request
 
 __all__ = [
     "Adapter",
@@ -78,6 +79,7 @@ __all__ = [
     "Turn",
     "Verdict",
     "answering",
+    "undo_last_request",
     "wait_for_approvals",
     "wait_for_approvals_async",
     "watch_approvals",

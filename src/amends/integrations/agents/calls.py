@@ -171,8 +171,9 @@ class Calls:
         """The tool of the last attempt at an effect if that had invalid arguments, or else ""."""
         return self._invalid[0]
 
-    def credit(self, tool: str, call_id: str, turn: str | None) -> None:
+    def credit(self, call: CallRecord, call_id: str, turn: str | None) -> None:
         """Record a sub-agent's successful call as a step without an effect. The caller must be in the run. Blocks."""
+        tool = call.tool
         name = f"{tool}.by_sub_agent"  # under the tool's own name, it could pass for a call of an undo's `agent_tool`
         contract = Contract(name, Effect.NONE, duplicates=ALLOW, attributes={CALLED_AS: tool})
         step = recorder.step(name, {}, contract=contract, tool_call_id=call_id, reuse=True)
@@ -182,7 +183,8 @@ class Calls:
         except AmendsError as error:
             self.stop(error)
         else:
-            self.journal.add(CallRecord(tool, True, True, _effect=Effect.NONE, _step_id=call_id, _turn=turn))
+            record = self.journal.add(CallRecord(tool, True, True, _effect=Effect.NONE, _step_id=call_id, _turn=turn))
+            record._payloads = call._payloads
 
     def _find_replacement(self, call: ToolCall, *, can_await: bool) -> ToolCall | None:
         """Return the alternative that has succeeded in place of this call, which must then not be made as well."""

@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from amends.schemas.contract import Effect
+from amends.schemas.payload.codec import decode_payload
 
 INSTEAD = "/instead/"
 """Separates the id of a failed call from the name of the alternative that amends called in its place."""
@@ -65,6 +66,25 @@ class CallRecord:
     _is_request: bool = field(default=False, repr=False)
     _is_handled: bool = field(default=False, repr=False)  # a failed request, whose tool returned a result all the same
     from_earlier_turn: bool = field(default=False, repr=False)
+    _payloads: dict[str, bytes | None] = field(default_factory=dict, repr=False, compare=False, init=False)
+
+    @property
+    def arguments(self) -> Mapping[str, Any]:
+        """The arguments as the ledger has them, with a digest in place of each secret. Empty if it was rejected."""
+        return self._decode("input") or {}
+
+    @property
+    def result(self) -> Any:
+        """The recorded result, or None."""
+        return self._decode("output")
+
+    @property
+    def before(self) -> Any:
+        """The before-image, or None if the tool has no capture."""
+        return self._decode("captured")
+
+    def _decode(self, name: str) -> Any:
+        return decode_payload(self._payloads.get(name) or b"null")
 
     @property
     def _is_successful_write(self) -> bool:
@@ -160,7 +180,7 @@ def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[
 
 
 def why_failed(
-    ending: Ending, rule: Callable[[Ending], bool] | None, *, is_chat: bool = False, excuses_all: bool = False
+    ending: Ending, rule: Callable[[Ending], bool | str] | None, *, is_chat: bool = False, excuses_all: bool = False
 ) -> str:
     """Return why a run that has returned has failed, or "" if it has succeeded. `rule` is the `succeeded` option.
 
@@ -175,10 +195,11 @@ def why_failed(
         failures = [] if excuses_all else failures
         reasons += [f"{call.tool} failed{in_brackets(call.error)} and was not recovered" for call in failures]
     verdict = True if rule is None else rule(ending)
-    if not isinstance(verdict, bool):
-        raise TypeError(f"the `succeeded` rule must return True or False, not a {type(verdict).__name__}")
-    if not verdict:
-        reasons.append("its `succeeded` rule rejected the result")
+    if not isinstance(verdict, bool | str) or verdict == "":
+        given = "an empty text" if isinstance(verdict, str) else f"a {type(verdict).__name__}"
+        raise TypeError(f"the `succeeded` rule must return True or False, or a reason, not {given}")
+    if verdict is not True:
+        reasons.append(f"its `succeeded` rule rejected the result{in_brackets(verdict or '')}")
     return "; ".join(reasons)
 
 

@@ -115,6 +115,7 @@ class Journal:
         record = CallRecord(name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
         record._call_id = event.call_id
         record._overwrites = event.captured is not None
+        record._payloads = {"input": event.input_payload, "captured": event.captured}
         record._touches = event.touches
         record._is_request = event.is_request
         record._is_slow = contract.probe is not None and contract.call.settle_ms > PROMPT_MS
@@ -136,6 +137,7 @@ class Journal:
         if record is None or status not in _OUTCOMES:
             return None
         self._listener.end(event)
+        record._payloads["output"] = event.output_payload
         record.took_effect = None if status is StepStatus.UNKNOWN else status is StepStatus.SUCCEEDED
         if UNCHANGED in event.attributes:  # it keeps its place among the calls, and settles the repeats that it held up
             for attempt, held in list(self._attempts.items()):
@@ -162,6 +164,9 @@ class Journal:
     def add(self, record: CallRecord) -> CallRecord:
         """Add a call for which no event was written, because it was rejected or answered from the record."""
         record._began = record._ended = next(self._clock)
+        for call in self.calls():
+            if call._step_id == record._step_id != "":
+                record._payloads = call._payloads
         self._attempts[f"#{record._began}"] = record
         return record
 

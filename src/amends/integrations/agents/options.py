@@ -40,7 +40,8 @@ class Options(TypedDict, total=False):
             it to an operator, `block` it, or `allow` it without a record.
         requires: The run fails unless each of these tools, or a declared alternative, has succeeded.
         optional: Tools whose failure does not fail the run.
-        succeeded: Decides whether a run that has returned has succeeded. `requires` still applies.
+        succeeded: Decides whether a run that has returned has succeeded. In place of False, it can return a reason,
+            which the next attempt's model is told. `requires` still applies.
         keep_open: Returns whether a run's task stays open, paused, for the thread's next message to continue. It is
             asked before `succeeded`, and also when the run raises, but not about a child workflow, an interrupt, a
             cancellation, an error of amends or a task that is being rolled back. If it raises or returns anything
@@ -73,7 +74,7 @@ class Options(TypedDict, total=False):
     unclassified: Literal["record", "block", "allow"]
     requires: Sequence[str]
     optional: Sequence[str]
-    succeeded: Callable[[Ending], bool]
+    succeeded: Callable[[Ending], bool | str]
     keep_open: Callable[[Ending], bool]
     overlap: Literal["allow", "refuse"]
     pause: Duration
@@ -102,12 +103,13 @@ class Options(TypedDict, total=False):
     preflight: Preflight
     tenant: str
     release: str
+    undo_for: Duration
     gate: bool | extension.Gate
 
 
 _OF_WORKFLOW = (
     *("on_existing", "lease", "deadline", "confirm_within", "confirm", "traceparent"),
-    *("runtime", "policy", "requested_by", "parent", "detached", "preflight", "tenant", "release"),
+    *("runtime", "policy", "requested_by", "parent", "detached", "preflight", "tenant", "release", "undo_for"),
 )
 _OF_WHOLE_TASK = ("on_existing", "traceparent", "parent", "detached")
 
@@ -119,7 +121,7 @@ class Settings:
     unclassified: Unclassified
     requires: tuple[str, ...]
     optional: tuple[str, ...]
-    succeeded: Callable[[Ending], bool] | None
+    succeeded: Callable[[Ending], bool | str] | None
     pause: Duration
     retries: int | Mapping[str, int]
     retry_delay_ms: int

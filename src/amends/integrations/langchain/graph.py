@@ -19,12 +19,13 @@ from langgraph.typing import ContextT, InputT, OutputT, StateT
 from amends.integrations._extras import require_names
 from amends.integrations._modes import ASYNC, SYNC, complete
 from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
+from amends.integrations.agents.run.undoing import find_receipt
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
 from amends.integrations.langchain.leaving import AnswerWatcher
 from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
-from amends.integrations.langchain.notices import NOTICE, Notice
+from amends.integrations.langchain.notices import NOTICE, RECEIPT, Notice, answer_request
 from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.requests import watch_requests
 from amends.integrations.langchain.results import LangChainAdapter
@@ -200,6 +201,12 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
 
     async def astream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> AsyncIterator[Any]:
         invocation = GraphInvocation(ASYNC, self, input, config)
+        runtime = self.protection._settings.of_workflow.get("runtime")
+        user = (config or {}).get("configurable", {}).get("langgraph_auth_user_id") or ""
+        if asked := await answer_request(input, invocation._thread, runtime, user):
+            for sent in await asked.send(config, options, may_be_first=True):
+                yield sent
+            return
         run = await invocation.new_run(self.protection)
         unprotected: Any = super().astream
         if run is None:
@@ -227,8 +234,14 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         scoped = run.stream_async(
             items, is_final=_is_end, on_leaving=partial(answer.on_leaving, run), wrap_notice=Notice
         )
+        wants_receipt = run._context.can_be_undone and not run._context.turn_message
         async with aclosing(scoped):
             async for item in scoped:
+                if wants_receipt and isinstance(item, Notice | _End):
+                    wants_receipt = False
+                    if receipt := await ASYNC.blocking(find_receipt, run._context):
+                        for sent in await Notice(receipt.as_json(), RECEIPT).send(config, options, may_be_first=False):
+                            yield sent
                 if isinstance(item, Notice):
                     for sent in await item.send(config, options, may_be_first=not watcher.calls_started):
                         yield sent
@@ -246,7 +259,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         calls_started = 0
         async with aclosing(events):
             async for event in events:
-                if event["name"] == NOTICE:  # An exception may follow, which drops what is held.
+                if event["name"] in (NOTICE, RECEIPT):  # An exception may follow, which drops what is held.
                     yield event
                     continue
                 calls_started += event["event"] in ("on_chat_model_start", "on_tool_start")

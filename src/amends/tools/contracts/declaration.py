@@ -86,9 +86,13 @@ class ToolContract:
         """Declare the handler that finds out whether the call took effect. It receives the `Step`."""
         return self._declare("probe", handler, options)
 
-    def verify(self, handler: VerifyHandler, /) -> VerifyHandler:
+    @overload
+    def verify(self, handler: VerifyHandler, /) -> VerifyHandler: ...
+    @overload
+    def verify(self, /, *, guards: bool) -> Callable[[VerifyHandler], VerifyHandler]: ...
+    def verify(self, handler: AnyCallable | None = None, /, **options: Any) -> Any:
         """Declare the handler that checks whether the undo took effect. It can take any of the undo's arguments."""
-        return cast("VerifyHandler", self._declare("verify", handler, {}))
+        return self._declare("verify", handler, options)
 
     @overload
     def capture(self, handler: F, /) -> F: ...

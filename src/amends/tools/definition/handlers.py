@@ -56,6 +56,7 @@ class Handler:
     injected: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
     """For a capture or preflight of one call in the agent: that call's injected arguments."""
     overwrites: bool = True  # For a capture: the call overwrites the value that it reads.
+    guards: bool = field(default=False, kw_only=True)  # For a verify: it also runs before the undo.
     predicts: Handler | None = None
     """For a capture: the function that predicts the after-image. It also receives the before-image as `captured`."""
 
@@ -69,6 +70,12 @@ class Handler:
         """Whether the handler was defined in a notebook or at a prompt, where no compensator can import it."""
         in_main = getattr(self.shape.function, "__module__", None) == "__main__"
         return in_main and hasattr(sys, "ps1") and not hasattr(sys.modules.get("__main__"), "__file__")
+
+    @property
+    def is_ready_made(self) -> bool:
+        """Whether its code is amends' own. `__module__` would not show that, because a user's wrapper copies it."""
+        module: str = getattr(self.shape.function, "__globals__", {}).get("__name__", "")
+        return module.startswith(("amends.integrations.catalog.", "amends.integrations.postgres."))
 
     @property
     def asynchronous(self) -> bool:

@@ -232,7 +232,7 @@ class Tool:
             call=call if self._settle_ms is None else replace(call, settle_ms=self._settle_ms),
             undo=self._undo_terms,
             probe=self._probe_terms,
-            verify=VerifyTerms(handler=self.name) if self.verify is not None else None,
+            verify=VerifyTerms(handler=self.name, guards=self.verify.guards) if self.verify is not None else None,
             refused_by=tuple(kind if isinstance(kind, str) else qualified_name(kind) for kind in self.refused_by),
             captures=self.capture is not None,
             restores=self._restores,

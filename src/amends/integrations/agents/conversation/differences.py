@@ -1,7 +1,8 @@
 """Where the outside world differs from a stored conversation, and the note that tells its model so. No I/O.
 
 A conversation shows calls that have been undone since, and after an edit it lacks calls that are in effect. The note
-names both. It may be stored with the conversation and shown to its user, so it never quotes why a task failed.
+names both. It may be stored with the conversation and shown to its user, so it never quotes an error. The only
+reason that it gives is one that the application has written for the model.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.abandoned_calls import REFUSED_LATER
 from amends.schemas.rules.jobs import REVOKED, Attempt, judge_attempt
 from amends.schemas.rules.threads import ROLLED_BACK_AT
+from amends.schemas.rules.undo_requests import OBJECTION, UNDONE_BY
 
 NOTE_MARK = "[Note from amends, not from the user]"
 """The beginning of every note."""
@@ -34,6 +36,7 @@ ListParameters = Callable[[str, Collection[str]], Collection[str]]
 """Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""
 
 _FAILED = "task in this conversation did not succeed, whatever was said above."
+_TAKEN_BACK = "task in this conversation was taken back on request. Do its work again only if the next message asks."
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +65,10 @@ class Shown:
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
     """Return whether a task was rolled back too late for the note that `last_told` got.
 
-    A task waits for the rollback of a failed one, and is told of it. An operator's rollback can come at any time.
+    A task waits for the rollback of a failed one, and is told of it. A requested rollback can come at any time.
     """
-    since_ms = last_told.started_at_ms if REVOKED in task.attributes else last_told.timestamp_ms
+    is_requested = REVOKED in task.attributes or UNDONE_BY in task.attributes
+    since_ms = last_told.started_at_ms if is_requested else last_told.timestamp_ms
     rolled_back_at_ms = int(task.attributes.get(ROLLED_BACK_AT, task.timestamp_ms))
     return task.phase in TURNED_PHASES and bool(task.steps) and rolled_back_at_ms > since_ms
 
@@ -76,15 +80,19 @@ def list_refused_later(tasks: Iterable[WorkflowEcho], last_told: WorkflowEcho) -
 
 
 def is_clean_failure(task: WorkflowEcho) -> bool:
-    """Return whether a task has failed by itself and was undone entirely, so that it may be tried again."""
-    return judge_attempt(task) is Attempt.UNDONE
+    """Return whether a task has failed by itself and was undone entirely, so that its next try has nothing to learn."""
+    return judge_attempt(task) is Attempt.UNDONE and task.attributes.keys().isdisjoint((UNDONE_BY, OBJECTION))
 
 
 def describe_rollback(
     task: WorkflowEcho, calls: Mapping[str, StepEvent], list_parameters: ListParameters, *, is_previous: bool
 ) -> str:
     """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
-    lines = [f"{'The previous' if is_previous else 'An earlier'} {_FAILED}"]
+    lines = [
+        f"{'The previous' if is_previous else 'An earlier'} {_TAKEN_BACK if UNDONE_BY in task.attributes else _FAILED}"
+    ]
+    if OBJECTION in task.attributes:
+        lines[0] += f" The reason was: {json.dumps(task.attributes[OBJECTION], ensure_ascii=False)}."
     if not is_rollback_over(task):
         writes = [call for call in calls.values() if call.side_effect_classification is not Effect.NONE]
         named = (f"- {call.tool_name}: being undone{quote_arguments(call, list_parameters)}" for call in writes)

@@ -50,7 +50,9 @@ from amends.producers.extension.model import (
     Acknowledged,
     HistoryGone,
     build_workflow_story,
+    has_changes,
     not_written,
+    order_of,
 )
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, StepEvent, WorkflowEvent, WorkflowStatus
@@ -65,6 +67,7 @@ from amends.schemas.rules.interrupted_turns import (
 )
 from amends.schemas.rules.late_requests import UNCHANGED
 from amends.schemas.rules.threads import BOOKMARK, NO_EFFECTS
+from amends.schemas.rules.undo_requests import OBJECTION, UNDONE_BY, WITHDRAW, build_request, read_offer
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AlreadyRunning
 
@@ -73,6 +76,7 @@ logger = logging.getLogger(__name__)
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
 SUPERSEDED = "a newer message arrived before it had any effect"
 TALK_WAITS_MS = 2_000
+CLOCK_SKEW_MS = 60_000
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1_000
 CANCELLATION_MS = 1_000
@@ -214,6 +218,12 @@ class EarlierTasks:
         tasks = [each for each in unmet if each in untold or each.attributes[INTERRUPTION] == TOLD]
         self.lost.load(tasks, untold, partial(read_calls, self._ledger), self.results)
 
+    def find_last_change(self) -> WorkflowEcho | None:
+        """Return the conversation's latest task with changes, even undone ones, that is no try at this request."""
+        own = (self._id, *self._decision.continues, *self._decision.undone_tries)
+        tasks = (it for id, it in self._statuses.items() if it and id not in own and self._is_of_conversation(it))
+        return max((it for it in tasks if has_changes(it) and not it.parent_workflow_id), key=order_of, default=None)
+
     def list_kept(self) -> list[StepEvent]:
         """Return the lost calls that stay."""
         return [each.event for each in self.lost.news if each.stays]
@@ -256,6 +266,7 @@ class EarlierTasks:
             each.workflow_id: build_workflow_story(each)
             for each in statuses
             if (each.steps or each.open_undos) and self._is_of_conversation(each)
+            if UNDONE_BY not in each.attributes  # the receipt has told the user
         }
 
     def read_starts(self, ids: Collection[str]) -> dict[str, StepEvent]:
@@ -380,7 +391,9 @@ class EarlierTasks:
         if previous is not None and previous.phase in TURNED_PHASES and not self._is_replaced(previous.workflow_id):
             undone[previous.workflow_id] = previous
         # A task that was refused before its first call must not hide the rollback that it was refused for.
-        tasks = [each for each in undone.values() if each.steps or each.open_undos]
+        tries = filter(None, map(self._tasks.find, self._decision.undone_tries))
+        undone |= {each.workflow_id: each for each in tries if OBJECTION in each.attributes}
+        tasks = [each for each in undone.values() if each.steps or each.open_undos or OBJECTION in each.attributes]
         if not tasks and not self._arrival.is_chat:
             tasks = list(undone.values())[-1:]
         own = sorted(filter(self._is_of_conversation, tasks), key=lambda each: each.started_at_ms)
@@ -410,7 +423,16 @@ class EarlierTasks:
             other = other._replace(is_idle=is_idle, keeps_finished=events.keeps_finished)
         return decide_fate(self._arrival, other)
 
+    def _withdraw_intent(self, id: str) -> None:
+        """Have an announced undo of a task refused, or else learn that it has begun."""
+        status = self._tasks.find(id)
+        offer = read_offer(status) if status else None
+        if status and offer and offer.intent and clock.wall_ms() < offer.until_ms + CLOCK_SKEW_MS:
+            self._write(build_request(status, WITHDRAW, clock.wall_ms()))
+            self._tasks.refresh(id)
+
     def _settle(self, id: str) -> None:
+        self._withdraw_intent(id)
         state = TaskState.RUNNING if _is_running_here(id) and self._tasks.find(id) else self._tasks.find_state(id)
         overlaps = state in ACTIVE or id in self._overlapping
         fate = self._decide(id, state, has_overlapped=id in self._watched)

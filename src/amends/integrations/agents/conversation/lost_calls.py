@@ -20,8 +20,7 @@ from amends.integrations.agents.conversation.differences import (
     Shown,
     quote_arguments,
 )
-from amends.integrations.agents.conversation.notices import read_label
-from amends.producers.extension.model import Call
+from amends.producers.extension.model import Call, read_label
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import ALLOW, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
@@ -43,6 +42,7 @@ class LostCall(NamedTuple):
     stays: bool
     is_being_undone: bool
     is_news: bool
+    task_id: str
 
 
 class LostCalls:
@@ -85,13 +85,15 @@ class LostCalls:
                 is_abandoned = event.step_id in abandoned
                 stays = event.status is StepStatus.SUCCEEDED and not is_abandoned
                 if (stays or is_news) and not (event.optional or shown.has_step(event, task.workflow_id)):
-                    calls[event.step_id] = LostCall(event, stays, is_abandoned and task.open_undos > 0, is_news)
+                    calls[event.step_id] = LostCall(
+                        event, stays, is_abandoned and task.open_undos > 0, is_news, task.workflow_id
+                    )
         self.calls = list(calls.values())
 
     def describe(self, list_parameters: ListParameters) -> str:
         """Return their part of the model's note. It quotes only results that the model would have seen."""
         lines = [f"- {tool}: undone" for tool in self._undone]
-        for event, stays, is_being_undone, _ in self.news[-CALLS_MAX:]:
+        for event, stays, is_being_undone, *_ in self.news[-CALLS_MAX:]:
             arguments = quote_arguments(event, list_parameters)
             name = event.tool_name + arguments
             if MADE_BY in event.attributes:

@@ -43,6 +43,11 @@ class Turn:
         self._notices: list[Notice] = []
 
     @property
+    def id(self) -> str:
+        """The id of its task's workflow, for `receipt` and `undo`, or "" if no task has begun."""
+        return next((notice.workflow_id for notice in reversed(self._notices) if notice.workflow_id), "")
+
+    @property
     def notice(self) -> str:
         """What failed, was undone or was skipped, or "". Show it once the agent has returned or raised."""
         return write_notice(self.notice_items)

@@ -7,20 +7,16 @@ an error, so an application can show it to its user as it is.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.producers import Story
-from amends.producers.extension.model import decoded_contract
+from amends.producers.extension.model import decoded_contract, read_label
 from amends.schemas.commands import ToldStep
-from amends.schemas.contract import Contract, stays_after_undo
+from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent
-from amends.schemas.payload.codec import UnreadablePayload, decode_payload
-from amends.schemas.rules.labels import LABEL, fill_label
-from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.errors import AlreadyRunning, Rejected, WorkflowTurned
 
 _SENTENCES = {
@@ -43,6 +39,7 @@ _SENTENCES = {
     "refused_later": "{} was accepted earlier, but was not done.",
     "other_version": "These steps of another version of this conversation are still in effect: {}.",
     "approval_withdrawn": "The step that was waiting for approval was not done. Please ask again if you want it.",
+    "receipt": "{}",
     "busy": "An earlier request is still in progress. Please send this one again in a moment.",
     "duplicate": "This request has arrived before or is out of date, so nothing more was done for it.",
     "expired": "This request belongs to an earlier one that has failed or expired. Please ask again.",
@@ -60,6 +57,7 @@ class NoticeItem:
             `earlier_kept`, `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `refused_later` and
             `other_version`. These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
             `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired` and `not_started`.
+            The label of a `receipt` is the text of what `undo_last_request` has done.
         tool: The tool's name, or "".
         label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
     """
@@ -89,6 +87,8 @@ class Notice:
     starts: dict[str, StepEvent] = field(default_factory=dict)  # by step id, for the labels
     refused_later: list[str] = field(default_factory=list)  # tools whose calls in earlier turns were never carried out
     thread: str | None = None
+    workflow_id: str = ""  # once the run has started
+    receipt: str = ""  # of `undo_last_request`
     may_be_undone: bool = False  # the run's success or pause is not in the ledger
     is_unjudged: bool = False  # the run has started, and has neither its answer nor its end
 
@@ -114,6 +114,8 @@ class Notice:
         items += [NoticeItem("other_version", each.tool_name, read_label(each)) for each in self.standing]
         items += [NoticeItem("earlier_kept", each.tool_name, read_label(each)) for each in self.kept]
         items += [NoticeItem("earlier_may_remain", each.tool_name, read_label(each)) for each in self.unsure]
+        if self.receipt:
+            items.append(NoticeItem("receipt", label=self.receipt))
         if self.has_withdrawn_request:
             items.append(NoticeItem("approval_withdrawn"))
         if self.refusal is not None:
@@ -192,12 +194,3 @@ def _classify_refusal(error: BaseException) -> str:
     if isinstance(error, AlreadyRunning | Rejected | EarlierTaskOpen):
         return "duplicate"
     return "expired" if isinstance(error, WorkflowTurned) else "not_started"
-
-
-def read_label(started: StepEvent) -> str:
-    """Return a recorded call's label, or else its tool's name."""
-    label = ""
-    with suppress(UnreadablePayload, UnreadableRecord):
-        declared = decode_as(Contract, started.contract).attributes.get(LABEL, "")
-        label = fill_label(declared, decode_payload(started.input_payload or b"{}"))
-    return label or started.attributes.get(LABEL) or started.tool_name

@@ -193,6 +193,7 @@ def _as_success(started: StepEvent, output: bytes | None) -> StepEvent:
 
 def _with_outcome(started: StepEvent, event: StepEvent) -> StepEvent:
     error = event.error and event.error.type
+    started = replace(started, undo_arguments=event.undo_arguments or started.undo_arguments)
     if event.status is StepStatus.SUCCEEDED or error == ACCEPTED:
         return _as_success(started, None if event.payload_digest else event.output_payload)
     return replace(started, optional=True) if error == INTERRUPTED else started  # it has only paused its run

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from uuid import uuid4
@@ -33,12 +34,14 @@ from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run.children import Children
 from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Request, State
+from amends.integrations.agents.run.undo_gate import UNDO_TOOL, UndoGate
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, current_run_id, look_up, workflow
 from amends.producers.extension import Exclusive, configure, find_handle, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.rules.threads import name_thread
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
+from amends.schemas.rules.undo_requests import NAME_LENGTH, shorten
 from amends.tools.calling.blocks import Binding, find_owner
 from amends.tools.definition.durations import Duration
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved
@@ -105,6 +108,10 @@ class RunContext:
         if settings.keeps_finished and not self.keeps_finished:
             logger.warning('chat="keep" acts as chat=True in this run, because another workflow encloses it.')
         self.is_interrupted = False
+        self.can_be_undone = "undo_for" in self.options and outer is None
+        has_undo_tool = self.can_be_undone and any(name == UNDO_TOOL for name, _, _ in toolbox.listed)
+        self.undo_gate = UndoGate() if has_undo_tool and settings.is_chat else None
+        self.continued: set[str] = set()
         self._is_named_by_parent = False
         own = self._name_own_task()
         message = self.turn_message if own.task != request.task else ""
@@ -362,6 +369,14 @@ class RunContext:
         return None
 
     # --- actions that the start, the calls and the end share --------------------------------------------------------
+
+    def note_continued(self, ids: Iterable[str]) -> None:
+        """Record the run's message and interrupted turns that it goes on with, so that one undo covers them all."""
+        if self.can_be_undone:
+            self.continued.update(map(shorten, ids))
+            # The digest of a message begins with what `shorten` makes of its id.
+            message = self.turn_message[:NAME_LENGTH] if not self.is_resuming else ""
+            self.names.save(Note(message_name=message, continues=" ".join(sorted(self.continued))))
 
     def keep_open(self, reason: str, lasting: Duration | None = None) -> None:
         """Have the workflow pause until the thread's next message when its block ends."""

@@ -71,6 +71,7 @@ Cause = BaseException | str | None
 
 # Less than the 15 minutes for which the processors are sure to remember a thread.
 _UNSAVED_PAUSE = "10m"
+OBJECTION_CHARACTERS_MAX = 500
 _PLAIN_NAME = re.compile(r"[\w-]+")
 
 _finishing: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
@@ -413,7 +414,10 @@ class _End:
             if run.is_interrupted:
                 return None
         if why := self._reports.objection or why_failed(
-            ending, self._settings.succeeded, is_chat=is_chat, excuses_all=run.keeps_finished and is_chat
+            ending,
+            self._ask_rule if self._settings.succeeded else None,
+            is_chat=is_chat,
+            excuses_all=run.keeps_finished and is_chat,
         ):
             return why
         has_default_rule = self._settings.succeeded is None and not is_chat
@@ -430,6 +434,15 @@ class _End:
             run.names.save(Note(answered=run.message))
         self._abandon_unreported()
         return None
+
+    def _ask_rule(self, ending: Ending) -> bool | str:
+        """Ask the `succeeded` rule, and record its reason for the next attempt's model."""
+        assert self._settings.succeeded is not None
+        verdict = self._settings.succeeded(ending)
+        runtime = self._run.find_runtime()
+        if isinstance(verdict, str) and runtime and not runtime.is_beside_0_7:
+            self._run.names.save(Note(objection=verdict[:OBJECTION_CHARACTERS_MAX]))
+        return verdict
 
     def _explain_giving_up(self) -> str:
         """Return why the run is unfinished. A sub-agent that has only read answers its caller all the same."""
@@ -601,8 +614,8 @@ class _End:
             if cause is not self._error:
                 raise cause
 
-    def _hand_over(self) -> list[str]:
-        """Give the calls of a run that has succeeded to its parent, and return the tools that count there."""
+    def _hand_over(self) -> list[CallRecord]:
+        """Give the calls of a run that has succeeded to its parent, and return those that count there."""
         outer = self._run.outer
         outermost = self._settings.outermost
         toolbox = self._run.toolbox
@@ -616,13 +629,13 @@ class _End:
         has_rule = outermost.succeeded is not None or outermost.keep_open is not None
         return find_credits(calls, parent_calls, toolbox.required(), toolbox.alternatives(), has_rule=has_rule)
 
-    def _credit_parent(self, tools: list[str]) -> None:
+    def _credit_parent(self, credits: list[CallRecord]) -> None:
         outer = self._run.outer
         call = self._run.outer_call
         assert outer is not None
         child = hashlib.sha256(self._workflow.id.encode()).hexdigest()[:16]
         with outer.active():
-            for number, tool in enumerate(tools):
+            for number, credit in enumerate(credits):
                 outer.open_calls().credit(
-                    tool, f"{CREDIT_PREFIX}{child}/{number}", None if call is None else call.call.turn
+                    credit, f"{CREDIT_PREFIX}{child}/{number}", None if call is None else call.call.turn
                 )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.lost_calls import MADE_BY
@@ -25,6 +26,19 @@ def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Ca
     """Make a call of the chat's run `root` or of one of its sub-agents."""
     if call.contract.effect is Effect.NONE:
         return (yield from proceed(call))
+    effect = object()
+    try:
+        if root.undo_gate is not None:
+            unwrap_result((yield AskPreflight(partial(root.undo_gate.enter, effect))))
+        return (yield from _side_effect_flow(root, handle, call, proceed))
+    finally:
+        if root.undo_gate is not None:
+            root.undo_gate.leave(effect)
+
+
+def _side_effect_flow(
+    root: RunContext, handle: WorkflowHandle, call: Call, proceed: Callable[[Call], CallFlow]
+) -> CallFlow:
     assert root.earlier is not None
     if handle.is_unstarted:
         yield from handle.start_flow()
@@ -51,6 +65,7 @@ def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Ca
         condition = "a later call has reverted that" if may_be_outdated else "the user wants a further one"
         message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
         raise EarlierCallDone(message, None if result is MISSING else result)
+    root.note_continued([lost.task_id])
     if invocation is not None:
         invocation.skipped += 1
         invocation.has_replayed = True

@@ -121,13 +121,15 @@ async def start(run: RunContext, mode: Mode) -> None:
         run.notice.refusal = error
         await end(run, mode, error)
         raise
+    run.notice.workflow_id = run.workflow.id
+    run.note_continued(run.decision.continues)
     run.notice.is_unjudged = run.open_calls().is_enforced and not run.keeps_finished
 
 
 def _may_have_earlier_tasks(run: RunContext) -> bool:
     has_thread = run.is_new_task and run.request.thread and not run.request.is_first
     is_enforced = run.open_calls().is_enforced  # observe mode must not change the prompt
-    return bool(has_thread or run.decision.previous) and is_enforced
+    return bool(has_thread or run.decision.previous or run.decision.undone_tries) and is_enforced
 
 
 async def _open_workflow(run: RunContext, mode: Mode, arrival: Arrival) -> None:
@@ -215,6 +217,7 @@ def _catching_up(run: RunContext, runtime: Runtime, arrival: Arrival, began_ms: 
         if run.earlier.has_undone_work or run.earlier.has_paused or has_news:
             raise outdated
         run.note = ""
+        run.note_continued(())
     except AmendsError as error:
         run.notice.refusal = None if error is outdated else error
         run.open_calls().stop(error)

@@ -21,13 +21,13 @@ def find_credits(
     alternatives: Mapping[str, Collection[str]],
     *,
     has_rule: bool,
-) -> list[str]:
-    """Return the tool of each successful call that is required or could recover a failure of the parent.
+) -> list[CallRecord]:
+    """Return each successful call that is required or could recover a failure of the parent.
 
     With `has_rule`, the user's own function reads the parent's calls, so every successful call counts.
     """
     failed = {call.tool for call in parent_calls if not call.succeeded}
     wanted = failed.union(*required.values(), *(alternatives.get(name, ()) for name in failed))
     made = (call for call in calls if call.succeeded and not call._step_id.startswith(REPEAT))
-    steps = {call._step_id or call.tool: call.tool for call in made}
-    return [tool for tool in steps.values() if has_rule or tool in wanted]
+    steps = {call._step_id or call.tool: call for call in made}
+    return [call for call in steps.values() if has_rule or call.tool in wanted]

@@ -22,6 +22,7 @@ from amends.integrations._extras import needs_extra
 from amends.integrations._interception import ReadRefused
 from amends.integrations.outgoing.boto.locations import current_sender, find_account, find_endpoint
 from amends.integrations.outgoing.boto.outcomes import had_no_effect, read_error_code
+from amends.tools.runner import stop_if_dry
 
 # boto3's DynamoDB resources convert between Python values and attribute values with these hooks.
 _RESOURCE_HOOKS = (
@@ -99,6 +100,8 @@ class Api:
 
     @contextlib.contextmanager
     def _classifying(self, method: str) -> Iterator[None]:
+        if not method.startswith(("describe_", "get_", "head_", "list_", "query", "scan")):
+            stop_if_dry()
         try:
             yield
         except Exception as error:

@@ -25,6 +25,7 @@ from amends.tools.answers import (
     Undone,
     Unknown,
 )
+from amends.tools.runner import stop_if_dry
 
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
@@ -110,10 +111,12 @@ def undo(
             if unprotected := step.input.get("unprotected"):
                 unlogged = [f"the transaction also has {'; '.join(unprotected)}"]
                 require_overruled(unlogged, overruled, "Revert that yourself, and use undo-anyway for the rest")
+            _restore_later_transactions(database)
             may_skip = log.rows > 1 and not skip_conflicts
             restored = restore(database, _tag_of(step), Decisions(overruled, skip_conflicts is True, texts))
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}", *restored.example.checks)
+            stop_if_dry()  # which rolls the transaction back
             evidence, warnings = describe_result(restored)
             if restored.skipped:
                 remainder, warnings = describe_remainder(restored)
@@ -126,7 +129,7 @@ def undo(
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
         if isinstance(conflict, RewrittenError):
             advice.append("If that write was your repair, use undo-anyway. Do the same if the database was moved")
-        elif not isinstance(conflict, DefinitionError):
+        elif not isinstance(conflict, DefinitionError) and current_step()._dry_after is None:
             _note_conflict(step, conflict)
         checks = " ".join(dict.fromkeys([*conflict.checks, *overruled]))
         return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]), check=checks)
@@ -138,6 +141,17 @@ def undo(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
     return _answer(Undone(evidence), remainder, warnings)
+
+
+def _restore_later_transactions(database: Database) -> None:
+    """In a dry check, first undo the request's later transactions, which would look like conflicts."""
+    from amends.integrations.postgres.undo.restore import Decisions, restore
+
+    for tag in map(uuid.UUID, (current_step()._dry_after or "").split()):
+        restore(database, str(tag), Decisions())
+        database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
+        database.execute(f"update amends.closed set is_undone = true where tag = '{tag}'")
+        database.execute("discard temp")
 
 
 def _answer(

@@ -1,0 +1,44 @@
+"""The commands that ask whether an undo would meet a conflict (`schemas.rules.undo_requests`).
+
+They are probes, so that pauses and limits apply to them, and no compensator of an older release runs an undo.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import replace
+from amends.processors.planning.compensation_plan import build_probe, entry
+from amends.processors.transitions.undo_requests import find_intent
+from amends.schemas.commands import ProbeCommand
+from amends.schemas.contract import PYTHON
+from amends.schemas.rules.late_requests import AFTER_UNDO, VERIFY_ARGUMENTS
+from amends.schemas.rules.undo_requests import DRY_AFTER, DRY_ROLE, INTENT_OFFSET
+
+CHECK_WITHIN_MS = 5 * 60_000
+"""Nobody waits for the answers to an older intent, such as one that a rebuild reads."""
+
+
+def list_dry_checks(workflow: Workflow, as_of: int, now_ms: int) -> Iterator[ProbeCommand]:
+    """Yield a command for each dry check that has no answer yet."""
+    intent = find_intent(workflow.header)
+    if intent is None or now_ms > intent.at_ms + CHECK_WITHIN_MS:
+        return
+    for step in filter(None, map(workflow.find, intent.checks)):
+        if (contract := workflow.contract_of(step)) is None:
+            continue
+        undo = entry(workflow, step, contract, now_ms)
+        role, handler = ("verify", undo.verify) if undo.guarded else ("undo", undo.handler)
+        if undo.compares:  # a capture that is a request uses the connection of its undo
+            role = "capture"
+            handler = undo.tool_name if undo.kind == PYTHON else undo.handler
+        attributes = {
+            INTENT_OFFSET: str(intent.offset),
+            DRY_ROLE: role,
+            DRY_AFTER: intent.checks[step.step_id],
+            VERIFY_ARGUMENTS: undo.arguments.decode(),
+            AFTER_UNDO: "true",  # so that an older compensator's answer is no evidence about the call
+        }
+        probe = build_probe(workflow, step, contract, as_of, now_ms)
+        yield replace(probe, handler=handler, kind=undo.kind, key=undo.key, attempts=(), attributes=attributes)

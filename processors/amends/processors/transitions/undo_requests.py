@@ -1,0 +1,158 @@
+"""Apply an application's request to take work back (`schemas.rules.undo_requests`). A refusal opens no incident.
+
+Any writer of the ledger can send these events, so the consent, the window and the points of no return are checked here.
+"""
+
+from __future__ import annotations
+
+from msgspec import json
+
+from amends.processors.aggregate import status_shards
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import ABSENT, NO_EFFECT, Header, Step, UndoState, replace, truncate_text
+from amends.processors.model.step_queries import call_status
+from amends.processors.model.undo_window import closes_at_ms
+from amends.processors.transitions import rollback
+from amends.processors.transitions.failure_policy import is_pivot
+from amends.schemas.commands import Phase
+from amends.schemas.contract import Effect, stays_after_undo
+from amends.schemas.facts import Origin, Resolution, WorkflowEvent
+from amends.schemas.rules.parent_child import int_attribute
+from amends.schemas.rules.undo_requests import (
+    AGAIN,
+    CALLS_MAX,
+    CHECKS,
+    CLEAR,
+    CONFIRM,
+    CONTINUES,
+    FINDING,
+    INTEND,
+    INTENT_OFFSET,
+    MESSAGE,
+    OBJECTION,
+    UNDO_REQUEST,
+    CallState,
+    Entry,
+    Intent,
+    Offer,
+    shorten,
+)
+
+_NOTED = {MESSAGE: "message", CONTINUES: "continues", OBJECTION: "objection"}
+
+
+def apply_notes(workflow: Workflow, heartbeat: WorkflowEvent) -> None:
+    """Keep what the agent reports for the status record."""
+    for name in _NOTED.keys() & heartbeat.attributes:
+        workflow.put_header(replace(workflow.header, **{_NOTED[name]: truncate_text(heartbeat.attributes[name])}))
+
+
+def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Apply an intent, a withdrawal or a confirmation."""
+    if not workflow.header.undo_for_ms:
+        return
+    status_shards.subscribe(workflow, event)
+    kind = event.attributes[UNDO_REQUEST]
+    if kind == CONFIRM:
+        _confirm(workflow, event, offset, at_ms)
+    intent = find_intent(workflow.header)
+    if kind == INTEND:
+        checks = json.decode(event.attributes[CHECKS], type=dict[str, str])
+        intent = Intent(intent.first_offset if intent else offset, offset, at_ms, checks, {})
+    workflow.put_header(replace(workflow.header, intent=intent if kind == INTEND else None, fenced_offset=offset))
+
+
+def apply_finding(workflow: Workflow, answer: Resolution) -> None:
+    """Apply the answer to a dry check. It releases a probe's permit, but says nothing about the call."""
+    step = workflow.find(answer.step_id or "")
+    intent = workflow.header.intent
+    if step is None or intent is None:
+        return
+    workflow.put(replace(step, probes=step.probes + 1, probes_before=step.probes_before + 1))
+    if answer.attributes.get(INTENT_OFFSET) == str(intent.offset) and step.step_id in intent.checks:
+        checks = {id: after for id, after in intent.checks.items() if id != step.step_id}
+        finding = answer.attributes[FINDING]
+        findings = intent.findings if finding == CLEAR else {**intent.findings, step.step_id: finding}
+        workflow.put_header(replace(workflow.header, intent=intent._replace(checks=checks, findings=findings)))
+
+
+def find_intent(header: Header) -> Intent | None:
+    """Return the intent that can be confirmed. An agent that goes on with a paused run thereby withdraws it."""
+    intent = header.intent
+    return intent if intent and _is_at_rest(header) and header.armed_offset < intent.first_offset else None
+
+
+def _is_at_rest(header: Header) -> bool:
+    return header.phase is Phase.SUCCEEDED or header.current_stop is not None
+
+
+def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Begin the rollback. If there has been one, decide only whether the work may run again."""
+    header = workflow.header
+    offer = build_offer(workflow)
+    is_operators = header.is_revoked and not header.undone_by
+    if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_operators:
+        return
+    is_announced = offer.intent is not None and offer.intent.first_offset <= int_attribute(event, INTENT_OFFSET)
+    is_possible = all(each.state is not CallState.FINAL for each in offer.entries)
+    if workflow.is_rolled_back or (is_announced and is_possible):
+        objection = truncate_text(event.reason) or header.objection
+        workflow.put_header(replace(header, is_revoked=AGAIN not in event.attributes, objection=objection))
+        accept_staying_calls(workflow, header.undone_by or event.by or "application")
+        if not workflow.is_rolled_back:
+            reason = f"undo requested by {event.by}: {event.reason}".removesuffix(": ")
+            rollback.start_rollback(workflow, truncate_text(reason), offset, at_ms)
+
+
+def accept_staying_calls(workflow: Workflow, by: str) -> None:
+    """Note who has asked, and that an irreversible call remains without an incident if it is no point of no return."""
+    workflow.put_header(replace(workflow.header, undone_by=truncate_text(by)))
+    for step in workflow.steps:
+        if step.undo is None and step.effect is Effect.IRREVERSIBLE and not is_pivot(workflow, step):
+            workflow.put(replace(step, loss_accepted_by=workflow.header.undone_by))
+
+
+def build_offer(workflow: Workflow) -> Offer | None:
+    """Return the offer of a workflow that has consented, or None while an agent is running it."""
+    header = workflow.header
+    if not (_is_at_rest(header) or workflow.is_rolled_back):
+        return None
+    steps = [workflow.steps[number] for _, number in workflow.order]
+    steps = [it for it in steps if it.effect is not NO_EFFECT and it.origin is not Origin.EXISTED]
+    steps = [it for it in steps if call_status(it) is not ABSENT]
+    ended_ms = max(header.closed_at_ms, header.rollback_at_ms)
+    if header.current_stop is not None:
+        ended_ms = header.armed_at_ms + header.lease_ms
+    windows = (closes_at_ms(it, workflow.contract_of(it)) for it in steps if it.number not in workflow.marked)
+    until_ms = min([ended_ms + header.undo_for_ms, *filter(None, windows)])
+    entries = _list_entries(workflow, steps) if len(steps) <= CALLS_MAX else None
+    last_offset = max((max(it.first_offset, it.outcome_offset) for it in steps), default=0)
+    return Offer(until_ms, entries, last_offset, header.thread, header.message, header.continues, find_intent(header))
+
+
+def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
+    """Judge the steps by a rollback of a copy, so that every rule counts by which an undo goes to an operator."""
+    after = workflow
+    if steps and not workflow.is_rolled_back:
+        after = Workflow(workflow.header, workflow.contracts, list(workflow.steps))
+        after.reindex()
+        rollback.start_rollback(after, "", after.header.folded_to, after.header.armed_at_ms)
+        steps = [step for step in steps if step.number in after.outstanding]  # the others are gone already
+    return [
+        Entry(shorten(it.step_id), _judge(workflow, after, it), it.child.workflow_id if it.child else "")
+        for it in steps
+    ]
+
+
+def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:
+    contract = workflow.contract_of(step)
+    stays = step.effect is Effect.IRREVERSIBLE or (contract is not None and stays_after_undo(contract))
+    if stays and not is_pivot(workflow, step):
+        return CallState.STAYS
+    if step.number in workflow.outstanding:
+        return CallState.PENDING
+    if step.number in workflow.marked:
+        return CallState.FINAL if step.undo and step.undo.state is UndoState.LOSS else CallState.UNDONE
+    has_other_callers = workflow.header.sharing is not None and bool(workflow.header.sharing.callers)
+    is_final = is_pivot(workflow, step) or step.number in after.abandoned or has_other_callers
+    return CallState.FINAL if is_final else CallState.UNDOABLE

@@ -1,0 +1,120 @@
+"""`receipt` and `undo`, and the I/O of their flows."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import ExitStack, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from amends.producers.execution import clock
+from amends.producers.execution.drivers import drive, in_own_thread
+from amends.producers.execution.runtime import Runtime
+from amends.producers.execution.session import check_id, recording_runtime
+from amends.producers.execution.task_lookup import TaskLookup
+from amends.producers.model.effects import ReadHistory, ReadLastStatus, WriteEvent
+from amends.producers.undoing.flow import AwaitRecord, Undoing, receipt_flow
+from amends.producers.undoing.receipts import Receipt
+from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Work
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.rules.threads import name_thread
+from amends.tools.definition.durations import Duration, duration_ms
+
+
+def receipt(id: object, *, thread: object = ..., later: bool = False, runtime: Runtime | None = None) -> Receipt:
+    """Return what a job or a chat's turn with `undo_for` has changed. This contacts no service.
+
+    The arguments and errors are those of `undo`.
+    """
+    work = Work(Request(str(id), _name_thread(thread), later))
+    return perform(work, work.read(), runtime)
+
+
+def undo(
+    id: object,
+    reason: str = "",
+    *,
+    thread: object = ...,
+    by: object = "",
+    later: bool = False,
+    again: bool = False,
+    run: str = "",
+    within: Duration = "30s",
+    runtime: Runtime | None = None,
+) -> Receipt:
+    """Take back a job or a chat's turn that has `undo_for`, from any process, and return its receipt.
+
+    A refusal is returned, not raised. Asking again is harmless, and a rollback that has begun finishes without you.
+
+    Args:
+        id: The workflow's id. With `thread`, it can also be the id that `answering` got for a message.
+        reason: Why the work is rejected. Operators see it, and the next model is told.
+        thread: The conversation of the user who asks. Any other work is `unknown`. **Pass it whenever the id comes from
+            a browser or a model.** Without it, you must check yourself whose work it is.
+        by: Who has asked, for the audit trail.
+        later: Also undo the thread's later turns, newest first, as for Edit and Regenerate.
+        again: Let the job or the message run again under its id. Otherwise a further delivery is refused.
+        run: The `current_run_id()` or `Receipt.run` that is meant. Work without a thread needs it with `again`.
+        within: How long to wait for the dry check and the rollback.
+        runtime: The settings and ledger to use. Defaults to `default_runtime()`.
+
+    Raises:
+        LedgerUnavailable, LedgerUncertain: Kafka or the processor does not answer. Ask again.
+        ValueError: `thread` is None or empty, or `run` is missing.
+    """
+    work = Work(Request(str(id), _name_thread(thread), later, again, run, str(by), reason, duration_ms(within)))
+    return perform(work, Undoing(work, clock.elapsed_ms()).run(), runtime)
+
+
+async def receipt_async(id: object, **options: Any) -> Receipt:
+    """Async version of `receipt`."""
+    return await in_own_thread(partial(receipt, id, **options))
+
+
+async def undo_async(id: object, reason: str = "", **options: Any) -> Receipt:
+    """Async version of `undo`. It goes on if its caller is cancelled."""
+    return await in_own_thread(partial(undo, id, reason, **options))
+
+
+def _name_thread(thread: object) -> str:
+    if thread in (None, ""):  # a missing session must not switch the check off
+        raise ValueError(f"thread must be the id of the caller's conversation, not {thread!r}")
+    return "" if thread is ... else name_thread(f"{thread}/")
+
+
+def perform(work: Work, steps: Flow[None], runtime: Runtime | None) -> Receipt:
+    """Run a flow on the work, and return the receipt. Blocks."""
+    runtime = recording_runtime(runtime)
+    if runtime is None or runtime.settings.mode != "enforce":
+        return work.build_receipt("no_consent")
+    try:
+        check_id(work.request.id)
+    except ValueError:  # it may come from a browser
+        return work.build_receipt("unknown")
+    ledger = runtime.ledger
+    lookup = TaskLookup(ledger, runtime.settings.standing_within_ms)
+    heard: dict[str, SimpleQueue[WorkflowEcho]] = defaultdict(SimpleQueue)
+
+    def perform_effect(effect: object) -> object:
+        match effect:
+            case LookUp(id):
+                return lookup.find(id)
+            case ListThread(key):
+                return lookup.list_thread([key], None)
+            case ReadLastStatus(id):
+                return ledger.last_status(id)
+            case ReadHistory(first, last, id):
+                return ledger.history(id, first, last)
+            case WriteEvent(event):
+                if event.workflow_id not in heard:
+                    following.callback(ledger.follow(event.workflow_id, heard[event.workflow_id].put))
+                return ledger.write(event)
+            case AwaitRecord(id, within_ms):
+                with suppress(Empty):
+                    return heard[id].get(timeout=within_ms / 1000)
+                return None
+        return clock.now()
+
+    with ExitStack() as following:
+        return drive(receipt_flow(work, steps), perform_effect)

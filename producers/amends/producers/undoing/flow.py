@@ -1,0 +1,193 @@
+"""The flow that takes work back: read, announce, check, read again, and confirm. No I/O.
+
+Nothing changes before the first confirmation, and a repeated request goes on from wherever an earlier one has stopped.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import NamedTuple
+
+from amends.producers.model.effects import Acknowledged, ReadClock, WriteEvent
+from amends.producers.model.error_messages import TURNED_PHASES, not_written
+from amends.producers.undoing.dry_checks import choose_checks, is_relied_on
+from amends.producers.undoing.receipts import Receipt
+from amends.producers.undoing.work import Flow, LookUp, RefusedError, Work, require_offer
+from amends.schemas._record import replace
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.rules.jobs import REVOKED
+from amends.schemas.rules.undo_requests import (
+    AGAIN,
+    CHANGED,
+    CHECKS,
+    CONFIRM,
+    INTEND,
+    INTENT_OFFSET,
+    UNCHECKED,
+    CallState,
+    Intent,
+    build_request,
+    read_offer,
+)
+
+STOP_WAITS_MS = 2_000
+"""How long a request waits for a running turn, which its user may have just stopped."""
+LOOK_AGAIN_MS = 1_000
+"""A lookup replaces a status record that was missed, and makes a new processor send the dry checks again."""
+INDEX_LAG_MS = 20
+
+
+class AwaitRecord(NamedTuple):
+    """Wait for a new status record of a workflow to which the flow has written. Result: `WorkflowEcho` or None."""
+
+    workflow_id: str
+    within_ms: int
+
+
+def receipt_flow(work: Work, steps: Flow[None]) -> Flow[Receipt]:
+    """Run a flow on the work, and return the receipt with its refusal."""
+    try:
+        yield from steps
+    except RefusedError as refused:
+        return work.build_receipt(str(refused))
+    return work.build_receipt()
+
+
+class Undoing:
+    """One request. Its flows raise RefusedError, LedgerUnavailable and LedgerUncertain."""
+
+    def __init__(self, work: Work, began_ms: int) -> None:
+        self._work = work
+        self._request = work.request
+        self._began_ms = began_ms
+        self._intents: dict[str, int] = {}  # their offsets, by workflow id
+
+    def run(self) -> Flow[None]:
+        work = self._work
+        yield from self._read()
+        if self._request.again and not (self._request.run or require_offer(work.own).thread):
+            raise ValueError("pass run= with again=True, because a repeat of this request would undo the next run")
+        while not (yield from self._prepare()):
+            yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
+        tasks = list(work.tasks)
+        refusal = ""
+        for number, task in reversed(list(enumerate(tasks))):
+            tasks[number] = ended = yield from self._confirm(task)
+            if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent
+                refusal = "busy" if task is work.tasks[-1] else "unfinished"
+                break
+            if ended.phase is not Phase.COMPENSATED and number:  # an older turn's undo must not pass this one
+                refusal = "unfinished"
+                break
+        yield from work.read_calls(tasks)
+        if refusal:
+            raise RefusedError(refusal)
+
+    def _read(self) -> Flow[None]:
+        while True:
+            try:
+                return (yield from self._work.read())
+            except RefusedError as refused:
+                if str(refused) != "busy":
+                    raise
+            yield from self._pause(STOP_WAITS_MS // 10, min(STOP_WAITS_MS, self._request.within_ms))
+
+    def _prepare(self) -> Flow[bool]:
+        """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click."""
+        work = self._work
+        phases = _list_phases(work)
+        announced = {it.workflow_id: it for it in work.tasks if it.phase not in TURNED_PHASES}
+        if not announced:
+            return True
+        for task in work.tasks:
+            if task.phase is Phase.TURNED:  # its writes would look like conflicts
+                if (yield from self._confirm(task)).phase is Phase.TURNED:
+                    raise RefusedError("unfinished")
+                yield from work.read()
+                return False
+        undoable = [each for each in work.calls if each.state is CallState.UNDOABLE]
+        if any(is_relied_on(call, kept) for call in undoable for kept in self._request.askers_calls):
+            raise RefusedError("later")
+        findings = yield from self._check(announced)
+
+        # A message that joins the thread after this read finds the intents in its index.
+        yield from work.read()
+        while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
+            yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
+            yield from work.read()
+        if _list_phases(work) != phases:
+            return False
+        for number, call in enumerate(work.calls):
+            if findings.get(call.started.step_id) == CHANGED:
+                work.calls[number] = call._replace(state=CallState.CHANGED)
+        if findings:
+            raise RefusedError(CHANGED if CHANGED in findings.values() else UNCHECKED)
+        return True
+
+    def _check(self, roots: dict[str, WorkflowEcho]) -> Flow[dict[str, str]]:
+        """Write the intents, and return the findings by step."""
+        checks = choose_checks(self._work.calls)
+        tasks = roots | {it.task.workflow_id: it.task for it in self._work.calls if it.task.workflow_id in checks}
+        for id, task in tasks.items():
+            self._intents[id] = yield from self._write(task, INTEND, {CHECKS: json.dumps(checks.get(id, {}))})
+        findings: dict[str, str] = {}
+        for id, task in tasks.items():
+            status = yield from self._await(task, self._intents[id], _is_checked)
+            intent = _find_intent(status)
+            if status.phase not in TURNED_PHASES and (intent is None or intent.offset < self._intents[id]):
+                raise RefusedError("busy")
+            if intent is not None:
+                findings |= {**dict.fromkeys(intent.checks, UNCHECKED), **intent.findings}
+        return findings
+
+    def _confirm(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
+        """Have a task rolled back, and return its status once that has ended or the time is up."""
+        again = self._request.again
+        is_expired = (yield ReadClock()).wall_ms >= require_offer(task).until_ms
+        if task.phase is Phase.COMPENSATED and (is_expired or again != (REVOKED in task.attributes)):
+            return task
+        attributes = {INTENT_OFFSET: str(self._intents.get(task.workflow_id, -1))} | ({AGAIN: "true"} if again else {})
+        offset = yield from self._write(task, CONFIRM, attributes)
+        status = yield from self._await(task, offset, lambda it: not it.open_undos)
+        if status.workflow_offset != task.workflow_offset:
+            raise RefusedError("replaced")
+        if status.folded_to < offset:  # the rollback may yet begin
+            raise RefusedError("unfinished")
+        return status
+
+    def _write(self, task: WorkflowEcho, kind: str, attributes: dict[str, str]) -> Flow[int]:
+        event = build_request(task, kind, (yield ReadClock()).wall_ms, **attributes)
+        by = f"{event.by}:{self._request.by}".removesuffix(":")
+        write = yield WriteEvent(replace(event, by=by, reason=self._request.reason))
+        if not isinstance(write, Acknowledged):
+            raise not_written(f"undo of {task.workflow_id!r}", write, kind, "It is safe to ask again.")
+        return write.offset
+
+    def _await(self, task: WorkflowEcho, offset: int, is_done: Callable[[WorkflowEcho], bool]) -> Flow[WorkflowEcho]:
+        """Return a task's status as of the event at `offset` once it `is_done`, or else when the time is up."""
+        left_ms = 1
+        while left_ms > 0 and (task.folded_to < offset or not is_done(task)):
+            left_ms = self._began_ms + self._request.within_ms - (yield ReadClock()).elapsed_ms
+            heard = left_ms > 0 and (yield AwaitRecord(task.workflow_id, min(left_ms, LOOK_AGAIN_MS)))
+            task = heard or (yield LookUp(task.workflow_id)) or task
+        return task
+
+    def _pause(self, pause_ms: int, within_ms: int) -> Flow[None]:
+        if (yield ReadClock()).elapsed_ms >= self._began_ms + within_ms:
+            raise RefusedError("busy")
+        yield AwaitRecord("", pause_ms)
+
+
+def _is_checked(status: WorkflowEcho) -> bool:
+    intent = _find_intent(status)
+    return intent is None or not intent.checks
+
+
+def _find_intent(status: WorkflowEcho) -> Intent | None:
+    offer = read_offer(status)
+    return offer.intent if offer else None
+
+
+def _list_phases(work: Work) -> list[object]:
+    return [*((it.workflow_id, it.phase) for it in work.tasks), *((it.started.step_id, it.state) for it in work.calls)]

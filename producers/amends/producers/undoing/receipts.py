@@ -1,0 +1,118 @@
+"""What a workflow has changed, in words for its user. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from amends.schemas.contract import POSTGRES_TRANSACTION, Contract
+from amends.schemas.facts import StepEvent
+from amends.schemas.payload.codec import UnreadablePayload, decode_payload
+from amends.schemas.rules.labels import LABEL, fill_label
+from amends.schemas.rules.undo_requests import CallState
+from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+
+_HEADINGS: Mapping[str, str] = {
+    CallState.UNDONE: "Undone",
+    CallState.PENDING: "Not undone yet",
+    CallState.UNDOABLE: "Done",
+    CallState.CHANGED: "Changed or used since",
+    CallState.STAYS: "Cannot be taken back",
+    CallState.FINAL: "Final",
+}
+_REFUSALS = {
+    "unknown": "This request was not found. It may be too old to undo.",
+    "no_consent": "Undo is not available for this request.",
+    "expired": "The time for undoing this has passed.",
+    "too_large": "Too much was changed to undo this here.",
+    "final": "This cannot be undone, because one of its steps is final.",
+    "later": "A later request has made changes too. Undo that first.",
+    "changed": "Nothing was undone, because that would affect what someone else has done.",
+    "replaced": "This has been run again since.",
+    "busy": "A request is still in progress. Please try again in a moment.",
+    "unchecked": "Nothing was undone, because a service could not be checked. Please try again later.",
+    "unfinished": "Only a part has been undone so far. Please try again in a moment.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One call of a `Receipt`.
+
+    Attributes:
+        tool: The tool's name.
+        state: `undoable`, or `stays` like an email, or `final` if it prevents the undo. After `undo`, it can also be
+            `undone`, `pending` while its undo waits, or `changed` if someone has changed or used its effect.
+        label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
+        call_id: The id of the model's tool call.
+    """
+
+    tool: str
+    state: str
+    label: str
+    call_id: str
+    _started: StepEvent = field(repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    """What a job or a chat's turn has changed, and whether it can be undone. `str` gives its `text`.
+
+    Attributes:
+        id: The workflow's id.
+        run: The `current_run_id()` of its latest run.
+        changes: The calls with effects, oldest first, also those of its sub-agents and its interrupted tries.
+        until_ms: The Unix time until which they can be undone.
+        reason: The `reason` of an `undo`, or that of a `succeeded` rule.
+        refusal: Why it cannot be undone, or "". Nothing has changed after `unknown`, `no_consent`, `expired`,
+            `too_large`, `final`, `later`, `changed` and `replaced`. Ask again after `busy` and `unchecked`, and after
+            `unfinished`, when only the newer of several turns have been taken back.
+    """
+
+    id: str
+    run: str = ""
+    changes: tuple[Change, ...] = ()
+    until_ms: int = 0
+    reason: str = ""
+    refusal: str = ""
+
+    @property
+    def can_undo(self) -> bool:
+        """Whether to offer an Undo button. No service has been asked, so `undo` may still refuse."""
+        return not self.refusal and any(each.state == CallState.UNDOABLE for each in self.changes)
+
+    @property
+    def is_undone(self) -> bool:
+        """Whether nothing remains, except what is declared to stay."""
+        return not self.refusal and all(each.state in (CallState.UNDONE, CallState.STAYS) for each in self.changes)
+
+    def text(self, labels: Mapping[str, str] | None = None) -> str:
+        """Return English sentences for the user. `labels` replaces the contracts' labels, by tool."""
+        sentences = []
+        for state, heading in _HEADINGS.items():
+            changes = (each for each in self.changes if each.state == state)
+            # The requests and transactions of one tool call share its label.
+            named = dict.fromkeys((read_label(it._started, (labels or {}).get(it.tool)), it.call_id) for it in changes)
+            if named:
+                sentences.append(f"{heading}: {', '.join(label for label, _ in named)}.")
+        return " ".join([*sentences, _REFUSALS.get(self.refusal, "")]).strip() or "Nothing was changed."
+
+    __str__ = text
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the receipt for a browser. It has the `text`, but neither the `reason` nor any call's arguments."""
+        plain = {name: getattr(self, name) for name in ("id", "run", "until_ms", "refusal", "can_undo", "is_undone")}
+        changes = [{name: getattr(it, name) for name in ("tool", "state", "label", "call_id")} for it in self.changes]
+        return {**plain, "text": self.text(), "changes": changes}
+
+
+def read_label(started: StepEvent, template: str | None = None) -> str:
+    """Return a recorded call's label, or else its tool's name."""
+    label = ""
+    with suppress(UnreadablePayload, UnreadableRecord):
+        template = template or decode_as(Contract, started.contract).attributes.get(LABEL, "")
+        label = fill_label(template, decode_payload(started.input_payload or b"{}"))
+    name = "a change in the database" if started.tool_name == POSTGRES_TRANSACTION else started.tool_name
+    return label or started.attributes.get(LABEL) or name

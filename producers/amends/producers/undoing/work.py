@@ -1,0 +1,256 @@
+"""Reads the work that a request for an undo covers, and finds what is in its way. No I/O.
+
+A request names a job, or a turn of a thread. It covers their child workflows, a turn's interrupted tries and retries,
+and with `later` the turns after it. Any other later turn with changes is an obstacle, because it may rely on that work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
+from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.ledger import HistoryGone
+from amends.producers.undoing.receipts import Change, Receipt, read_label
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import Resolution, StepEvent
+from amends.schemas.keys import digest
+from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, NO_EFFECTS, name_thread
+from amends.schemas.rules.undo_requests import OBJECTION, UNDONE_BY, CallState, Entry, Offer, read_offer, shorten
+
+T = TypeVar("T")
+Flow = Generator[Any, Any, T]
+
+_OPEN = (Phase.RUNNING, Phase.FINISHING)
+
+
+class LookUp(NamedTuple):
+    """Ask the processor for a workflow's status. Result: `WorkflowEcho` or None."""
+
+    workflow_id: str
+
+
+class ListThread(NamedTuple):
+    """Read a thread's index. Result: a list of `WorkflowEcho`."""
+
+    key: str
+
+
+class Request(NamedTuple):
+    """The arguments of `undo`."""
+
+    id: str
+    thread: str = ""  # the key of the thread that the work must belong to
+    later: bool = False
+    again: bool = False
+    run: str = ""
+    by: str = ""
+    reason: str = ""
+    within_ms: int = 0
+    asker: str = ""  # the running task whose model has asked
+    askers_calls: Sequence[StepEvent] = ()
+
+
+class Call(NamedTuple):
+    """A call that may have taken effect."""
+
+    task: WorkflowEcho
+    started: StepEvent
+    state: CallState
+    outcome: StepEvent | Resolution | None
+
+
+class RefusedError(Exception):
+    """Its argument is the `Receipt.refusal`."""
+
+
+class Work:
+    """What one request has read. Its flows raise RefusedError.
+
+    Args:
+        starts: STARTED events that need not be read from the ledger.
+
+    Attributes:
+        own: The task that the request names.
+        tasks: The root workflows to roll back, oldest first.
+        calls: Their calls and those of their children, in the same order.
+        listed: The tasks in the thread's index, by id.
+    """
+
+    own: WorkflowEcho
+
+    def __init__(self, request: Request, starts: Iterable[StepEvent] = ()) -> None:
+        self.request = request
+        self.tasks: list[WorkflowEcho] = []
+        self.calls: list[Call] = []
+        self.listed: dict[str, WorkflowEcho] = {}
+        self._starts = {shorten(each.step_id): each for each in starts}
+        self._outcomes: dict[str, StepEvent | Resolution] = {}
+        self._reason = ""
+
+    @property
+    def until_ms(self) -> int:
+        return min((offer.until_ms for offer in map(read_offer, self.tasks) if offer), default=0)
+
+    def build_receipt(self, refusal: str = "") -> Receipt:
+        changes = tuple(
+            Change(it.tool_name, state.value, read_label(it), it.call_id.partition("#")[0], it)
+            for _, it, state, _ in self.calls
+        )
+        return Receipt(self.request.id, self.request.run, changes, self.until_ms, self._reason, refusal)
+
+    def read(self) -> Flow[None]:
+        """Read the tasks and their calls."""
+        is_held = yield from self._read_own()
+        own = self.own
+        others = []
+        for id, task in self.listed.items():
+            if id not in (own.workflow_id, self.request.asker):
+                may_lag = (offer := read_offer(task)) and offer.intent  # the index is behind an undo
+                others.append((may_lag and (yield LookUp(id))) or task)
+        group = _find_tries(own, others)
+        first = min(map(order_of, group))
+        later = [it for it in others if it not in group and order_of(it) > first]
+        if self.request.later:  # another agent may use the same thread id for other people
+            group += [it for it in later if order_of(it) > order_of(own) and it.agent_id == own.agent_id]
+        # Work without changes is ended too if it could be resumed, or is to run again.
+        ends_own = has_changes(own) or (is_held and (self.request.again or not self.listed))
+        tasks = [it for it in group if (it is own and ends_own) or it.phase in _OPEN or _has_work(it)]
+        yield from self.read_calls(sorted(tasks, key=order_of))
+
+        if all(each.phase in TURNED_PHASES for each in tasks):
+            return
+        is_forgotten = require_offer(own).thread and own.workflow_id not in self.listed
+        if is_forgotten or (yield ReadClock()).wall_ms >= self.until_ms:
+            raise RefusedError("expired")
+        if any(_is_running(each) or each.open_undos for each in later if each not in tasks):
+            raise RefusedError("busy")
+        if any(_has_work(each) and each.phase is not Phase.COMPENSATED for each in later if each not in tasks):
+            raise RefusedError("later")
+        if sum(NO_EFFECTS not in each.attributes for each in later) >= CLOSED_TASKS_MAX - NEWEST_KEPT:
+            raise RefusedError("too_large")  # the index may have lost one
+
+    def _read_own(self) -> Flow[bool]:
+        """Find the task that the request names, and its thread. Return whether its processor still holds it."""
+        request = self.request
+        held = yield LookUp(request.id)
+        offer = held and read_offer(held)
+        prefix, slash, _ = request.id.rpartition("/")
+        thread = request.thread or (offer.thread if offer else slash and name_thread(prefix + slash))
+        listed = (yield ListThread(thread)) if thread else []
+        self.listed = {it.workflow_id: it for it in sorted(listed, key=order_of) if not it.parent_workflow_id}
+
+        own = held or self.listed.get(request.id)
+        if not request.thread:
+            own = own or (yield ReadLastStatus(request.id))  # which tells an expired job from an unknown one
+        elif request.id not in self.listed and not (offer and offer.thread == thread):
+            own = _find_answer(request.id, list(self.listed.values()))
+            held = own and (yield LookUp(own.workflow_id))
+            own = held or own
+        if own is None:
+            raise RefusedError("unknown")
+        run = digest(own.scope.encode())[:8]
+        if request.run not in ("", run):
+            raise RefusedError("replaced")
+        if own.parent_workflow_id:
+            raise RefusedError("no_consent")
+        require_offer(own)
+        self.own = own
+        self.request = request._replace(id=own.workflow_id, run=run)
+        self._reason = own.attributes.get(OBJECTION, "")
+        return held is not None
+
+    def read_calls(self, tasks: list[WorkflowEcho]) -> Flow[None]:
+        """Make these the request's tasks."""
+        calls = []
+        for task in tasks:
+            calls += yield from self._list_calls(task)
+        self.tasks = tasks
+        self.calls = calls
+        if any(each.state is CallState.FINAL for each in calls):
+            raise RefusedError("final")
+
+    def _list_calls(self, task: WorkflowEcho) -> Flow[list[Call]]:
+        offer = require_offer(task)
+        if offer.entries is None:
+            raise RefusedError("too_large")
+        calls = []
+        for entry in {each.child or each.step: each for each in offer.entries}.values():  # a child may be resumed
+            if entry.child:
+                calls += yield from self._list_child(task, entry)
+                continue
+            if entry.step not in self._starts:
+                yield from self._read_events(task, offer)
+            if entry.step not in self._starts:
+                raise RefusedError("expired")
+            calls.append(Call(task, self._starts[entry.step], entry.state, self._outcomes.get(entry.step)))
+        return calls
+
+    def _list_child(self, parent: WorkflowEcho, entry: Entry) -> Flow[list[Call]]:
+        child = (yield LookUp(entry.child)) or (yield ReadLastStatus(entry.child))
+        if child is None and entry.state is CallState.UNDOABLE:
+            raise RefusedError("expired")
+        link = (parent.workflow_id, parent.workflow_offset)
+        if child is None or (child.parent_workflow_id, child.parent_workflow_offset) != link or not _has_work(child):
+            return []
+        calls = yield from self._list_calls(child)
+        return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
+
+    def _read_events(self, task: WorkflowEcho, offer: Offer) -> Flow[None]:
+        try:
+            history = yield ReadHistory(task.workflow_offset, offer.last_offset, task.workflow_id)
+        except HistoryGone:
+            return
+        for _, event in history:
+            if isinstance(event, StepEvent) and event.input_payload:
+                self._starts[shorten(event.step_id)] = event
+            elif isinstance(event, StepEvent | Resolution) and event.output_payload:
+                self._outcomes[shorten(event.step_id or "")] = event
+
+
+def require_offer(task: WorkflowEcho) -> Offer:
+    if (offer := read_offer(task)) is None:
+        raise RefusedError("busy" if task.phase in _OPEN else "no_consent")
+    return offer
+
+
+def order_of(task: WorkflowEcho) -> tuple[int, int]:
+    return task.started_at_ms, task.workflow_offset
+
+
+def has_changes(task: WorkflowEcho) -> bool:
+    """Return whether a task may have changed anything, even if that has been undone since."""
+    offer = read_offer(task)
+    return offer.entries != [] if offer else NO_EFFECTS not in task.attributes
+
+
+def _has_work(task: WorkflowEcho) -> bool:
+    """Return whether a task belongs on a receipt. One that has failed and is closed does not."""
+    has_failed = task.phase in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS) and UNDONE_BY not in task.attributes
+    return has_changes(task) and not has_failed
+
+
+def _is_running(task: WorkflowEcho) -> bool:
+    return task.phase in _OPEN and read_offer(task) is None
+
+
+def _find_answer(message_id: str, tasks: list[WorkflowEcho]) -> WorkflowEcho | None:
+    """Return the latest task for a message. A running task has no offer, so it may be that one."""
+    for task in reversed(tasks):
+        if (offer := read_offer(task)) and offer.message == shorten(message_id):
+            return task
+    return next(filter(_is_running, tasks), None)
+
+
+def _find_tries(own: WorkflowEcho, others: list[WorkflowEcho]) -> list[WorkflowEcho]:
+    """Return a task, those that it has continued, and those that have continued any of them."""
+    tries = [own]
+    for task in tries:  # The list grows.
+        tries += [it for it in others if it not in tries and (_continues(it, task) or _continues(task, it))]
+    return tries
+
+
+def _continues(task: WorkflowEcho, earlier: WorkflowEcho) -> bool:
+    offer = read_offer(task)
+    return offer is not None and shorten(earlier.workflow_id) in offer.continues

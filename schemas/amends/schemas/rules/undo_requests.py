@@ -1,0 +1,128 @@
+"""How an application takes finished work back.
+
+1. A workflow's STARTED consents with `UNDO_FOR`. Its processor then holds it that much longer, and whenever no agent is
+   running it, its status record has an `Offer`.
+2. The application announces its *intent*, which changes nothing. Compensators make a *dry check* of the undos that the
+   intent names, and the status record shows what they have found.
+3. The application confirms. That begins a rollback, which finishes without it.
+
+Suppose that a user clicks Undo and types on. Her new task finds the intent in the thread's index, and withdraws it. If
+the withdrawal is first in the ledger, the undo is refused. Otherwise the task finds the rollback, and waits for it.
+
+All three events are heartbeats whose writer is `Party.PARENT`, so they neither renew a lease nor end a pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import NamedTuple
+
+from msgspec import json
+
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.keys import digest
+
+UNDO_FOR = "undo_for_ms"
+UNDO_FOR_MAX_MS = 14 * 86_400_000
+"""A thread's index lasts 15 days."""
+CALLS_MAX = 1_000
+"""How many calls an offer lists. Each answer to a dry check has them all judged again."""
+
+NAME_LENGTH = 10
+
+UNDO_REQUEST = "undo_request"
+"""Attribute of the application's events, with one of these values."""
+INTEND = "intent"
+WITHDRAW = "withdrawal"
+CONFIRM = "confirmation"
+
+CHECKS = "checks"
+"""Attribute of an intent: its `Intent.checks`, as JSON."""
+INTENT_OFFSET = "intent_offset"
+"""Attribute of a confirmation, and of a dry check's probe command and answer."""
+AGAIN = "again"
+"""Attribute of a confirmation: the job or the message may run again."""
+
+DRY_ROLE = "dry_role"
+DRY_AFTER = "dry_after"
+"""Attributes of a dry check's command: the role of its handler, and its value in `Intent.checks`."""
+FINDING = "finding"
+"""Attribute of its answer, with one of these values."""
+CLEAR = "clear"
+CHANGED = "changed"
+UNCHECKED = "unchecked"
+
+OFFER = "undo_offer"
+UNDONE_BY = "undone_by"
+"""Attribute of a status record, and of a parent's request: who has asked the application for the rollback."""
+OBJECTION = "objection"
+"""Attribute of a status record and of a heartbeat: why the work was rejected, in words for the next model."""
+MESSAGE = "message_name"
+CONTINUES = "continues"
+"""Attributes of a heartbeat, for the offer."""
+
+
+class CallState(StrEnum):
+    """What has become of a call, or would in an undo."""
+
+    UNDOABLE = "undoable"
+    STAYS = "stays"  # It is declared to remain when the other calls are undone.
+    FINAL = "final"  # It cannot be undone, and so nothing is.
+    CHANGED = "changed"  # A dry check has found a conflict.
+    PENDING = "pending"
+    UNDONE = "undone"
+
+
+class Entry(NamedTuple):
+    """A call that may have taken effect, or a child workflow."""
+
+    step: str  # from `shorten`
+    state: CallState
+    child: str = ""
+
+
+class Intent(NamedTuple):
+    """A workflow's intents since the last withdrawal. All fields but the first belong to the latest one."""
+
+    first_offset: int
+    offset: int
+    at_ms: int
+    checks: Mapping[str, str]  # by each step that has no answer yet, the transactions to undo before it
+    findings: Mapping[str, str]  # by step, the answers other than `CLEAR`
+
+
+class Offer(NamedTuple):
+    """What the application can take back of a workflow. `message` and `continues` have names from `shorten`."""
+
+    until_ms: int
+    entries: list[Entry] | None  # oldest first; None if there are too many
+    last_offset: int  # of its calls' events
+    thread: str
+    message: str
+    continues: str  # the interrupted turns whose work it has gone on with
+    intent: Intent | None
+
+
+def read_offer(status: WorkflowEcho) -> Offer | None:
+    return json.decode(status.attributes[OFFER], type=Offer) if OFFER in status.attributes else None
+
+
+def shorten(id: str) -> str:
+    """Return a name for a step, task or message. A thread's index has a copy of each offer."""
+    return digest(id.encode(errors="backslashreplace"))[:NAME_LENGTH]
+
+
+def build_request(task: WorkflowEcho, kind: str, now_ms: int, **attributes: str) -> WorkflowEvent:
+    """Return an intent, a withdrawal or a confirmation."""
+    return WorkflowEvent(
+        task.workflow_id,
+        task.epoch,
+        WorkflowStatus.HEARTBEAT,
+        writer=Party.PARENT,
+        by="application",
+        workflow_offset=task.workflow_offset,
+        timestamp_ms=now_ms,
+        attributes={UNDO_REQUEST: kind, **attributes},
+    )

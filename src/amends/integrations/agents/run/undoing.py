@@ -1,0 +1,57 @@
+"""A turn's receipt, and the tool with which its model answers "undo that"."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from amends.integrations.agents.conversation.paused_calls import read_calls
+from amends.integrations.agents.run.context import RunContext, find_position
+from amends.producers import Receipt
+from amends.producers.extension import clock, perform
+from amends.producers.extension.model import Request, Undoing, Work
+from amends.schemas.commands import WorkflowEcho
+from amends.tools import read_only
+from amends.tools.definition.durations import duration_ms
+from amends.tools.errors import LedgerUnavailable
+
+
+@read_only("amends.undo_last_request")
+def undo_last_request() -> str:
+    """Undo all that was changed for the user's last request. Call it first, and only if the user asks for that."""
+    inner, _ = find_position()
+    if inner is None or (run := inner.root).undo_gate is None or run.earlier is None or run.is_ahead:
+        return "Nothing was undone, because undo is not available in this conversation."
+    # A turn that has been undone counts too, or a repeat of this call would undo the one before it.
+    if (last := run.earlier.find_last_change()) is None:
+        return "Nothing was undone, because no earlier change is known."
+    runtime = run.find_runtime()
+    assert runtime is not None
+    within_ms = duration_ms(run.settings.report_within)
+    receipt = Receipt(last.workflow_id, refusal="busy")
+    with run.undo_gate.alone(within_ms) as is_alone:
+        if is_alone and (own := _read_status(run)):
+            request = Request(last.workflow_id, run.find_thread_key(runtime), by="model", within_ms=within_ms)
+            work = Work(request._replace(asker=own.workflow_id, askers_calls=read_calls(runtime.ledger, own)))
+            try:
+                receipt = perform(work, Undoing(work, clock.elapsed_ms()).run(), runtime)
+            finally:  # the turn's next side effect waits for a slow undo, and replays no undone call
+                run.earlier.put_off.update(task.workflow_id for task in work.tasks)
+    run.notice.receipt = receipt.text()
+    return f"{receipt} This tool cannot undo any request before that one."
+
+
+def find_receipt(run: RunContext) -> Receipt | None:
+    """Return the receipt of a turn that has ended. Blocks, but an ordinary turn's needs no round trip."""
+    if (own := _read_status(run)) is None:
+        return None
+    work = Work(Request(own.workflow_id), run.open_calls().journal.starts.values())
+    with suppress(LedgerUnavailable):
+        return perform(work, work.read() if run.continued else work.read_calls([own]), run.find_runtime())
+    return None
+
+
+def _read_status(run: RunContext) -> WorkflowEcho | None:
+    """Return the run's status as it has last heard it."""
+    if run.calls is None or run.calls.handle is None or (it := run.calls.handle.status) is None:
+        return None
+    return WorkflowEcho(run.workflow.id, it.workflow_offset, it.epoch, it.phase, it.folded_to, attributes=it.attributes)
