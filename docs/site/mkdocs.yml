@@ -45,6 +45,7 @@ nav:
       - Overview: index.md
       - guide/jobs.md
       - guide/chat.md
+      - guide/undo.md
       - operations/production.md
       - operations/on-call.md
       - tutorial.md
@@ -52,6 +53,7 @@ nav:
       - troubleshooting.md
   - Recipes:
       - recipes/chat-approval.md
+      - recipes/check-and-retry.md
       - recipes/rest-service.md
       - recipes/sql.md
       - recipes/rewind.md

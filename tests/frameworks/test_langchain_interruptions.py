@@ -1,5 +1,6 @@
 """A sample of interruptions and of what the user does next, each beside the same chat without amends."""
 
+import asyncio
 import itertools
 import random
 from contextlib import suppress
@@ -155,3 +156,24 @@ def test_a_note_is_stored_only_after_a_rollback_and_stands_before_the_newest_mes
         stored = chat.send({"messages": [("system", "Be brief."), ("user", "Hello?")]})["messages"]
     assert ["undone" in each.text for each in chat.seen[-3:]] == [False, mode is True, False]
     assert [each.text for each in without_notes(stored) if each.type == "human"] == ["flight hotel", "Hello?"]
+
+
+@pytest.mark.parametrize("shape", ["plain", "node", "sub-agent"])
+def test_a_servers_client_gets_receipts_and_undoes_a_turn_with_its_retry(shape):
+    chat = Chat(shape, chat="keep", undo_for="1h")
+
+    async def ask(input, config=chat.config):
+        items = {}
+        with suppress(ConnectionError):
+            async for item in chat.graph.astream(input, config, stream_mode="custom", durability="sync"):
+                items |= item
+        return items["amends_receipt"]
+
+    with Sandbox():
+        chat.fault = ConnectionError, "after hotel"
+        assert asyncio.run(ask(REQUEST))["can_undo"]
+        shown = asyncio.run(ask(None))
+        assert len(shown["changes"]) == 2
+        click = {"amends_undo": {"id": shown["id"]}}
+        assert asyncio.run(ask(click, {"configurable": {"thread_id": "other"}}))["refusal"] == "unknown"
+        assert (asyncio.run(ask(click))["is_undone"], chat.booked) == (True, [])

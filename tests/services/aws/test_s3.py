@@ -7,6 +7,7 @@ import pytest
 from boto3.s3.transfer import TransferConfig
 from botocore.exceptions import ConnectionClosedError
 from tests.support.aws_checks import elsewhere, force, incident_kinds, open_workflow, read_object, steps
+from tests.support.dry_checks import check_and_undo
 from tests.support.moto_server import LOSE_REQUEST, LOSE_RESPONSE
 
 from amends.integrations.catalog.aws.s3_objects import read_history
@@ -477,3 +478,9 @@ def test_the_empty_upload_of_a_hidden_retry_is_reported(sandbox, moto, connect, 
         s3.create_multipart_upload(Bucket=bucket, Key=KEY)
     [upload], [incident] = history(s3, bucket)[1], sandbox.incidents()
     assert upload["UploadId"] in incident.detail
+
+
+def test_a_dry_check_writes_nothing(s3, bucket, sandbox):
+    before = prepare(s3, bucket, "Enabled", earlier=True)
+    assert check_and_undo(sandbox, lambda: (put(s3, bucket), copy(s3, bucket)), lambda: history(s3, bucket)) == 1
+    assert history(s3, bucket) == before

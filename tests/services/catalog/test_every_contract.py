@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 from tests.services.catalog.vendors import CASES, VENDORS
+from tests.support.dry_checks import check_and_undo
 
 from amends.integrations.gate import Gate
 from amends.producers import workflow
@@ -111,3 +112,12 @@ def test_the_gate_rejects_a_revoked_token_before_any_effect(case, vendor, protec
         call()
     service.front.answer = answer
     assert service.state() == before
+
+
+@pytest.mark.parametrize("case", cases_of("compensable", "reversible"))
+def test_a_dry_check_writes_nothing(case, vendor, protected):
+    service = vendor(case.partition(".")[0])
+    call = CASES[case](service)
+    with protected(service) as sandbox:
+        passed = check_and_undo(sandbox, call, lambda: sum(each.method != "GET" for each in service.front.requests))
+    assert passed or "python" not in ENTRIES[contract_of(case)]["undo"]

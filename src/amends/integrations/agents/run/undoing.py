@@ -37,6 +37,8 @@ def undo_last_request() -> str:
             finally:  # the turn's next side effect waits for a slow undo, and replays no undone call
                 run.earlier.put_off.update(task.workflow_id for task in work.tasks)
     run.notice.receipt = receipt.text()
+    if not receipt.refusal:
+        run.notice.kept = []
     return f"{receipt} This tool cannot undo any request before that one."
 
 

@@ -1,0 +1,325 @@
+"""An application takes a turn or a job back. The desk's own books are the judge."""
+
+import asyncio
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import wraps
+from typing import Annotated
+
+import pytest
+from tests.support.sandbox_console import read_into_console, read_page
+
+from amends.integrations import RolledBack, answering, undo_last_request
+from amends.integrations.catalog.slack.handlers import undo_schedule
+from amends.integrations.tool_loop import protect
+from amends.processors.state_machine import partition
+from amends.producers import current_run_id, receipt, undo, undo_async, workflow
+from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW, build_request
+from amends.schemas.serialization.codec import encode
+from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import AlreadyEnded, Secret, Step, compensable, irreversible, reversible
+
+THREAD = "ada"
+
+
+class Desk:
+    def __init__(self):
+        self.books = []
+        self.record = {"seat": "1A", "meal": "none"}
+        self.on_read = lambda: None
+
+        @compensable("desk.book", label="a trip to {what}")
+        def book(what: str, pin: Annotated[str, Secret] = "swordfish") -> str:
+            self.books.append(what)
+            return what
+
+        @compensable("desk.mail", label="the email")
+        def mail(what: str) -> None: ...
+
+        @irreversible("desk.text", pivot=False)
+        def text(what: str) -> None: ...
+
+        @irreversible("desk.ticket")
+        def ticket(what: str) -> None: ...
+
+        book.undo(arguments={"what": "input.what"}, window="2d")(lambda what: self.books.append(f"-{what}"))
+        mail.undo(idempotency="natural", commutes=True, residue="she has it")(lambda: None)
+        self.tools = {each.__name__: each for each in (book, mail, text, ticket, undo_last_request)}
+        self.tools |= {field: self._declare_field(field) for field in self.record}
+        self.tools["undeclared"] = lambda what: None
+
+    def _declare_field(self, field):
+        @reversible(f"desk.{field}", resources=["'ada'"], label=field + " {what}")
+        def write(what: str) -> None:
+            self.record[field] = what
+
+        @write.capture(writes="input.what")
+        def read() -> str:
+            self.on_read()
+            return self.record[field]
+
+        write.restore(arguments={"old": "captured"})(lambda old: self.record.update({field: old}))
+        return write
+
+    def say(self, *calls, id=None, error=None, pauses=False, thread=THREAD, parallel=False, **options):
+        tools = protect(self.tools, **{"chat": "keep", "undo_for": "1d", **options})
+        words = [each.partition(" ") for each in calls]
+        asked = [(tool, {"what": what} if what else {}, uuid.uuid4().hex) for tool, _, what in words]
+        with answering(id or uuid.uuid4()) as turn, suppress(error or ()), tools.task(thread=thread) as self.task:
+            self.task.call_tools(asked, parallel=parallel)
+            if error:
+                raise error
+            self.task.pause() if pauses else self.task.finish("Done.")
+        return turn.id
+
+    def work(self, *calls, error=None, id="job", **options):
+        with suppress(error or ()), workflow(id, **{"undo_for": "1d", "retry_within": "1h", **options}):
+            for tool, what in map(str.split, calls):
+                self.tools[tool](what)
+            if error:
+                raise error
+            return current_run_id()
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+        opened.settle()
+        assert opened.incidents() == []
+
+
+@pytest.fixture
+def desk(sandbox):
+    return Desk()
+
+
+def test_a_turn_is_undone_once_next_morning_and_its_emails_stay(desk, sandbox):
+    desk.say("book Rome", "seat 3C", "mail x", "text x", id="first")
+    desk.say()
+    sandbox.advance("20h")
+    shown = receipt("first", thread=THREAD)
+    assert str(shown) == "Done: a trip to Rome, seat 3C. Cannot be taken back: the email, desk.text."
+    with ThreadPoolExecutor() as pool:
+        clicks = list(pool.map(lambda _: undo(shown.id, "too dear", thread=THREAD, by="ada"), range(3)))
+    assert {str(each) for each in clicks} == {str(shown).replace("Done", "Undone")}
+    assert (desk.books, desk.record["seat"]) == (["Rome", "-Rome"], "1A")
+    desk.say()
+    assert all(words in desk.task.note for words in ("taken back", "too dear", "desk.text: stays in effect"))
+    desk.say()
+    assert desk.task.note == ""
+    with pytest.raises(RolledBack):
+        desk.say("book Rome", id="first")
+    with read_into_console(sandbox) as store:
+        assert "application:ada" in read_page(store, "/audit")
+
+
+def test_another_thread_learns_nothing_and_undoes_nothing(desk):
+    ids = [desk.say("book Rome", id="first"), "first", "job", "", "\0"]
+    desk.work("book Oslo")
+    desk.say(thread="bob")
+    answers = [ask(id, thread="bob") for id in ids for ask in (receipt, undo)]
+    assert ({(each.refusal, each.changes) for each in answers}, desk.books) == ({("unknown", ())}, ["Rome", "Oslo"])
+    with pytest.raises(ValueError, match="thread"):
+        undo(ids[0], thread=None)
+
+
+@pytest.mark.parametrize("field", ["seat", "meal"])
+def test_a_colleagues_edit_refuses_everything(desk, field):
+    id = desk.say("seat 2B", "seat 3C", "meal fish", "book Rome")
+    own, desk.record[field] = desk.record[field], "theirs"
+    assert (f"Changed or used since: {field} {own}." in str(undo(id)), desk.books) == (True, ["Rome"])
+    desk.record[field] = own
+    assert (undo(id).is_undone, desk.record) == (True, {"seat": "1A", "meal": "none"})
+
+
+@pytest.mark.parametrize(
+    ("call", "undo_for", "wait", "refusal"),
+    [
+        ("ticket x", "1d", "1s", "final"),
+        ("undeclared x", "1d", "1s", "final"),
+        ("mail x", "1m", "2m", "expired"),
+        ("mail x", "3d", "49h", "expired"),
+        ("mail x", None, "1s", "no_consent"),
+    ],
+)
+def test_the_processor_refuses_what_the_library_does(desk, sandbox, call, undo_for, wait, refusal):
+    id = desk.say("book Rome", call, undo_for=undo_for)
+    sandbox.advance(wait)
+    assert undo(id, thread=THREAD).refusal == refusal
+    request(sandbox, id, INTEND, CONFIRM)
+    assert desk.books == ["Rome"]
+
+
+def request(sandbox, id, *kinds):
+    for kind in kinds:
+        sandbox.runtime.ledger.write(build_request(sandbox.status(id), kind, 0, checks="{}", intent_offset="9999"))
+    sandbox.settle()
+
+
+def test_a_confirmation_needs_an_intent_that_stands(desk, sandbox):
+    id = desk.say("book Rome")
+    request(sandbox, id, CONFIRM, INTEND, WITHDRAW, CONFIRM, INTEND)
+    desk.say()
+    request(sandbox, id, CONFIRM)
+    assert desk.books == ["Rome"]
+    request(sandbox, id, INTEND, CONFIRM)
+    assert desk.books == ["Rome", "-Rome"]
+
+
+def test_a_message_during_the_dry_check_wins(desk):
+    id = desk.say("seat 3C")
+    barrier = threading.Barrier(2, timeout=60)
+    desk.on_read = lambda: (barrier.wait(), barrier.wait())
+    with ThreadPoolExecutor() as pool:
+        click = pool.submit(undo, id)
+        barrier.wait()
+        desk.say("book Rome")
+        barrier.wait()
+    assert (click.result().refusal, desk.record["seat"]) == ("busy", "3C")
+
+
+def test_a_service_that_is_down_refuses_before_any_change(desk):
+    id = desk.say("seat 3C", "book Rome")
+    desk.on_read = lambda: 1 / 0
+    assert (undo(id).refusal, desk.books) == ("unchecked", ["Rome"])
+
+
+@pytest.mark.parametrize("last", [{}, {"pauses": True}, {"error": asyncio.CancelledError}, {"error": TimeoutError}])
+def test_an_edit_takes_the_later_turns_back_newest_first(desk, sandbox, last):
+    talk = desk.say()
+    first = desk.say("book Rome", "seat 2B")
+    sandbox.advance("3h")
+    desk.say("seat 3C", "book Oslo", **last)
+    assert undo(first).refusal == "later"
+    assert asyncio.run(undo_async(talk, later=True)).is_undone
+    assert (desk.books[2:], desk.record["seat"]) == (["-Oslo", "-Rome"], "1A")
+
+
+def test_an_edit_goes_on_after_an_outage(desk, sandbox):
+    first = desk.say("book Rome")
+    desk.say("book Oslo")
+    sandbox.fail_undo("desk.book", times=None)
+    assert (undo(first, later=True, within="1s").refusal, desk.books) == ("unfinished", ["Rome", "Oslo"])
+    sandbox.clear_faults()
+    sandbox.settle()
+    assert (undo(first, later=True).is_undone, desk.books[2:]) == (True, ["-Oslo", "-Rome"])
+
+
+@pytest.mark.parametrize("clicked", [0, 1])
+@pytest.mark.parametrize("resent_as", ["first", "typed again"])
+def test_a_turn_is_undone_with_its_retries(desk, clicked, resent_as):
+    ids = desk.say("book Rome", id="first", error=TimeoutError), desk.say("book Rome", "book Oslo", id=resent_as)
+    assert (undo(ids[clicked]).is_undone, desk.books) == (True, ["Rome", "Oslo", "-Oslo", "-Rome"])
+
+
+def test_a_killed_turn_is_found_by_its_message(desk, sandbox):
+    sandbox.kill_in("desk.seat")
+    desk.say("book Rome", "seat 3C", id="first", error=AgentKilled)
+    sandbox.advance("5m")
+    assert (undo("first", thread=THREAD).is_undone, desk.books) == (True, ["Rome", "-Rome"])
+
+
+@pytest.mark.parametrize("calls", [[], ["book Rome", "text x"]])
+def test_an_answer_can_be_regenerated(desk, calls):
+    desk.say(*calls, id="first")
+    assert undo("first", thread=THREAD, later=True, again=True).is_undone
+    desk.say("book Oslo", id="first")
+    assert str(receipt("first", thread=THREAD)) == "Done: a trip to Oslo."
+
+
+def test_a_busy_fleet_does_not_displace_the_thread(monkeypatch):
+    monkeypatch.setattr(partition, "ROOM_BYTES", 1)
+    with Sandbox() as sandbox:
+        id = Desk().say("book Rome")
+        sandbox.advance("20h")
+        assert undo(id).is_undone
+
+
+def test_the_model_reaches_one_turn_back(desk):
+    desk.say("book Oslo")
+    desk.say("book Rome", error=TimeoutError)
+    desk.say("book Bern", "undo_last_request", "undo_last_request", "book Rome")
+    assert desk.books == ["Oslo", "Rome", "Bern", "-Rome", "Rome"]
+    assert desk.task.run.notice == "Undone: a trip to Rome."
+
+
+@pytest.mark.parametrize("parallel", [False, True])
+def test_the_models_undo_never_reverts_its_own_turn(desk, parallel):
+    desk.say("seat 3C")
+    desk.say("seat 3C", "undo_last_request", parallel=parallel)
+    assert desk.record["seat"] == "3C"
+
+
+@pytest.mark.parametrize("second_try", ["succeeds", "waits", "is given up"])
+def test_a_cancelled_order_is_undone_with_all_its_tries_and_stays_so(desk, sandbox, second_try):
+    desk.work("book Rome", error=TimeoutError)
+    desk.work("book Rome", "seat 3C", error=None if second_try == "succeeds" else TimeoutError)
+    sandbox.advance("1m" if second_try == "waits" else "20h")
+    assert undo("job").is_undone
+    with pytest.raises(AlreadyEnded):
+        desk.work("book Rome")
+    assert (desk.books, desk.record["seat"]) == (["Rome", "-Rome"], "1A")
+
+
+def test_a_repeated_verdict_leaves_the_corrected_run(desk):
+    run = desk.work("book Rome", "text x", remember_for="7d")
+    with pytest.raises(ValueError, match="run="):
+        undo("job", again=True)
+    assert undo("job", again=True, run=run).is_undone
+    desk.work("book Oslo", remember_for="7d")
+    assert (undo("job", again=True, run=run).refusal, desk.books) == ("replaced", ["Rome", "-Rome", "Oslo"])
+
+
+def test_an_operators_rollback_stays_final(desk, sandbox):
+    run = desk.work("book Rome")
+    sandbox.roll_back("job")
+    undo("job", again=True, run=run)
+    with pytest.raises(AlreadyEnded):
+        desk.work("book Rome")
+
+
+def test_a_child_in_another_service_is_checked_and_undone_only_with_its_parent(desk, sandbox):
+    with workflow("order", undo_for="1d") as order:
+        reference = order.reference()
+    desk.work("seat 3C", "text x", parent=reference, undo_for=None)
+    sandbox.advance("20h")
+    desk.record["seat"] = "theirs"
+    assert (undo("job").refusal, undo("order").refusal) == ("no_consent", "changed")
+    desk.record["seat"] = "3C"
+    assert (undo("order").is_undone, desk.record["seat"]) == (True, "1A")
+
+
+def test_a_dry_check_runs_no_users_undo_even_if_it_wraps_a_ready_made_one(sandbox):
+    undone = []
+
+    @wraps(undo_schedule)
+    def restore(step: Step) -> None:
+        undone.append(step)
+
+    @compensable("desk.write")
+    def write() -> None: ...
+
+    write.capture(lambda: "old")
+    write.undo(restores="handler")(restore)
+    with workflow("job", undo_for="1h"):
+        write()
+    assert (undo("job").is_undone, len(undone)) == (True, 1)
+
+
+def test_a_rule_sees_the_calls_without_secrets(desk):
+    seen = []
+    desk.say("book Rome", "seat 3C", succeeded=lambda ending: not seen.extend(ending.calls))
+    assert [(it.arguments["what"], it.result, it.before) for it in seen] == [("Rome", "Rome", None), ("3C", None, "1A")]
+    assert "swordfish" not in repr(seen[0].arguments)
+
+
+def test_consent_is_limited_and_waits_for_the_end_of_an_upgrade(desk, sandbox):
+    desk.work(retry_within=None)
+    with pytest.raises(NewerThanRelease, match="undo_for"):
+        downgrader("0.7.0")(encode(sandbox.events()[0]))
+    with pytest.raises(ValueError, match="14 days"):
+        workflow("job", undo_for="15d")
