@@ -154,7 +154,7 @@ upgrades: $(STAMP)
 three-services: $(STAMP)
 	$(BIN)/python examples/three_services/run.py $(ARGS)
 
-# Runs examples/chat_service.
+# Serves examples/chat_service, a chat page with Undo and Edit, until Ctrl-C.
 chat-service: $(STAMP)
 	$(BIN)/python examples/chat_service/run.py $(ARGS)
 

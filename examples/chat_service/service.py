@@ -1,49 +1,131 @@
+import asyncio
 import json
 import logging
+import secrets
+from collections import defaultdict
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated
 
-from fastapi import FastAPI, HTTPException
-from fastapi.responses import StreamingResponse
-from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
+import trips
+from fastapi import Cookie, FastAPI, HTTPException
+from fastapi.responses import FileResponse, StreamingResponse
+from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage, ToolMessage
+from langchain_core.runnables import RunnableConfig
+from langgraph.graph.message import REMOVE_ALL_MESSAGES
 from pydantic import BaseModel
 from support_graph import graph
 
 from amends.integrations import answering  # amends
 from amends.integrations.langchain import protect  # amends
+from amends.producers import receipt_async, undo_async  # amends
 
-agent = protect(graph, contracts=["support_contracts"], chat="keep")  # amends
+agent = protect(graph, contracts=["support_contracts"], chat="keep", undo_for="24h")  # amends
 app = FastAPI()
 logger = logging.getLogger(__name__)
+
+Customer = Annotated[str, Cookie()]  # It stands in for a login. Each customer has one thread.
 
 
 class Request(BaseModel):
     id: str  # amends: the client chooses it, and keeps it when it retries
-    text: str = ""  # a typed message, or else a click:
-    call: str = ""  # the id of a waiting call
+    text: str = ""  # a typed message
+    replaces: str = ""  # for Edit, the id of an earlier message
+    call: str = ""  # for Approve and Decline, the id of a waiting call
     approve: bool = False
 
 
-@app.post("/chats/{customer}")
-async def chat(customer: str, request: Request):
-    config = {"configurable": {"thread_id": customer, "customer": customer}}
-    waiting = [call["id"] for call in await list_waiting(config)]
+@dataclass
+class Turn:
+    text: str
+    before: list  # the model's conversation before this message, from which an edit continues
+    events: list = field(default_factory=list)  # what was streamed in reply
+
+
+chats: dict[str, dict[str, Turn]] = defaultdict(dict)  # by customer and message id
+
+
+@app.get("/")
+def show_page(customer: Customer = ""):
+    page = FileResponse(Path(__file__).with_name("page.html"), headers={"Cache-Control": "no-store"})
+    page.set_cookie("customer", customer or secrets.token_hex(16), httponly=True, samesite="lax")
+    return page
+
+
+@app.get("/chat")
+async def read_chat(customer: Customer):
+    async def describe(id, turn):
+        receipt = await receipt_async(id, thread=customer)  # amends: never stored, because later turns change it
+        return {"id": id, "text": turn.text, "events": turn.events, "receipt": receipt.as_json()}
+
+    return {
+        "turns": await asyncio.gather(*(describe(id, turn) for id, turn in chats[customer].items())),
+        "waiting": list_waiting(await read_messages(customer)),
+        "seat": trips.read_seat(customer),
+        "extras": trips.list_extras(customer),
+    }
+
+
+@app.post("/chat")
+async def chat(customer: Customer, request: Request):
+    turns = chats[customer]
+    is_edit = request.text and request.replaces
+    before = await rewind(customer, request.replaces) if is_edit else await read_messages(customer)
+    waiting = [call["id"] for call in list_waiting(before)]
     declines = [ToolMessage("The customer declined.", tool_call_id=id) for id in waiting]
     if request.text:
-        input = {"messages": [*declines, HumanMessage(request.text)]}
+        turn = turns.setdefault(request.id, Turn(request.text, before))
+        branch = [RemoveMessage(REMOVE_ALL_MESSAGES), *before] if is_edit else []
+        input = {"messages": [*branch, *declines, HumanMessage(request.text)]}
     elif request.call in waiting:
+        turn = next(reversed(turns.values()))
         input = None if request.approve else {"messages": declines}
     else:
         raise HTTPException(409, "This call is no longer waiting. If you got no answer, ask what became of it.")
-    lines = (json.dumps(event) + "\n" async for event in stream(request, input, config))
-    return StreamingResponse(lines, media_type="application/x-ndjson")
+
+    async def write_lines():
+        async for event in stream(customer, request, input):
+            turn.events.append(event)
+            yield json.dumps(event) + "\n"
+
+    return StreamingResponse(write_lines(), media_type="application/x-ndjson")
 
 
-async def stream(request, input, config):
+@app.post("/undo/{id}")
+async def undo_turn(customer: Customer, id: str):
+    receipt = await undo_async(id, thread=customer, by=customer)  # amends: another customer's id is unknown
+    if receipt.refusal:
+        raise HTTPException(409, receipt.text())
+
+
+@app.post("/colleague")
+def act_as_colleague(customer: Customer):
+    """Change the record outside the chat, so that one can try an undo that is refused."""
+    trips.write_seat(customer, "2B")
+
+
+async def rewind(customer, id):
+    """Undo and remove a turn and all later ones. Return the conversation before it."""
+    receipt = await undo_async(id, thread=customer, by=customer, later=True)  # amends
+    if not receipt.is_undone:  # amends
+        raise HTTPException(409, receipt.text())
+    turns = chats[customer]
+    if id not in turns:
+        raise HTTPException(409, "This message has already been edited.")
+    before = turns[id].before
+    while id in turns:
+        turns.popitem()
+    return before
+
+
+async def stream(customer, request, input):
+    config: RunnableConfig = {"configurable": {"thread_id": customer, "customer": customer}}
     with answering(request.id) as turn:  # amends
         try:
             async for message, _ in agent.astream(input, config, stream_mode="messages"):
                 if isinstance(message, AIMessage) and message.text:
                     yield {"text": message.text}
-            if calls := await list_waiting(config):
+            if calls := list_waiting(await read_messages(customer)):
                 yield {"waiting": calls}
         except Exception:
             logger.exception("the turn has failed")
@@ -52,6 +134,10 @@ async def stream(request, input, config):
         yield {"notice": turn.notice}  # amends
 
 
-async def list_waiting(config):
-    messages = (await agent.aget_state(config)).values.get("messages")
+async def read_messages(customer):
+    state = await agent.aget_state({"configurable": {"thread_id": customer}})
+    return state.values.get("messages", [])
+
+
+def list_waiting(messages):
     return getattr(messages[-1], "tool_calls", []) if messages else []

@@ -1,4 +1,4 @@
-"""The support agent, which knows nothing of amends. It stops for the customer's approval before it books an extra."""
+"""The support agent. It stops for the customer's approval before it books an extra."""
 
 from typing import Any
 
@@ -8,7 +8,10 @@ from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from support_tools import book_extra, change_seat
 
-TOOLS = [change_seat, book_extra]
+from amends.integrations import undo_last_request  # amends
+
+FREE_TOOLS = [change_seat, undo_last_request]
+TOOLS = [*FREE_TOOLS, book_extra]
 model = support_model.ScriptedModel().bind_tools(TOOLS)
 
 
@@ -25,7 +28,7 @@ def route(state: MessagesState) -> str:
 
 builder = StateGraph(MessagesState)
 builder.add_node("assistant", assistant)
-builder.add_node("free_tools", ToolNode([change_seat]))
+builder.add_node("free_tools", ToolNode(FREE_TOOLS))
 builder.add_node("paid_tools", ToolNode(TOOLS))
 builder.add_edge(START, "assistant")
 builder.add_conditional_edges("assistant", route)

@@ -128,7 +128,7 @@ class Conversation:
 
     async def _post(self, request):
         async with httpx.AsyncClient(transport=httpx.ASGITransport(self._app), base_url="http://127.0.0.1") as client:
-            return await client.post(f"/chats/{CUSTOMER}", json=request)
+            return await client.post("/chat", json=request, headers={"Cookie": f"customer={CUSTOMER}"})
 
     def __str__(self):
         return "\n".join(map(str, self.turns))

@@ -8,10 +8,11 @@ import json
 import logging
 from collections import defaultdict
 from dataclasses import dataclass, field
+from typing import Annotated
 
 import trips
 from agents import Agent, RunConfig, RunContextWrapper, Runner, RunState, function_tool, handoff
-from fastapi import FastAPI
+from fastapi import Cookie, FastAPI
 from fastapi.responses import StreamingResponse
 from pydantic import BaseModel
 
@@ -82,8 +83,8 @@ def build_app(model):
     chats = defaultdict(Chat)
     app = FastAPI()
 
-    @app.post("/chats/{customer}")
-    async def send(customer: str, request: Request):
+    @app.post("/chat")
+    async def send(customer: Annotated[str, Cookie()], request: Request):
         return StreamingResponse(json.dumps(event) + "\n" async for event in stream(customer, request))
 
     async def stream(customer, request):

@@ -1,22 +1,130 @@
-"""Runs `examples/chat_service` as its README says."""
+"""Uses `examples/chat_service` in a browser as its README says, and judges it by the airline's database."""
 
 import os
+import re
+import shutil
+import signal
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
+import httpx
+import pytest
+from playwright.sync_api import expect, sync_playwright
+from tests.console.browser.chromium import FLAGS
+from tests.console.browser.user import DEADLINE_MS
 from tests.support.processes import left_running, new_mark
 
 RUN = Path(__file__).parents[2] / "examples" / "chat_service" / "run.py"
 
 
-def test_answered_turns_are_kept_and_so_are_the_calls_of_an_interrupted_one(kafka, redis_url):
+@pytest.fixture
+def service(kafka, redis_url):
+    """The example's URL and database. Ctrl-C must end all of its processes."""
     mark = new_mark()
     command = [sys.executable, RUN, "--kafka", kafka.bootstrap_servers, "--redis", redis_url]
-    done = subprocess.run(command, env={**os.environ, **mark}, capture_output=True, text=True, timeout=280, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    refused, failed = (line.partition(":")[2].strip() for line in done.stdout.splitlines() if "notice:" in line)
-    assert refused == "The change to seat 1A was not done."
-    assert failed.endswith("were done by then: the change to seat 9F.")
-    assert done.stdout.endswith("The airline has recorded: 9F, hotel\n")
+    # A shell's background job ignores SIGINT, which a child inherits unless its parent has a handler.
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with subprocess.Popen(command, env={**os.environ, **mark}, stdout=subprocess.PIPE, text=True) as process:
+        signal.signal(signal.SIGINT, previous)
+        try:
+            printed = "".join(process.stdout.readline() for _ in range(3))
+            found = re.search(r"database is (?P<file>.+)\nOpen (?P<url>\S+)", printed)
+            assert found, printed
+            with closing(sqlite3.connect(found["file"])) as database:
+                yield found["url"], database
+            process.send_signal(signal.SIGINT)
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
     assert left_running(mark) == []
+
+
+@pytest.fixture
+def page():
+    program = shutil.which("chromium")
+    if program is None:
+        pytest.skip("chromium is not on the PATH")
+    expect.set_options(timeout=DEADLINE_MS)
+    errors = []
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=program, args=FLAGS) as browser:
+        page = browser.new_page()
+        page.set_default_timeout(DEADLINE_MS)
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        yield page
+    assert errors == []
+
+
+def button(place, name):
+    return place.get_by_role("button", name=name, exact=True)
+
+
+def say(page, text):
+    page.get_by_placeholder("Write a message").fill(text)
+    button(page, "Send").click()
+
+
+def edit(turn, text):
+    button(turn, "Edit").click()
+    turn.get_by_label("Edited message").fill(text)
+    button(turn, "Save").click()
+
+
+def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(page, service):
+    url, database = service
+    turns = page.get_by_role("article")
+
+    def expect_trip(seat, *extras):
+        expect(button(page, "Send")).to_be_enabled()
+        rows = database.execute("SELECT seat FROM seats UNION ALL SELECT extra FROM extras")
+        assert [value for (value,) in rows] == [seat, *extras], page.inner_text("main")
+        expect(page.locator("dd")).to_have_text([seat, ", ".join(extras) or "none"])
+
+    page.goto(url)
+    say(page, "Seat 7C, a hotel and a car, <b>please</b>")
+    button(page, "Approve").click()
+    expect_trip("7C", "hotel")
+    page.reload()
+    button(page, "Decline").click()
+    expect_trip("7C", "hotel")
+    expect(turns.first).to_contain_text("<b>please</b>")
+    expect(turns.first).to_contain_text("Done: the change to seat 7C, your hotel.")
+
+    # Neither a double click nor a repeated request reaches the first hotel, and no other customer can undo it.
+    say(page, "9F and another hotel")
+    button(page, "Approve").click()
+    expect_trip("9F", "hotel", "hotel")
+    expect(button(turns.first, "Undo")).to_be_hidden()
+    button(turns.last, "Undo").dblclick()
+    expect(turns.last).to_contain_text("Undone: the change to seat 9F, your hotel.")
+    expect(button(turns.first, "Undo")).to_be_visible()
+    assert page.request.post(f"{url}/undo/{turns.last.get_attribute('id')}").ok
+    first = page.request.get(f"{url}/chat").json()["turns"][0]
+    with httpx.Client(base_url=url, cookies={"customer": "bob"}, timeout=60, trust_env=False) as bob:
+        assert "not found" in bob.post(f"/undo/{first['id']}").text
+        assert "not found" in bob.post("/chat", json={"id": "1", "text": "3A", "replaces": first["receipt"]["id"]}).text
+    expect_trip("7C", "hotel")
+
+    button(page, "4D, then an outage").click()
+    expect_trip("4D", "hotel")
+    expect(turns.last).to_contain_text("were done by then: the change to seat 4D.")
+    button(page, "Undo that").click()
+    expect_trip("7C", "hotel")
+    expect(turns.nth(2)).to_contain_text("Undone: the change to seat 4D.")
+
+    say(page, "Seat 5E, or rather 1A")
+    expect_trip("5E", "hotel")
+    expect(turns.last).to_contain_text("The change to seat 1A was not done.")
+    edit(turns.first, "Seat 3A")
+    expect_trip("3A")
+    page.reload()
+    expect(page.locator(".text")).to_have_text(["Seat 3A"])
+
+    button(page, "Let a colleague move you to 2B").click()
+    for take_back in (button(turns, "Undo").click, lambda: edit(turns, "Seat 8D")):
+        take_back()
+        expect_trip("2B")
+        expect(turns.get_by_role("alert")).to_contain_text("Changed or used since: the change to seat 3A.")
+        expect(page.locator(".text")).to_have_text(["Seat 3A"])
