@@ -10,9 +10,9 @@ from typing import Annotated
 import trips
 from fastapi import Cookie, FastAPI, HTTPException
 from fastapi.responses import FileResponse, StreamingResponse
-from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage, ToolMessage
+from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
-from langgraph.graph.message import REMOVE_ALL_MESSAGES
+from langgraph.types import StateSnapshot
 from pydantic import BaseModel
 from support_graph import graph
 
@@ -38,7 +38,7 @@ class Request(BaseModel):
 @dataclass
 class Turn:
     text: str
-    before: list  # the model's conversation before this message, from which an edit continues
+    before: StateSnapshot  # the checkpoint before this message, from which an edit branches
     events: list = field(default_factory=list)  # what was streamed in reply
 
 
@@ -60,7 +60,7 @@ async def read_chat(customer: Customer):
 
     return {
         "turns": await asyncio.gather(*(describe(id, turn) for id, turn in chats[customer].items())),
-        "waiting": list_waiting(await read_messages(customer)),
+        "waiting": list_waiting(await read_state(customer)),
         "seat": trips.read_seat(customer),
         "extras": trips.list_extras(customer),
     }
@@ -70,13 +70,13 @@ async def read_chat(customer: Customer):
 async def chat(customer: Customer, request: Request):
     turns = chats[customer]
     is_edit = request.text and request.replaces
-    before = await rewind(customer, request.replaces) if is_edit else await read_messages(customer)
+    before = await rewind(customer, request.replaces) if is_edit else await read_state(customer)
+    branch = before.config.get("configurable", {}) if is_edit else {}
     waiting = [call["id"] for call in list_waiting(before)]
     declines = [ToolMessage("The customer declined.", tool_call_id=id) for id in waiting]
     if request.text:
         turn = turns.setdefault(request.id, Turn(request.text, before))
-        branch = [RemoveMessage(REMOVE_ALL_MESSAGES), *before] if is_edit else []
-        input = {"messages": [*branch, *declines, HumanMessage(request.text)]}
+        input = {"messages": [*declines, HumanMessage(request.text)]}
     elif request.call in waiting:
         turn = next(reversed(turns.values()))
         input = None if request.approve else {"messages": declines}
@@ -84,7 +84,7 @@ async def chat(customer: Customer, request: Request):
         raise HTTPException(409, "This call is no longer waiting. If you got no answer, ask what became of it.")
 
     async def write_lines():
-        async for event in stream(customer, request, input):
+        async for event in stream(customer, request, input, branch):
             turn.events.append(event)
             yield json.dumps(event) + "\n"
 
@@ -105,7 +105,7 @@ def act_as_colleague(customer: Customer):
 
 
 async def rewind(customer, id):
-    """Undo and remove a turn and all later ones. Return the conversation before it."""
+    """Undo and remove a turn and all later ones. Return the checkpoint before it."""
     receipt = await undo_async(id, thread=customer, by=customer, later=True)  # amends
     if not receipt.is_undone:  # amends
         raise HTTPException(409, receipt.text())
@@ -118,14 +118,14 @@ async def rewind(customer, id):
     return before
 
 
-async def stream(customer, request, input):
-    config: RunnableConfig = {"configurable": {"thread_id": customer, "customer": customer}}
+async def stream(customer, request, input, branch):
+    config: RunnableConfig = {"configurable": {"thread_id": customer, "customer": customer, **branch}}
     with answering(request.id) as turn:  # amends
         try:
             async for message, _ in agent.astream(input, config, stream_mode="messages"):
                 if isinstance(message, AIMessage) and message.text:
                     yield {"text": message.text}
-            if calls := list_waiting(await read_messages(customer)):
+            if calls := list_waiting(await read_state(customer)):
                 yield {"waiting": calls}
         except Exception:
             logger.exception("the turn has failed")
@@ -134,10 +134,13 @@ async def stream(customer, request, input):
         yield {"notice": turn.notice}  # amends
 
 
-async def read_messages(customer):
-    state = await agent.aget_state({"configurable": {"thread_id": customer}})
-    return state.values.get("messages", [])
+async def read_state(customer):
+    config: RunnableConfig = {"configurable": {"thread_id": customer}}
+    if not (await agent.aget_state(config)).created_at:  # an edit of the first message needs a checkpoint too
+        await agent.aupdate_state(config, {"messages": []})
+    return await agent.aget_state(config)
 
 
-def list_waiting(messages):
+def list_waiting(state):
+    messages = state.values.get("messages")
     return getattr(messages[-1], "tool_calls", []) if messages else []
