@@ -5,7 +5,7 @@ resumes where it stopped.
 
 A process can be killed or paused between any two I/O operations, and can wake up beside its replacement. Events are
 lost, duplicated and delayed, Redis is flushed, partitions move and clocks drift. Each seed also selects features to
-combine, such as savepoints, child workflows, approvals, callbacks, status shards, eviction and late requests.
+combine, such as savepoints, child workflows, approvals, callbacks, status shards, eviction, late requests and Undo.
 
 `invariants.py` works out independently what should have been undone. Keep a failing seed as a regression test in
 `test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py` disables one

@@ -15,12 +15,21 @@ from tests.simulation.scripts import Child, Independence, Script
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
 from amends.producers.flows.child_workflows import Announced, ParentReference, announce_flow
-from amends.producers.flows.lifecycle import LeftOpen, Outcome, fail_flow, leave_for_retry_flow, open_flow, succeed_flow
+from amends.producers.flows.lifecycle import (
+    LeftOpen,
+    Outcome,
+    fail_flow,
+    heartbeat,
+    leave_for_retry_flow,
+    open_flow,
+    succeed_flow,
+)
 from amends.producers.flows.savepoints import savepoint_flow, undo_to_flow
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.flows.verdict import resolve_flow
 from amends.producers.model.effects import (
     Acknowledged,
+    AwaitPendingWrites,
     AwaitStatus,
     ListSavepoints,
     QueueEvent,
@@ -30,7 +39,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.outcome import Call, failure
 from amends.producers.model.rollback_report import Story
-from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
 from amends.tools.errors import (
     AmendsError,
@@ -42,6 +51,7 @@ from amends.tools.errors import (
 )
 
 UNDONE_WITHIN_MS = 20_000
+PAUSE_MS = 15_000
 GONE = ("undone", "there was nothing to undo", "did not happen")
 """The entries of a rollback report that mean that no effect remains."""
 WAITS_MAX = 3
@@ -183,12 +193,21 @@ class Agent:
             kept.finish()
         if script.fails_at_the_end or (kept is not None and kept.divergence):
             self._ended((yield from self._stop(RuntimeError("changed its mind"))))
+        elif script.pauses and self._knowledge.processes == 1 and not self._pipeline.mix.retries_jobs:
+            yield from self._pause()
         else:
             if script.resolves:
                 with suppress(LedgerUnavailable, LedgerUncertain):
                     yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
             claim = succeed_flow(scope.terms, undo_abandoned=script.abandons, is_prompt=True)
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
+
+    def _pause(self) -> AgentFlow:
+        self._scope.heartbeats.is_pausing = True
+        if (status := (yield AwaitStatus())) is not None and (yield AwaitPendingWrites()):
+            event = heartbeat(self._scope.terms, status, self._process.name, self._pipeline.schedule.now_ms)
+            yield WriteEvent(replace(event, lease_ms=PAUSE_MS, attributes={**event.attributes, PAUSED: "a question"}))
+        self._ended(LeftOpen("paused"))
 
     def _stop(self, error: Exception) -> Generator[Any, Any, Outcome]:
         """Leave a job to its retry, as a session would, or give the work up."""

@@ -71,7 +71,39 @@ class _Waiting:
     end_ms: int
 
 
-class AgentProcess(Process):
+class LedgerReader(Process):
+    """A process that reads workflows' events and status records."""
+
+    def __init__(self, pipeline: Pipeline, name: str) -> None:
+        super().__init__("agent", name)
+        self._pipeline = pipeline
+
+    def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
+        pipeline = self._pipeline
+        count, tp = to_offset - from_offset + 1, (pipeline.topics.ledger, pipeline.partition_of(workflow_id))
+        if pipeline.broker.start(*tp) > from_offset:
+            raise LedgerUnavailable(f"the history of {workflow_id} is gone")
+        if pipeline.mix.read_fails and not pipeline.faults_stopped and pipeline.rng.random() < pipeline.mix.read_fails:
+            raise LedgerUnavailable(f"the history of {workflow_id} can't be read")
+        records = pipeline.broker.read(*tp, from_offset, count)
+        key = workflow_id.encode()
+        found: list[tuple[int, Any]] = []
+        for record in records:
+            if record.key == key and record.value is not None:
+                try:
+                    found.append((record.offset, decoded(record.value)))
+                except UnreadableRecord:
+                    continue
+        return tuple(found)
+
+    def last_status(self, workflow_id: str) -> WorkflowEcho | None:
+        pipeline = self._pipeline
+        records = pipeline.broker.read(pipeline.topics.workflows, pipeline.partition_of(workflow_id))
+        value = next((each.value for each in reversed(records) if each.key == workflow_id.encode()), None)
+        return value and decoded(value)
+
+
+class AgentProcess(LedgerReader):
     """An agent process that runs one script. It provides the process and ledger interfaces that a scope needs."""
 
     def __init__(
@@ -85,12 +117,11 @@ class AgentProcess(Process):
         *,
         resumes: bool,
     ) -> None:
-        super().__init__("agent", name)
+        super().__init__(pipeline, name)
         self.parent = parent
         self.independence = independence
         self.begin_child: Callable[[Child, ParentReference], AgentProcess]
         self.on_over: Callable[[AgentProcess], None]
-        self._pipeline = pipeline
         self.script = script
         self._attempts = 0
         self._heard_at_ms = 0
@@ -102,7 +133,7 @@ class AgentProcess(Process):
         existing = OnExisting.RESUME if resumes else OnExisting.REFUSE
         terms = ScopeConfig(
             script.workflow_id,
-            name,
+            "chat" if pipeline.mix.thread else name,
             LEASE_MS,
             WITHIN_MS,
             WITHIN_MS,
@@ -111,6 +142,7 @@ class AgentProcess(Process):
             instance=name,
             is_beside_0_5=not pipeline.mix.lands_late,
             retry_within_ms=pipeline.mix.retry_within_ms if parent is None else 0,
+            undo_for_ms=(parent or script).undo_for_ms,
         )
         policy = None if script.policy is None else encode_policy(script.policy)
         opening = Opening(
@@ -118,6 +150,8 @@ class AgentProcess(Process):
         )
         if pipeline.mix.acquires and parent is None and not terms.retry_within_ms:
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
+        if parent is None:
+            opening = replace(opening, thread=pipeline.mix.thread)
         if pipeline.mix.keeps_turns and parent is None:
             opening = replace(opening, keeps_finished=True)
         if pipeline.mix.retries_jobs:
@@ -145,7 +179,7 @@ class AgentProcess(Process):
         """Do nothing, because simulated heartbeats are frequent enough."""
 
     def send(self, event: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
-        self._append(event, lambda result: on_written(_write(result)))
+        self._append(event, lambda result: on_written(as_write(result)))
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         if self._shard is not None:
@@ -165,30 +199,6 @@ class AgentProcess(Process):
         listeners = self._pipeline.broker.listeners.setdefault(self._pipeline.topics.workflows, [])
         listeners.append(heard)
         return lambda: listeners.remove(heard)
-
-    def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
-        pipeline = self._pipeline
-        count, tp = to_offset - from_offset + 1, (pipeline.topics.ledger, pipeline.partition_of(workflow_id))
-        if pipeline.broker.start(*tp) > from_offset:
-            raise LedgerUnavailable(f"the history of {workflow_id} is gone")
-        if pipeline.mix.read_fails and not pipeline.faults_stopped and pipeline.rng.random() < pipeline.mix.read_fails:
-            raise LedgerUnavailable(f"the history of {workflow_id} can't be read")
-        records = pipeline.broker.read(*tp, from_offset, count)
-        key = workflow_id.encode()
-        found: list[tuple[int, Any]] = []
-        for record in records:
-            if record.key == key and record.value is not None:
-                try:
-                    found.append((record.offset, decoded(record.value)))
-                except UnreadableRecord:
-                    continue
-        return tuple(found)
-
-    def last_status(self, workflow_id: str) -> WorkflowEcho | None:
-        pipeline = self._pipeline
-        records = pipeline.broker.read(pipeline.topics.workflows, pipeline.partition_of(workflow_id))
-        value = next((each.value for each in reversed(records) if each.key == workflow_id.encode()), None)
-        return value and decoded(value)
 
     def write(self, event: StepEvent | WorkflowEvent) -> Write:
         raise AssertionError("nothing blocks here")
@@ -242,7 +252,7 @@ class AgentProcess(Process):
         match effect:
             case effects.WriteEvent(fact=event):
                 noted = scope.events.outgoing(event)
-                self._append(noted, lambda result: answer(scope.events.written(event, _write(result))))
+                self._append(noted, lambda result: answer(scope.events.written(event, as_write(result))))
             case (
                 effects.AwaitStatus()
                 | effects.AwaitEnd()
@@ -354,7 +364,7 @@ class AgentProcess(Process):
         return Returned({"value": self._pipeline.world.read(register_of(given))})
 
 
-def _write(result: StoredRecord | bool) -> Write:
+def as_write(result: StoredRecord | bool) -> Write:
     if isinstance(result, StoredRecord):
         return Acknowledged(result.offset, result.appended_at_ms)
     return Unwritten("refused") if result else Uncertain("no acknowledgement")

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 from tests.simulation.broken_undos import is_broken
@@ -35,6 +36,7 @@ from amends.compensators.core.effects import (
 from amends.compensators.core.execute_command import decide
 from amends.compensators.core.handler_results import accepted_failure, probe_answer, with_outage
 from amends.compensators.core.idempotency_registry import NO_FENCE, ClaimGranted
+from amends.compensators.execution.handler_runner import Handlers
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas._record import replace
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
@@ -42,12 +44,15 @@ from amends.schemas.facts import ACCEPTED, Decision, Failure, Resolution, StepEv
 from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.schemas.rules.late_requests import AFTER_UNDO, PROVISIONAL
+from amends.schemas.rules.undo_requests import DRY_ROLE
 from amends.tools.answers import Absent, Present
 from amends.tools.arguments.expressions import Resolved, resolve
+from amends.tools.definition.handlers import Role
 from amends.tools.step import step_from_facts
 
 RESET = Failure("ConnectionError", "reset")
 GONE = Failure("amends.StepGone", "the ledger no longer holds the step")
+OWN_UNDO = SimpleNamespace(is_ready_made=False)
 WHILE_DOWN = {
     effects.CallUndo: Uncertain(RESET),
     effects.CallForward: Uncertain(RESET),
@@ -224,7 +229,9 @@ class CompensatorProcess(Process):
                 schedule.after(pipeline.delay_ms(), lambda: answer(self._verify(effect)), self)
             case effects.Compare():
                 pipeline.world.reached.add((owner, effect.entry.step_id))
-                schedule.after(pipeline.delay_ms(), lambda: answer(self._compare(effect, owner)), self)
+                schedule.after(pipeline.delay_ms(), lambda: answer(self._compare(effect.entry, owner)), self)
+            case effects.AskProbe() if DRY_ROLE in effect.command.attributes:
+                schedule.after(pipeline.delay_ms(), lambda: answer(self._check_dry(effect, owner)), self)
             case effects.AskProbe():
                 schedule.after(pipeline.delay_ms(), lambda: answer(self._probe(effect.command)), self)
             case effects.Wait(duration_ms=ms):
@@ -425,9 +432,30 @@ class CompensatorProcess(Process):
             return replace(probe_answer(Present(output, evidence=evidence), command.key), undo_arguments=arguments)
         return ProbeAnswer(Decision.PRESENT, output_payload=encode_payload(output), undo_arguments=arguments)
 
-    def _compare(self, effect: effects.Compare, owner: str) -> effects.Comparison:
+    def _check_dry(self, effect: effects.AskProbe, owner: str) -> ProbeAnswer:
+        """Let the production code choose a handler, and run that against the service, even if it is the undo."""
+        pipeline, command = self.pipeline, effect.command
+
+        async def run_handler(asked: Any, source: None) -> object:
+            if asked.role is Role.CAPTURE:
+                return self._compare(command, owner)
+            assert asked.role is Role.UNDO
+            tool, arguments = pipeline.tools[command.tool_name], decode_payload(asked.arguments)
+            if arguments:  # a call without a result may have none
+                pipeline.world.undo(tool, arguments, command.key, owner, pipeline.schedule.now_ms, refuse=False)
+            return Succeeded()
+
+        handlers = Handlers(SimpleNamespace(find=lambda role, name: OWN_UNDO), None, None)
+        handlers._ask = run_handler
+        try:
+            handlers.ask_probe(effect, None).send(None)
+        except StopIteration as stop:
+            return stop.value
+        raise AssertionError("nothing blocks here")
+
+    def _compare(self, entry: UndoEntry | ProbeCommand, owner: str) -> effects.Comparison:
         """Compare the register's current value with the images in the ledger, using the production code."""
-        pipeline, entry = self.pipeline, effect.entry
+        pipeline = self.pipeline
         if pipeline.happens(pipeline.mix.query_fails):
             return Inconclusive(RESET)
         if not self._holds(entry.started_offset) or not self._holds(max(entry.outcome_offset, entry.started_offset)):

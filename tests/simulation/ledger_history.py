@@ -40,6 +40,7 @@ from amends.schemas.policy import Around, Policy, decode_policy
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.lane_reports import NEVER_ARMED
 from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET, int_attribute
+from amends.schemas.rules.undo_requests import CONFIRM, UNDO_REQUEST
 
 TRIGGERS = frozenset({WorkflowStatus.FAILED, WorkflowStatus.ROLLBACK_REQUESTED})
 _DEAD = UndoState.DEAD
@@ -48,7 +49,7 @@ ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.NOT_EXECUT
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """An event of a workflow that has a policy, and the workflow's state as a result."""
+    """An event of a workflow, and the workflow's state as a result."""
 
     offset: int
     at_ms: int
@@ -109,6 +110,7 @@ class Case:
         self.declared: dict[str, frozenset[str]] = {}  # step -> its declared dependencies
         self.absent: dict[str, int] = {}  # attempt -> when it was proven absent
         self.operator_rollbacks: list[tuple[str, int]] = []  # runs that an operator asked to roll back
+        self.confirmed: list[Seen] = []  # the application's confirmations that began a rollback
         self.asked: set[str] = set()  # workflows with a rollback request that is not their agent's
         self.starts: dict[str, list[tuple[int, int]]] = defaultdict(list)  # step -> (epoch, offset) of each STARTED
         self.outcome_offsets: dict[str, dict[str, int]] = defaultdict(dict)  # step -> attempt -> offset of its outcome
@@ -298,7 +300,10 @@ class Case:
                 self.stale[header.started_offset].append(f"{message} ended epoch {header.epoch - 1}")
             is_parents = isinstance(event, WorkflowEvent) and event.writer is Party.PARENT
             is_not_started = header.parent_link is not None and header.parent_link.unborn
-            if is_parents and not is_not_started and header.started_offset not in self.parents:
+            if event.attributes.get(UNDO_REQUEST) == CONFIRM:  # `undo_requests.py` checks that it was allowed
+                self.confirmed.append(Seen(offset, self._ledger[offset].appended_at_ms, event, header))
+                self.asked.add(header.workflow_id)
+            elif is_parents and not is_not_started and header.started_offset not in self.parents:
                 self.stale[header.started_offset].append("a parent rolled it back, although it is detached")
             self.triggers[header.started_offset].append((header.epoch - 1, offset))
             if header.rollbacks:

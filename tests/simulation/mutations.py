@@ -44,6 +44,7 @@ from amends.processors.transitions import (
     reducer,
     rollback,
     unanswered_calls,
+    undo_requests,
 )
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import KnownStep
@@ -52,11 +53,13 @@ from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.flows import intent, lifecycle, next_attempt, tool_call
 from amends.producers.model import effects, outcome
 from amends.producers.model.call_results import CallResults
+from amends.producers.undoing.receipts import Receipt
 from amends.schemas import keys
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, StepStatus, UndoEvent, WorkflowStatus
 from amends.schemas.policy import Around
 from amends.schemas.rules import approvals, jobs
+from amends.schemas.rules.undo_requests import UNDO_REQUEST, WITHDRAW
 
 Break = Callable[[pytest.MonkeyPatch], None]
 
@@ -637,3 +640,28 @@ def every_retry_begins_a_run(patch: pytest.MonkeyPatch) -> None:
 def retries_forget_the_kept_calls(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CallLog, "remember", lambda *given: None)
     patch.setattr(CallLog, "keep", lambda *given: None)
+
+
+# --- the application's undos ------------------------------------------------------------------------------------------
+
+
+def withdrawals_are_ignored(patch: pytest.MonkeyPatch) -> None:
+    real = undo_requests.apply_request
+
+    def apply(workflow: Any, event: Any, *at: int) -> None:
+        if event.attributes[UNDO_REQUEST] != WITHDRAW:
+            real(workflow, event, *at)
+
+    patch.setattr(undo_requests, "apply_request", apply)
+
+
+def pending_undos_are_shown_as_undone(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Receipt, "is_undone", property(lambda receipt: not receipt.refusal))
+
+
+def dry_checks_run_own_undos(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(compensators.OWN_UNDO, "is_ready_made", True)
+
+
+def no_call_is_final(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(undo_requests, "is_pivot", lambda *given: False)

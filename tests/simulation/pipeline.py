@@ -17,6 +17,7 @@ from amends.processors.engines.in_memory.engine import MemoryBroker, StoredRecor
 from amends.processors.model.config import PartitionConfig
 from amends.schemas.facts import Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.keys import partition_for
+from amends.schemas.rules.undo_requests import UNDO_REQUEST
 from amends.schemas.topics import Topics
 
 LANDS_MAX_MS = SETTLE_MS * 6 // 10
@@ -170,6 +171,8 @@ def describe(event: Fact) -> str:
         case StepEvent():
             what = f"{event.call_id or 'step'} ({event.tool_name}, {event.step_id[:6]}) {event.status}"
             return f"{what}, attempt {event.attempt}, epoch {event.epoch}"
+        case WorkflowEvent() if UNDO_REQUEST in event.attributes:
+            return f"{event.attributes[UNDO_REQUEST]} for the undo of {event.workflow_id}"
         case WorkflowEvent():
             to = f" {event.savepoint}" if event.savepoint else ""
             return f"{event.workflow_id} {event.status}{to}, epoch {event.epoch}"

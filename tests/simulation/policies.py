@@ -82,6 +82,7 @@ class _PolicyChecker:
             WorkflowStatus.ROLLBACK_REQUESTED,
             WorkflowStatus.STARTED,  # a child that starts too late, or after its parent's rollback
         )
+        asked = asked or seen in self._case.confirmed
         if before.phase in ACTIVE and not asked:
             counts = by is None or by in self._policy.failed_by
             if ended:
@@ -131,6 +132,8 @@ class _PolicyChecker:
             return asked.get("on_existing") == "resume"
         if "silent_since" in asked:
             return before.armed_offset < int(asked["silent_since"])
+        if before.pause is not None:
+            return asked.get("paused_by") == before.instance
         return before.is_vacant or before.stop is not None or seen.at_ms - before.armed_at_ms >= before.lease_ms / 2
 
     def _is_budget_spent(self, before: Header, event: StepEvent) -> bool:

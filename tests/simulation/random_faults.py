@@ -89,6 +89,8 @@ class FaultMix:
     services_down_ms: range = range(0)  # when, after the run's start, no compensator can reach a service
     demands_progress: bool = False  # no refusal is permanent, and the run must end without an operator
     first_try_lands: float = 0.0  # a client's first try lands, and its own retry is refused
+    has_application: bool = False  # it takes finished work back
+    thread: str = ""  # the key of the thread whose turns the root workflows are
 
     @property
     def may_reuse_ids(self) -> bool:

@@ -13,6 +13,7 @@ from unittest.mock import patch
 from tests.simulation import broken_undos
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.agents import AgentProcess
+from tests.simulation.application import Application
 from tests.simulation.child_workflows import check_child_workflows
 from tests.simulation.compensators import CompensatorProcess, Lane
 from tests.simulation.decoding import shared_decoding
@@ -49,6 +50,7 @@ from tests.simulation.scripts import (
     with_approvals,
     with_children,
     with_complete_contracts,
+    with_consent,
     with_covering,
     with_declared_resources,
     with_deferred_work,
@@ -63,6 +65,7 @@ from tests.simulation.scripts import (
     with_special_tools,
 )
 from tests.simulation.status_shards import check_status_shards
+from tests.simulation.undo_requests import UndoChecker
 
 from amends.processors.model.config import BreakerConfig
 from amends.processors.store import workflow_store
@@ -115,7 +118,7 @@ LAYERS |= {"policies": 0.25, "covering": 0.15, "agent undos": 0.15, "retry deadl
 LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5, "abandoning": 0.25, "pausing": 0.3}
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
-LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5}
+LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5, "undo": 0.3}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -131,7 +134,7 @@ SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 SINCE |= {"retried jobs": 1_300_000_000}
 SINCE |= dict.fromkeys(("broken undos", "retrying clients", "continued jobs"), 3_000_000_000)
-SINCE |= {"kept turns": 4_000_000_000}
+SINCE |= {"kept turns": 4_000_000_000, "undo": 5_000_000_000}
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -172,6 +175,15 @@ def draw_scenario(
         odd = Random(f"{seed} odd tools")
         scripts = [with_special_tools(script, odd) for script in scripts]
         mix.concurrent_writes = odd.choice((0.0, 0.5, 0.9))
+    if "undo" in layers:
+        consent = Random(f"{seed} undo")
+        scripts = [with_consent(script, consent) for script in scripts]
+        mix.has_application = True
+        mix.thread = consent.choice(("", "chat"))
+        mix.concurrent_writes = consent.choice((0.0, 0.5))
+        layers = (layers | {"shards"}) - {"retention"}  # lookups need a shard, and the ledger must outlast `undo_for`
+        if mix.thread:  # only such a workflow names its thread
+            layers |= {"abandoning"}
     if "eviction" in layers:
         late = Random(f"{seed} forgetting")
         mix.grace_ms = late.choice((200, 2_000, 10_000))
@@ -328,6 +340,7 @@ class Run:
         self.agents: list[AgentProcess] = []
         self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
+        self.application = Application(self.pipeline, scenario.scripts, partial(self._begin, resumes=True))
         self._names = 10
         jobs = [script.workflow_id for script in scenario.scripts if scenario.mix.retries_jobs]
         start = partial(self._begin, resumes=False)
@@ -531,6 +544,8 @@ class Run:
             BulkRollbackOperator(self.pipeline, Random(self.rng.random())).start(mix.bulk_rollbacks)
         if mix.pauses:
             PausingOperator(self.pipeline, Random(self.rng.random())).start()
+        if mix.has_application:
+            self.application.start()
         if mix.concurrent_writes:
             others = ConcurrentWriter(self.pipeline, mix.concurrent_writes)
             others.start()
@@ -612,7 +627,7 @@ class Run:
             self.scenario.scripts
         ):
             return False
-        if any(queue.is_waiting for queue in self.queues.values()):
+        if self.application.is_busy() or any(queue.is_waiting for queue in self.queues.values()):
             return False
         workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):
@@ -668,6 +683,7 @@ class Run:
             if mix.retention_ms:
                 start = pipeline.broker.start(pipeline.topics.ledger, group.number)
                 violations.extend(check_replay_after_expiry(case, start, pipeline.terms, partition_knowledge))
+        violations.extend(UndoChecker(pipeline, cases, self.application, self.scenario.scripts).violations())
         if mix.status_shards:
             violations.extend(check_status_shards(pipeline))
         if mix.demands_progress and mix.keeps_a1:

@@ -76,6 +76,8 @@ class Script:
     abandons: bool = False  # its success leaves out the calls from which it got no result
     resolves: bool = False  # it has unknown outcomes probed before it reports success
     starts_after_ms: int = 0
+    undo_for_ms: int = 0
+    pauses: bool = False  # its first agent pauses the workflow instead of finishing it
 
 
 def script_of(workflow_id: str, rng: Random, flow: Random, *, for_compensators: bool) -> Script:
@@ -115,6 +117,18 @@ def with_special_tools(script: Script, rng: Random) -> Script:
     """Use tools with expiring keys, undo windows, shared registers or irreversible calls."""
     tools = (Tool(t.name, rng.choice(SPECIAL_KINDS), t.account) if rng.random() < 0.6 else t for t in script.tools)
     return replace(script, tools=tuple(tools))
+
+
+def with_consent(script: Script, rng: Random) -> Script:
+    """Let most workflows succeed or pause with `undo_for`, and give them calls that have a dry check or are final."""
+    kinds = [kind for kind in SPECIAL_KINDS if kind.compares] * 2 + [PIVOT_KINDS[0]]
+    return replace(
+        script,
+        tools=tuple(Tool(t.name, rng.choice(kinds), t.account) if rng.random() < 0.35 else t for t in script.tools),
+        fails_at_the_end=rng.random() < 0.1,
+        undo_for_ms=rng.choice((0, 2_000, 20_000, 60_000, 60_000)),
+        pauses=rng.random() < 0.25,
+    )
 
 
 def with_deferred_work(script: Script, rng: Random) -> Script:

@@ -86,6 +86,7 @@ PROGRESS = ("progress",)
 JOBS = ("retried jobs",)
 RESOURCES = ("declared resources",)
 SHORT_IDS = ("short ids",)
+UNDO = ("undo",)
 
 MUTATIONS = (
     Mutation(m.no_ownership_check, 2, "compensators", 0),
@@ -164,6 +165,10 @@ MUTATIONS = (
     Mutation(m.retries_do_not_wait_for_the_rollback, 4, "compensators", 0, JOBS),
     Mutation(m.every_retry_begins_a_run, 4, "agents", 0, JOBS),
     Mutation(m.retries_forget_the_kept_calls, 4, "agents", 0, (*JOBS, "continued jobs")),
+    Mutation(m.withdrawals_are_ignored, 4, "mixed", 17, UNDO),
+    Mutation(m.no_call_is_final, 4, "mixed", 8, UNDO),
+    Mutation(m.dry_checks_run_own_undos, 4, "mixed", 8, UNDO),
+    Mutation(m.pending_undos_are_shown_as_undone, 7, "mixed", 10, UNDO),
 )
 
 

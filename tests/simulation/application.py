@@ -1,0 +1,236 @@
+"""An application whose users take finished work back with the real `Undoing` flow, and type on meanwhile.
+
+Its lookups go through the ledger to the simulated processors. `undo_requests.py` judges the results.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from random import Random
+from typing import Any
+
+from tests.simulation.agents import WITHIN_MS, LedgerReader, as_write
+from tests.simulation.decoding import decoded, encoded
+from tests.simulation.pipeline import Pipeline
+from tests.simulation.schedule import Task
+from tests.simulation.scripts import Script
+
+from amends.processors.engines.in_memory.engine import StoredRecord
+from amends.producers.execution import clock
+from amends.producers.execution.task_lookup import _read_index
+from amends.producers.model.effects import Acknowledged, ReadClock, ReadHistory, ReadLastStatus, WriteEvent
+from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.undoing.flow import AwaitRecord, Undoing, receipt_flow
+from amends.producers.undoing.receipts import Receipt
+from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Work
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.keys import digest
+from amends.schemas.rules import undo_requests as rules
+from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
+from amends.schemas.rules.lookups import LOOKUP_KEY, Lookup
+from amends.schemas.rules.threads import THREAD, partition_of_thread
+from amends.tools.errors import LedgerUnavailable, LedgerUncertain
+
+CLIENTS_MAX = 12
+
+
+@dataclass(slots=True)
+class Click:
+    """One call of `undo`. It has no receipt if it raised, or if its process was killed."""
+
+    work: Work
+    began_ms: int
+    overwritten: set[int]  # the effects that another writer had overwritten before the click
+    receipt: Receipt | None = None
+    ended_ms: int = 0
+
+
+class Client(LedgerReader):
+    """A process of the application that runs one flow. Faults hit it as they hit agents."""
+
+    def __init__(self, pipeline: Pipeline, name: str) -> None:
+        super().__init__(pipeline, name)
+        self.over = False
+        self._heard: dict[bytes, deque[StoredRecord]] = defaultdict(deque)
+        self._wake: Callable[[], None] = lambda: None
+        for topic in (pipeline.topics.status, pipeline.topics.workflows):
+            pipeline.broker.listeners.setdefault(topic, []).append(self._hear)
+
+    def run(self, flow: Flow[None]) -> None:
+        Task(self._pipeline.schedule, self, self._drive(flow), lambda start, answer: start(answer)).start()
+
+    def _drive(self, flow: Flow[None]) -> Flow[None]:
+        result = None
+        with suppress(StopIteration, LedgerUnavailable, LedgerUncertain):
+            while True:
+                result = yield from self._perform(flow.send(result))
+        self.over = True
+
+    def _perform(self, effect: object) -> Flow[Any]:
+        """Yield functions that each start one operation, and call back with its result."""
+        match effect:
+            case LookUp(id):
+                answer = yield from self._ask(id, "")
+                return answer.value and decoded(answer.value)
+            case ListThread(key) | Lookup(thread=key):
+                tasks = _read_index([(yield from self._ask(getattr(effect, "workflow_id", ""), key))])
+                for id, status in tasks.items():
+                    tasks[id] = status or (yield from self._perform(LookUp(id)))
+                return list(filter(None, tasks.values()))
+            case ReadLastStatus(id):
+                return self.last_status(id)
+            case ReadHistory(first, last, id):
+                return self.history(id, first, last)
+            case WriteEvent(event):
+                self._heard.setdefault(event.workflow_id.encode(), deque())
+                return as_write((yield partial(self._pipeline.write, self, event)))
+            case AwaitRecord(id, within_ms):
+                record = yield partial(self._await, id.encode(), within_ms)
+                return record and record.value and decoded(record.value)
+        assert isinstance(effect, ReadClock), effect
+        return clock.now()
+
+    def _ask(self, id: str, thread: str) -> Flow[StoredRecord]:
+        pipeline = self._pipeline
+        lookup = Lookup(id, 0, f"{self.name}/{self.points}", thread)
+        number = partition_of_thread(thread, pipeline.mix.partitions) if thread else pipeline.partition_of(id)
+
+        def append() -> None:
+            if clock.wall_ms() >= pipeline.outage_until_ms:
+                value = encoded(lookup.as_event(clock.wall_ms()))
+                pipeline.broker.append(pipeline.topics.ledger, key=LOOKUP_KEY, value=value, partition=number)
+
+        self._heard[lookup.answer_key] = deque()
+        pipeline.schedule.after(pipeline.delay_ms(), append)
+        if (answer := (yield partial(self._await, lookup.answer_key, WITHIN_MS))) is None:
+            raise LedgerUnavailable("no processor answers")
+        return answer
+
+    def _hear(self, record: StoredRecord) -> None:
+        if record.key in self._heard and not self.over:
+            self._heard[record.key].append(record)
+            self._pipeline.schedule.after(self._pipeline.delay_ms(), lambda: self._wake(), self)
+
+    def _await(self, key: bytes, within_ms: int, answer: Callable[[StoredRecord | None], None]) -> None:
+        heard, end_ms = self._heard[key], clock.wall_ms() + within_ms
+
+        def look() -> None:
+            if self._wake is look and (heard or clock.wall_ms() >= end_ms):
+                self._wake = lambda: None
+                answer(heard.popleft() if heard else None)
+
+        self._wake = look
+        self._pipeline.schedule.after(0 if heard else within_ms, look, self)
+
+
+class Application:
+    """Starts clicks when a workflow comes to rest, and their rivals when an undo is announced."""
+
+    def __init__(self, pipeline: Pipeline, scripts: Sequence[Script], resume: Callable[[Script], None]) -> None:
+        self.clicks: dict[str, Click] = {}  # by the `by` of their events
+        self.relied_on: list[tuple[WorkflowEcho, int]] = []  # a turn that a new message builds on, and until when
+        self._pipeline = pipeline
+        self._scripts = {script.workflow_id: script for script in scripts}
+        self._resume = resume
+        self._rng = Random()
+        self._clients: list[Client] = []
+        self._seen: set[tuple[object, ...]] = set()
+
+    def start(self) -> None:
+        pipeline = self._pipeline
+        self._rng.seed(pipeline.rng.random())
+        pipeline.broker.listeners.setdefault(pipeline.topics.workflows, []).append(self._on_status)
+
+    def is_busy(self) -> bool:
+        return any(client.alive and not client.over for client in self._clients)
+
+    def _on_status(self, record: StoredRecord) -> None:
+        rng, task = self._rng, record.value and decoded(record.value)
+        if not task or task.workflow_id not in self._scripts:
+            return
+        offer = rules.read_offer(task)
+        is_announced = bool(offer and offer.intent)
+        state = task.workflow_id, task.workflow_offset, task.phase, bool(offer), is_announced
+        if state in self._seen:
+            return
+        self._seen.add(state)
+        script = self._scripts[task.workflow_id]
+        if is_announced:
+            self._maybe(0.3, self._click, task, 0)
+            self._maybe(0.3, self._send_message, task, 0)
+            if script.pauses and rng.random() < 0.6:
+                self._pipeline.schedule.after(rng.randint(0, 30), partial(self._resume, script))
+        elif task.phase is Phase.SUCCEEDED or (offer and task.phase is Phase.RUNNING):
+            after_ms = rng.choice((0, 200, 1_900, 6_000))
+            self._maybe(0.8, self._click, task, after_ms)
+            self._maybe(0.3, self._send_message, task, after_ms)
+            self._maybe(0.4, self._confirm_blindly, task, rng.choice((after_ms, 3_000)))
+            self._maybe(0.4, self._click, task, after_ms + 8_000)
+        else:
+            self._maybe(0.1, self._click, task, 0)
+
+    def _maybe(self, rate: float, flow: Callable[..., Flow[None]], task: WorkflowEcho, after_ms: int) -> None:
+        if self._rng.random() < rate and len(self._clients) < CLIENTS_MAX:
+            client = Client(self._pipeline, f"app-{len(self._clients)}")
+            self._clients.append(client)
+            after_ms += self._rng.randint(0, 30)
+            self._pipeline.schedule.after(after_ms, partial(client.run, flow(client.name, task)))
+
+    def _click(self, name: str, task: WorkflowEcho) -> Flow[None]:
+        pipeline, rng, world = self._pipeline, self._rng, self._pipeline.world
+        request = Request(
+            task.workflow_id,
+            pipeline.mix.thread,
+            later=rng.random() < 0.5,
+            again=rng.random() < 0.3,
+            run=digest(task.scope.encode())[:8],
+            by=name,
+            within_ms=rng.choice((300, 10_000, 10_000)),
+        )
+        work = Work(request)
+        overwritten = {it.number for it in world.effects if world.read(it.register).startswith("theirs")}
+        click = self.clicks[f"application:{name}"] = Click(work, clock.wall_ms(), overwritten)
+        pipeline.schedule.log(name, f"asks to undo {task.workflow_id}")
+        click.receipt = yield from receipt_flow(work, Undoing(work, clock.elapsed_ms()).run())
+        click.ended_ms = clock.wall_ms()
+        pipeline.schedule.log(name, f"is told: {click.receipt}")
+
+    def _send_message(self, name: str, task: WorkflowEcho) -> Flow[None]:
+        """Begin a turn as `protect` does: join the thread, withdraw an intent, and rely on what is not being undone."""
+        if not (thread := self._pipeline.mix.thread):
+            return
+        yield AwaitRecord("", 2 * self._pipeline.mix.jitter_ms)  # turns are ordered by their append times
+        attributes = {THREAD: thread, UNDO_ABANDONED: "true"}
+        yield from _write(WorkflowEvent(name, 0, WorkflowStatus.STARTED, lease_ms=90_000, attributes=attributes))
+        listed = yield Lookup(name, 0, "", thread)
+        found = next((it for it in listed if it.workflow_id == task.workflow_id), None)
+        if found and (offer := rules.read_offer(found)) and offer.intent:
+            yield from _write(rules.build_request(found, rules.WITHDRAW, clock.wall_ms()))
+            found = yield LookUp(task.workflow_id)
+        yield AwaitRecord("", self._rng.choice((10, 500, 3_000)))
+        if found and found.phase not in TURNED_PHASES and found.workflow_offset == task.workflow_offset:
+            self.relied_on.append((found, clock.wall_ms()))
+        yield from _write(WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED))
+
+    def _confirm_blindly(self, name: str, task: WorkflowEcho) -> Flow[None]:
+        """Act as a faulty client, which has every call checked and then confirms, whatever the offer says."""
+        history = yield ReadHistory(task.workflow_offset, task.folded_to, task.workflow_id)
+        checks = json.dumps({event.step_id: "" for _, event in history if isinstance(event, StepEvent)})
+        request = partial(rules.build_request, task, now_ms=clock.wall_ms())
+        offset = yield from _write(request(rules.INTEND, checks=checks))
+        yield AwaitRecord("", self._rng.choice((1, 200, 2_500)))
+        if self._rng.random() < 0.5:
+            yield from _write(request(rules.WITHDRAW))
+        yield from _write(replace(request(rules.CONFIRM, intent_offset=str(offset)), by=name))
+
+
+def _write(event: WorkflowEvent) -> Flow[int]:
+    if not isinstance(write := (yield WriteEvent(event)), Acknowledged):
+        raise LedgerUncertain("no acknowledgement")
+    return write.offset

@@ -1,0 +1,98 @@
+"""Checks that the application has taken back only what it may, and that its receipts were true of the services.
+
+`invariants.py` reports any effect that is undone outside a rollback, as by a dry check. A request that has begun no
+rollback has therefore changed nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from tests.simulation.application import Application, Click
+from tests.simulation.decoding import decoded
+from tests.simulation.external_services import AppliedEffect
+from tests.simulation.invariants import JITTER_MS, Violation, gone_at_ms
+from tests.simulation.ledger_history import Case, Seen
+from tests.simulation.pipeline import Pipeline
+from tests.simulation.scripts import Script
+
+from amends.schemas.rules.undo_requests import INTEND, INTENT_OFFSET, UNDO_REQUEST, WITHDRAW
+
+
+class UndoChecker:
+    def __init__(
+        self, pipeline: Pipeline, cases: Sequence[Case], application: Application, scripts: Sequence[Script]
+    ) -> None:
+        self._pipeline = pipeline
+        self._cases = cases
+        self._application = application
+        self._undo_for_ms = {script.workflow_id: script.undo_for_ms for script in scripts}
+
+    def violations(self) -> Iterator[Violation]:
+        for case in self._cases:
+            for seen in case.confirmed:
+                for why in (*self._list_bans(case, seen), *self._list_objections(seen)):
+                    yield Violation(4, f"{seen.event.by} took {seen.event.workflow_id} back {why}")
+        for by, click in self._application.clicks.items():
+            if click.receipt and click.receipt.is_undone and self._pipeline.mix.keeps_a1:
+                for effect in self._list_left_behind(click):
+                    yield Violation(7, f"{by} was told that all is undone, but effect {effect.number} remained")
+
+    def _list_bans(self, case: Case, seen: Seen) -> Iterator[str]:
+        """Yield why the processor should have ignored a confirmation, whichever client wrote it."""
+        id, run = seen.header.workflow_id, seen.header.started_offset
+        if not self._undo_for_ms[id]:
+            yield "without consent"
+        succeeded = case.succeeded.get(run)
+        if succeeded and seen.at_ms > case.ledger[succeeded].appended_at_ms + self._undo_for_ms[id] + JITTER_MS:
+            yield "after its window"
+        announced = int(seen.event.attributes[INTENT_OFFSET])
+        since = [decoded(it.value) for it in case.ledger[announced : seen.offset] if it.key == id.encode()]
+        kinds = [it.attributes.get(UNDO_REQUEST) for it in since if it.workflow_offset == run]
+        if kinds[:1] != [INTEND] or WITHDRAW in kinds:
+            yield "without an intent, or after a withdrawal"
+        if case.opened.get(seen.header.instance, -1) > announced:
+            yield "after an agent had resumed it"
+        for at, effect in self._list_remaining(id, run, seen.at_ms):
+            step_id = at.steps[effect.reference]
+            is_kept = not at.was_marked(run, step_id, seen.offset)
+            if self._pipeline.tools[effect.tool].kind.irreversible and is_kept:
+                yield f"past irreversible effect {effect.number}"
+
+    def _list_objections(self, seen: Seen) -> Iterator[str]:
+        """Yield why `undo` should not have confirmed."""
+        if (click := self._application.clicks.get(seen.event.by)) is None:
+            return
+        run = seen.header.workflow_id, seen.header.started_offset
+        if click.receipt and click.receipt.refusal not in ("", "unfinished"):
+            yield f"and was told that it is refused as {click.receipt.refusal}"
+        for task, until_ms in self._application.relied_on:
+            if (task.workflow_id, task.workflow_offset) == run and seen.at_ms < until_ms - JITTER_MS:
+                yield "while a new message relied on it"
+        # Older calls may get no dry check, and a call whose outcome was unknown at the click gets none.
+        newest = [call.started.step_id for call in click.work.calls[-1:]]
+        for case, effect in self._list_remaining(*run, seen.at_ms):
+            step_id = case.steps[effect.reference]
+            was_known = any(case.ledger[at].appended_at_ms < click.began_ms for at in case.present[step_id])
+            if effect.number in click.overwritten and step_id in newest and was_known:
+                yield f"although effect {effect.number} had been overwritten"
+
+    def _list_left_behind(self, click: Click) -> Iterator[AppliedEffect]:
+        for task in {it.workflow_id: it for it in (click.work.own, *click.work.tasks)}.values():
+            for case, effect in self._list_remaining(task.workflow_id, task.workflow_offset, click.ended_ms):
+                if case.began[effect.attempt][2] < click.began_ms:  # a frozen agent can start a call at any time
+                    yield effect
+
+    def _list_remaining(self, id: str, run: int, at_ms: int) -> Iterator[tuple[Case, AppliedEffect]]:
+        """Yield the effects of a run and its descendants that the services held at a time, except late requests."""
+        world, case = self._pipeline.world, self._cases[self._pipeline.partition_of(id)]
+        for workflow in (it for it in case.runs(id) if it.header.started_offset == run):
+            for effect in (it for it in world.effects if it.undid < 0):  # an agent's own undo leaves nothing
+                if workflow.find(case.steps.get(effect.reference, "")) and effect.attempt not in world.late_senders:
+                    gone_ms = gone_at_ms(case, world, workflow, effect)
+                    if effect.landed_at_ms < at_ms - JITTER_MS and (gone_ms is None or gone_ms > at_ms):
+                        yield case, effect
+            for child in sorted({step.child.workflow_id for step in workflow.steps if step.child}):
+                for each in self._cases[self._pipeline.partition_of(child)].runs(child):
+                    if (each.header.parent_link or ())[:2] == (id, run):
+                        yield from self._list_remaining(child, each.header.started_offset, at_ms)
