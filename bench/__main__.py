@@ -24,6 +24,7 @@ python -m bench scale [steps open split foreign traffic footprint]: how costs gr
 python -m bench sizing [--write]: the sizing guide's tables, from saved results (`bench/scale/sizing.py`)
 python -m bench takeover: processor failover time (`bench/takeover.py`)
 python -m bench turns [--others 0,10000,100000]: the cost of a chat turn beside other agents (`bench/turns/`)
+python -m bench undo [--others 0,100000]: undoing finished work, as a ratio to a failure's rollback (`bench/undo/`)
 python -m bench waiting [--workflows 10000]: what waiting for an unavailable service costs (`bench/waiting.py`)
 python -m bench compare BEFORE.json AFTER.json
 """
@@ -75,6 +76,7 @@ from bench.scale import command as scale
 from bench.scale import sizing
 from bench.tools import LANE
 from bench.turns import command as turns
+from bench.undo import command as undo
 
 COMMANDS = {
     "backlog": backlog.main,
@@ -95,6 +97,7 @@ COMMANDS = {
     "sizing": sizing.main,
     "takeover": takeover.main,
     "turns": turns.main,
+    "undo": undo.main,
     "waiting": waiting.main,
 }
 LOADS = "1,32,256,200/s,400/s"

@@ -21,6 +21,7 @@ from bench.tools import LANE
 from bench.turns.relay import Relay
 
 BROKER = "AMENDS_KAFKA__BOOTSTRAP_SERVERS"
+AGENT = "bench.turns.agent"
 AFTER_S = 0.02
 """How long the meters keep running after a turn, to include the work that it leaves to other threads."""
 CONTRACT = {"effect": "compensable", "undo": {"arguments": {"id": "output.id"}, "lane": LANE}}
@@ -64,9 +65,11 @@ class Client:
 
 
 @contextlib.contextmanager
-def python_agent(parts: ManagedProcesses, relay: Relay, *, has_threads: bool = True) -> Iterator[Client]:
-    """Start `agent.py`, and wait until it has protected its tools."""
-    command = [sys.executable, "-c", "from bench.turns.agent import serve; serve()"]
+def python_agent(
+    parts: ManagedProcesses, relay: Relay, module: str = AGENT, *, has_threads: bool = True
+) -> Iterator[Client]:
+    """Start the agent in `module`, and wait until it has protected its tools."""
+    command = [sys.executable, "-c", f"from {module} import serve; serve()"]
     variables = {**parts.environment, BROKER: relay.address}
     pipe = subprocess.PIPE
     with subprocess.Popen(command, env=variables, cwd=parts.folder, stdin=pipe, stdout=pipe, text=True) as agent:

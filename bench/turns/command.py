@@ -36,7 +36,7 @@ from bench.drain import LEASE_MS, write
 from bench.environment import measure
 from bench.report import Figures, met
 from bench.tools import LANE
-from bench.turns.clients import Client, Cost, gateway, python_agent
+from bench.turns.clients import AGENT, Client, Cost, gateway, python_agent
 from bench.turns.relay import Relay
 
 TURN, TASK, GATEWAY, FIRST = "turn", "task without a thread", "turn through the gateway", "first turn of a process"
@@ -58,7 +58,9 @@ def other_workflows(count: int, shards: int) -> Iterator[WorkflowEvent]:
 
 
 @contextlib.contextmanager
-def installation(settings: KafkaSettings, redis_url: str, others: int) -> Iterator[ManagedProcesses]:
+def installation(
+    settings: KafkaSettings, redis_url: str, others: int, module: str = AGENT
+) -> Iterator[ManagedProcesses]:
     """Create the topics, start a processor and a compensator, and write the other workflows."""
     create_topics(settings)
     folder = make_folder("turns")
@@ -66,7 +68,7 @@ def installation(settings: KafkaSettings, redis_url: str, others: int) -> Iterat
     parts = ManagedProcesses({**environment(settings, redis_url), **own}, folder)
     try:
         parts.amends("processor", "processor")
-        parts.amends("compensator", "compensator", "bench.turns.agent", "--lane", LANE)  # agents look for one
+        parts.amends("compensator", "compensator", module, "--lane", LANE)  # agents look for one
         with Publisher(settings) as publisher:
             write(publisher, settings.topics.ledger, other_workflows(others, settings.wanted_shards))
         yield parts
@@ -136,7 +138,7 @@ def summarize(costs: Sequence[Cost]) -> Figures:
     }
 
 
-def text(figures: Figures) -> str:
+def format_rows(figures: Figures) -> list[str]:
     lines = [f"{'':24} |  others | turns |      ms |  CPU ms | bytes read | connections | round trips"]
     for kind, rows in figures.items():
         for size, row in rows.items():
@@ -145,6 +147,11 @@ def text(figures: Figures) -> str:
                 f"{kind:24} | {size:7,} | {row['turns']:5} | {row['duration_ms']:7.1f} | {row['cpu_ms']:7.1f} | "
                 f"{row['bytes']:10,.0f} | {row['connections']:11.2f} | {round_trips:>11}"
             )
+    return lines
+
+
+def text(figures: Figures) -> str:
+    lines = format_rows(figures)
     least, most = min(figures[TURN]), max(figures[TURN])
     for kind in (TURN, GATEWAY):
         rows = figures[kind]
@@ -167,19 +174,26 @@ def tabulate(costs: Mapping[Key, Sequence[Cost]]) -> Figures:
     return figures
 
 
-def run(options: argparse.Namespace) -> Figures:
-    sizes = sorted({int(size) for size in options.others.split(",")})
+@contextlib.contextmanager
+def kafka_with_zstd(topic_prefix: str, partitions: int) -> Iterator[tuple[KafkaSettings, str]]:
+    """Start the servers, and yield the settings for Kafka and the URL of Redis."""
     with servers(quick_start=False) as found:
         print(found, flush=True)
         settings = KafkaSettings(
             bootstrap_servers=found.kafka.bootstrap_servers,
-            topic_prefix="turns",
+            topic_prefix=topic_prefix,
             lanes=(LANE,),
-            partitions=options.partitions,
+            partitions=partitions,
             replication_factor=1,
             options={"compression.type": "zstd"},
         )
-        return tabulate(measure_turns(settings, found.redis.url, sizes, options.seconds, options.new_processes))
+        yield settings, found.redis.url
+
+
+def run(options: argparse.Namespace) -> Figures:
+    sizes = sorted({int(size) for size in options.others.split(",")})
+    with kafka_with_zstd("turns", options.partitions) as (settings, redis_url):
+        return tabulate(measure_turns(settings, redis_url, sizes, options.seconds, options.new_processes))
 
 
 def main(arguments: list[str]) -> int:

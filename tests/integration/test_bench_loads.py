@@ -1,9 +1,10 @@
-"""The benchmarks of chat turns and of overload run to their end on Kafka."""
+"""The benchmarks of chat turns, of Undo and of overload run to their end on Kafka."""
 
 import pytest
 from bench.overload import command as overload
 from bench.tools import LANE
 from bench.turns import command as turns
+from bench.undo import command as undo
 
 from amends.kafka.settings import KafkaSettings
 from amends.local.supervision.components import ManagedProcesses, environment, make_topics
@@ -30,6 +31,14 @@ def test_every_kind_of_turn_goes_through_its_relay(settings, redis_url, monkeypa
     assert list(figures) == [turns.TURN, turns.TASK, turns.GATEWAY, turns.FIRST]
     assert all(rows[10]["bytes"] > 0 and rows[10]["cpu_ms"] > 0 for rows in figures.values())
     assert figures[turns.FIRST][10]["connections"] > 0
+
+
+@pytest.mark.exhaustive
+def test_undos_are_compared_with_a_rollback(settings, redis_url, monkeypatch):
+    monkeypatch.setattr(undo, "DELAYS_MS", (0, 1))
+    figures = undo.measure_undos(settings, redis_url, [10], seconds=0)
+    assert figures["state_bytes"][undo.TURN] > figures["state_bytes"][undo.PLAIN_TURN] > 0
+    assert "undo of a turn / rollback" in undo.text(figures)
 
 
 def test_every_offered_workflow_is_accounted_for(settings, redis_url, tmp_path, monkeypatch):

@@ -1,0 +1,1 @@
+"""The cost of taking finished work back. Start with `command.py`."""
