@@ -662,6 +662,8 @@ def _check_reported_outcomes(
             violations.append(Violation(7, f"{header.workflow_id} was reported as rolled back, but is {header.phase}"))
     if header.phase is not Phase.SUCCEEDED:
         return violations
+    if header.interruption and any(isinstance(end, lifecycle.Turned) for _, end in knowledge.ends):
+        return violations  # its agent was told of a rollback, and its lease has kept the rest
     probed = (workflow.find(case.steps.get(key, "")) for key in world.list_stand_ins())
     # Each call has a tool of its own, whose name ends with the call's number.
     confirmed = {f"call-{step.tool_name.rpartition('tool')[2]}" for step in probed if step and step.present}

@@ -114,6 +114,8 @@ def _was_found_late(case: Case, payment: AppliedEffect) -> bool:
 
 def _waited_for_operator(case: Case, workflow: Workflow) -> bool:
     """Whether only the incidents of abandoned calls hold up a success, or a decision on one has completed it."""
+    if workflow.header.interruption:  # its lease has ended it, so no caller waits for that success
+        return False
     if workflow.header.phase is Phase.FINISHING:
         waiting = {step.step_id for step in workflow.steps if any(i.closed_at_ms is None for i in step.incidents)}
         is_halted = workflow.outstanding - workflow.abandoned and any(case.halts(workflow, each) for each in waiting)

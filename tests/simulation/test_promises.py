@@ -19,6 +19,8 @@ REGRESSION_SEEDS = {
     4000271734: "checker: the report of an abandoned call waited for a success that waited for an operator",
     4000276544: "checker: expected an order for a late request whose probe had found the user's next payment",
     4100275322: "checker: took the steps of a rollback to a savepoint for those that a dead turn had abandoned",
+    5000002874: "an undo that had begun was reported as refused, because an operator had accepted a loss",
+    5000004614: "a receipt left out a child that had closed with a loss",
     3300272724: "after a breaker closed, queued runs held all permits for their lost commands",
     3200273142: "a lagging processor let an undo overtake one whose outage had already ended",
     3200277775: "checker: a job's lease expired while it waited for the confirmation of its start",

@@ -39,7 +39,10 @@ class UndoChecker:
                     yield Violation(7, f"{by} was told that all is undone, but effect {effect.number} remained")
 
     def _list_bans(self, case: Case, seen: Seen) -> Iterator[str]:
-        """Yield why the processor should have ignored a confirmation, whichever client wrote it."""
+        """Yield why the processor should have ignored a confirmation, whichever client wrote it.
+
+        Only the real client sees a child's points of no return.
+        """
         id, run = seen.header.workflow_id, seen.header.started_offset
         if not self._undo_for_ms[id]:
             yield "without consent"
@@ -56,7 +59,8 @@ class UndoChecker:
         for at, effect in self._list_remaining(id, run, seen.at_ms):
             step_id = at.steps[effect.reference]
             is_kept = not at.was_marked(run, step_id, seen.offset)
-            if self._pipeline.tools[effect.tool].kind.irreversible and is_kept:
+            is_visible = at.workflow_of(step_id).header.workflow_id == id or seen.event.by in self._application.clicks
+            if self._pipeline.tools[effect.tool].kind.irreversible and is_kept and is_visible:
                 yield f"past irreversible effect {effect.number}"
 
     def _list_objections(self, seen: Seen) -> Iterator[str]:

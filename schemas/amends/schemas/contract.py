@@ -206,8 +206,14 @@ class Contract:
 
 
 def stays_after_undo(contract: Contract) -> bool:
-    """Whether the undo is declared to leave the effect in place, as that of an email is."""
-    return contract.undo is not None and contract.undo.commutes and bool(contract.undo.residue)
+    """Whether the undo is declared to leave the effect in place, as that of an email is.
+
+    A refund can also commute and leave a residue, but it takes the id that its call has returned, or is verified.
+    """
+    undo = contract.undo
+    if undo is None or not (undo.commutes and undo.residue) or contract.verify is not None:
+        return False
+    return not any(find_reads(contract, text).output for text in undo.arguments.values())
 
 
 def is_restorable(contract: Contract | None) -> bool:

@@ -148,6 +148,7 @@ class SandboxRuntime(HostedRuntime):
         self.encrypter = encode_secret
         self._clock = clock
         self._faults = faults
+        self._undo_waits = self._undos = _TimedCondition(SharedCondition(), clock)
         self._open: dict[HostedWorkflow, _TimedCondition] = {}
         self._calls: dict[object, object] = {}  # each running call, and the identity of its workflow
         of_tool = self.sources.of_tool
@@ -172,6 +173,7 @@ class SandboxRuntime(HostedRuntime):
 
     def tick(self) -> None:
         """Do at once what the heartbeat thread would do soon, and let waits time out."""
+        self._undos.announce()
         for workflow, condition in self._open.copy().items():
             workflow.serve(self.ledger)
             condition.announce()
@@ -193,6 +195,7 @@ class SandboxRuntime(HostedRuntime):
             if workflow.identity not in calling and not _awaits_approval(workflow)
             for wait in condition.waits.copy()
         ]
+        waits += self._undos.waits.copy()
         if any(wait.look() is not None for wait in waits):  # its agent is about to continue
             return None
         return min((wait.until_ms for wait in waits), default=None)

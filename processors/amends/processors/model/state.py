@@ -455,13 +455,13 @@ class Header(Record, array_like=True, gc=False):
     intent: Intent | None = None
     undone_by: str = ""
     objection: str = ""
+    is_edited: bool = False
 
     @property
     def grace_from_ms(self) -> int:
-        """Return when the grace period of a closed run begins. The thread's index has a turn without calls."""
+        """Return when the grace period of a closed run begins."""
         held_ms = HELD_MS if self.interruption in (UNCONTINUED, TOLD) else 0
-        is_talk = self.thread and not (self.steps or self.parent_link)
-        return self.closed_at_ms + (held_ms if is_talk or held_ms > self.undo_for_ms else self.undo_for_ms)
+        return self.closed_at_ms + (max(held_ms, self.undo_for_ms) if held_ms else self.undo_for_ms)
 
     @property
     def current_stop(self) -> AgentStop | None:

@@ -313,4 +313,4 @@ def has_undo_warnings(steps: Iterable[Step]) -> tuple[bool, bool]:
 
 def stays_on_request(step: Step, header: Header) -> bool:
     """Whether the application's undo leaves an irreversible call in place as declared, which is no loss."""
-    return step.loss_accepted_by == header.undone_by != ""
+    return bool(header.undone_by) and step.loss_accepted_by == header.undone_by

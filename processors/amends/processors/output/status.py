@@ -67,7 +67,8 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     attributes = status_attributes(workflow)
     if header.thread and header.rollbacks:
         attributes[ROLLED_BACK_AT] = str(header.rollback_at_ms)
-    if header.thread and header.phase is Phase.SUCCEEDED and all(each.effect is NO_EFFECT for each in workflow.steps):
+    may_be_idle = header.phase is Phase.SUCCEEDED or (header.undo_for_ms and header.phase is Phase.COMPENSATED)
+    if header.thread and may_be_idle and all(each.effect is NO_EFFECT for each in workflow.steps):
         attributes[NO_EFFECTS] = "true"
     lists_steps = goes_on or (header.rollbacks and not open_undos)
     steps: tuple[ToldStep, ...] = ()

@@ -1,6 +1,7 @@
 """Apply an application's request to take work back (`schemas.rules.undo_requests`). A refusal opens no incident.
 
 Any writer of the ledger can send these events, so the consent, the window and the points of no return are checked here.
+A child's calls are on another partition, so only the library sees a point of no return among them.
 """
 
 from __future__ import annotations
@@ -25,11 +26,13 @@ from amends.schemas.rules.undo_requests import (
     CLEAR,
     CONFIRM,
     CONTINUES,
+    EDITED,
     FINDING,
     INTEND,
     INTENT_OFFSET,
     MESSAGE,
     OBJECTION,
+    UNDO_FOR_MAX_MS,
     UNDO_REQUEST,
     CallState,
     Entry,
@@ -41,10 +44,10 @@ from amends.schemas.rules.undo_requests import (
 _NOTED = {MESSAGE: "message", CONTINUES: "continues", OBJECTION: "objection"}
 
 
-def apply_notes(workflow: Workflow, heartbeat: WorkflowEvent) -> None:
+def apply_notes(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep what the agent reports for the status record."""
-    for name in _NOTED.keys() & heartbeat.attributes:
-        workflow.put_header(replace(workflow.header, **{_NOTED[name]: truncate_text(heartbeat.attributes[name])}))
+    for name in _NOTED.keys() & event.attributes:
+        workflow.put_header(replace(workflow.header, **{_NOTED[name]: truncate_text(event.attributes[name])}))
 
 
 def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -66,10 +69,10 @@ def apply_finding(workflow: Workflow, answer: Resolution) -> None:
     """Apply the answer to a dry check. It releases a probe's permit, but says nothing about the call."""
     step = workflow.find(answer.step_id or "")
     intent = workflow.header.intent
-    if step is None or intent is None:
+    if step is None:
         return
     workflow.put(replace(step, probes=step.probes + 1, probes_before=step.probes_before + 1))
-    if answer.attributes.get(INTENT_OFFSET) == str(intent.offset) and step.step_id in intent.checks:
+    if intent and answer.attributes.get(INTENT_OFFSET) == str(intent.offset) and step.step_id in intent.checks:
         checks = {id: after for id, after in intent.checks.items() if id != step.step_id}
         finding = answer.attributes[FINDING]
         findings = intent.findings if finding == CLEAR else {**intent.findings, step.step_id: finding}
@@ -90,13 +93,15 @@ def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     """Begin the rollback. If there has been one, decide only whether the work may run again."""
     header = workflow.header
     offer = build_offer(workflow)
-    is_operators = header.is_revoked and not header.undone_by
-    if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_operators:
+    # A user may redo a turn, but a late verdict must not bring back a cancelled job or an operator's rollback.
+    is_final = header.is_revoked and not (header.undone_by and header.thread)
+    if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_final:
         return
     is_announced = offer.intent is not None and offer.intent.first_offset <= int_attribute(event, INTENT_OFFSET)
     is_possible = all(each.state is not CallState.FINAL for each in offer.entries)
     if workflow.is_rolled_back or (is_announced and is_possible):
         objection = truncate_text(event.reason) or header.objection
+        header = replace(header, is_edited=header.is_edited or EDITED in event.attributes)
         workflow.put_header(replace(header, is_revoked=AGAIN not in event.attributes, objection=objection))
         accept_staying_calls(workflow, header.undone_by or event.by or "application")
         if not workflow.is_rolled_back:
@@ -124,10 +129,14 @@ def build_offer(workflow: Workflow) -> Offer | None:
     if header.current_stop is not None:
         ended_ms = header.armed_at_ms + header.lease_ms
     windows = (closes_at_ms(it, workflow.contract_of(it)) for it in steps if it.number not in workflow.marked)
-    until_ms = min([ended_ms + header.undo_for_ms, *filter(None, windows)])
+    undo_for_ms = UNDO_FOR_MAX_MS if header.parent_link else header.undo_for_ms  # that of its root counts
+    until_ms = min([ended_ms + undo_for_ms, *filter(None, windows)])
     entries = _list_entries(workflow, steps) if len(steps) <= CALLS_MAX else None
     last_offset = max((max(it.first_offset, it.outcome_offset) for it in steps), default=0)
-    return Offer(until_ms, entries, last_offset, header.thread, header.message, header.continues, find_intent(header))
+    intent = find_intent(header)
+    return Offer(
+        until_ms, entries, last_offset, header.thread, header.message, header.continues, intent, header.is_edited
+    )
 
 
 def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
@@ -137,7 +146,7 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
         after = Workflow(workflow.header, workflow.contracts, list(workflow.steps))
         after.reindex()
         rollback.start_rollback(after, "", after.header.folded_to, after.header.armed_at_ms)
-        steps = [step for step in steps if step.number in after.outstanding]  # the others are gone already
+        steps = [step for step in steps if step.number in after.outstanding or _is_loss(step)]  # the rest is gone
     return [
         Entry(shorten(it.step_id), _judge(workflow, after, it), it.child.workflow_id if it.child else "")
         for it in steps
@@ -147,12 +156,16 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
 def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:
     contract = workflow.contract_of(step)
     stays = step.effect is Effect.IRREVERSIBLE or (contract is not None and stays_after_undo(contract))
-    if stays and not is_pivot(workflow, step):
-        return CallState.STAYS
     if step.number in workflow.outstanding:
         return CallState.PENDING
+    if stays and not is_pivot(workflow, step):
+        return CallState.STAYS
     if step.number in workflow.marked:
-        return CallState.FINAL if step.undo and step.undo.state is UndoState.LOSS else CallState.UNDONE
+        return CallState.FINAL if _is_loss(step) else CallState.UNDONE
     has_other_callers = workflow.header.sharing is not None and bool(workflow.header.sharing.callers)
     is_final = is_pivot(workflow, step) or step.number in after.abandoned or has_other_callers
     return CallState.FINAL if is_final else CallState.UNDOABLE
+
+
+def _is_loss(step: Step) -> bool:
+    return step.undo is not None and step.undo.state is UndoState.LOSS

@@ -132,6 +132,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     if UNDO_FOR in event.attributes:
         undo_for_ms = min(max(0, int_attribute(event, UNDO_FOR)), UNDO_FOR_MAX_MS)
         workflow.put_header(replace(workflow.header, undo_for_ms=undo_for_ms))
+        undo_requests.apply_notes(workflow, event)
     if event.attributes.get(ON_EXISTING) == RETRY:
         waiting_jobs.read_options(workflow, event)
     if (unread := policy_error(workflow.header)) is not None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from amends.producers.encryption import Encrypter
+from amends.producers.execution.condition import SharedCondition
 from amends.producers.execution.heartbeat import HeartbeatThread
 from amends.producers.execution.overlay_file import read_overlay
 from amends.producers.execution.scope import Scope
@@ -69,6 +70,7 @@ class Runtime:
         self.signed_approvals = False
         self._lane_watch: LaneWatch | None = None
         self._given = ledger
+        self._undo_waits = SharedCondition()  # a sandbox replaces it, to skip time
         self.starts = StartLimit()
         self._begin_instance()
         _RUNTIMES.add(self)

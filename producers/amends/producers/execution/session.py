@@ -153,6 +153,7 @@ class Session:
         self.thread = ""
         self.keeps_answer = False
         self.keeps_finished = False
+        self.attributes: tuple[tuple[str, str], ...] = ()  # for its STARTED
         self.result = ""  # the `RESULT` to record with a job's success
         self.around_late_start: Callable[[], AbstractContextManager[None]] | None = None  # puts the start off
         self.tracking = Tracking.NEVER_HANDLED  # an adapter that sets `undo_abandoned` for its user changes this
@@ -260,6 +261,7 @@ class Session:
             thread=self.thread,
             keeps_answer=self.keeps_answer,
             keeps_finished=self.keeps_finished,
+            attributes=self.attributes,
         )
         if opening.retries and parent is not None and parent.finished:  # a resumed parent has reached it again
             opening = replace(opening, on_existing=OnExisting.RESUME, retries=False)
@@ -655,7 +657,7 @@ class Session:
         cause = failure(error, scope.secrets)
         if (
             unplanned
-            and not (live.observe or self._awaits_retry(error))
+            and not (live.observe or self.keeps_finished or self._awaits_retry(error))
             and (scope.latest_status is None or scope.latest_status.phase is Phase.RUNNING)
         ):
             logger.warning(

@@ -29,6 +29,7 @@ def configure(
     thread: str = "",
     keeps_answer: bool = False,
     keeps_finished: bool = False,
+    attributes: tuple[tuple[str, str], ...] = (),
     around_late_start: Callable[[], AbstractContextManager[None]] | None = None,
 ) -> None:
     """Set the options of a workflow that only integrations have. Call this before the workflow is entered.
@@ -43,12 +44,14 @@ def configure(
         thread: The key of the thread whose index lists the workflow (`schemas.rules.threads`).
         keeps_answer: Lets the workflow succeed although a service refuses a call that it had accepted for later.
         keeps_finished: Keeps its finished calls if its lease expires (`schemas.rules.interrupted_turns`).
+        attributes: Further ones for its STARTED.
         around_late_start: Puts the workflow's start off until its first side effect, and wraps that start. An error
             from it refuses this and every later side effect.
     """
     new._session.thread = thread or new._session.thread
     new._session.keeps_answer |= keeps_answer
     new._session.keeps_finished |= keeps_finished
+    new._session.attributes += attributes
     new._session.around_late_start = around_late_start
     new._session.shortens_waits |= shortens_waits
     new._session.exclusive = exclusive or new._session.exclusive

@@ -12,7 +12,6 @@ import logging
 
 from amends.producers.model.effects import Raised, Result
 from amends.producers.model.outcome import Call, NotDone
-from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.jobs import name_undone_call
 from amends.tools.errors import Rejected
@@ -30,7 +29,8 @@ class SpentKey(Rejected, NotDone):
 
 def unless_replayed(result: Result, outcome: StepEvent, call: Call, call_digest: str, undone_ids: str) -> Result:
     """Return a call's result, or an error in its place if it is a replay. See `UNDONE_IDS`."""
-    may_remain = call.contract.undo is None or stays_after_undo(call.contract)
+    undo = call.contract.undo
+    may_remain = undo is None or (undo.commutes and undo.residue)  # such as an email, whose undo does nothing
     if may_remain or not outcome.generated_id or outcome.generated_id not in undone_ids:
         return result
     finding = f"{outcome.tool_name} in workflow {outcome.workflow_id!r} has returned an id that a rollback has undone"

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from contextlib import ExitStack, suppress
+from collections import defaultdict, deque
+from contextlib import ExitStack
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any
 
 from amends.producers.execution import clock
@@ -13,7 +12,7 @@ from amends.producers.execution.drivers import drive, in_own_thread
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.session import check_id, recording_runtime
 from amends.producers.execution.task_lookup import TaskLookup
-from amends.producers.model.effects import ReadHistory, ReadLastStatus, WriteEvent
+from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus, WriteEvent
 from amends.producers.undoing.flow import AwaitRecord, Undoing, receipt_flow
 from amends.producers.undoing.receipts import Receipt
 from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Work
@@ -23,7 +22,7 @@ from amends.tools.definition.durations import Duration, duration_ms
 
 
 def receipt(id: object, *, thread: object = ..., later: bool = False, runtime: Runtime | None = None) -> Receipt:
-    """Return what a job or a chat's turn with `undo_for` has changed. This contacts no service.
+    """Return what a job or a chat's turn with `undo_for` has changed. This asks amends, but none of your services.
 
     The arguments and errors are those of `undo`.
     """
@@ -94,7 +93,12 @@ def perform(work: Work, steps: Flow[None], runtime: Runtime | None) -> Receipt:
         return work.build_receipt("unknown")
     ledger = runtime.ledger
     lookup = TaskLookup(ledger, runtime.settings.standing_within_ms)
-    heard: dict[str, SimpleQueue[WorkflowEcho]] = defaultdict(SimpleQueue)
+    heard: dict[str, deque[WorkflowEcho]] = defaultdict(deque)
+    changed = runtime._undo_waits
+
+    def hear(status: WorkflowEcho) -> None:
+        heard[status.workflow_id].append(status)
+        changed.announce()
 
     def perform_effect(effect: object) -> object:
         match effect:
@@ -108,12 +112,12 @@ def perform(work: Work, steps: Flow[None], runtime: Runtime | None) -> Receipt:
                 return ledger.history(id, first, last)
             case WriteEvent(event):
                 if event.workflow_id not in heard:
-                    following.callback(ledger.follow(event.workflow_id, heard[event.workflow_id].put))
+                    following.callback(ledger.follow(event.workflow_id, hear))
+                    heard.setdefault(event.workflow_id, deque())
                 return ledger.write(event)
             case AwaitRecord(id, within_ms):
-                with suppress(Empty):
-                    return heard[id].get(timeout=within_ms / 1000)
-                return None
+                return changed.wait(lambda: len(heard[id]) or None, within_ms) and heard[id].popleft()
+        assert isinstance(effect, ReadClock)
         return clock.now()
 
     with ExitStack() as following:

@@ -2,7 +2,7 @@
 
 Suppose that a turn changes a seat from A to B, and then to C. Until its second call is undone, the first one seems to
 have a conflict. A call is therefore not checked if a later call of the request may have built on it. The transactions
-of one database are checked together instead.
+of one database are checked together instead. A guard is always asked, as only it can show another job's reliance.
 """
 
 from __future__ import annotations
@@ -28,17 +28,15 @@ class Footprint:
         self.step = step = step_from_facts(started, outcome, key="")
         self.contract = contract = decode_as(Contract, started.contract)
         self.is_transaction = started.tool_name == POSTGRES_TRANSACTION
-        has_guard = contract.verify is not None and contract.verify.guards
+        self.has_guard = contract.verify is not None and contract.verify.guards
         may_be_ready_made = started.is_request and contract.undo is not None and contract.undo.kind == PYTHON
-        self.looks_first = has_guard or contract.restores != PLAIN or may_be_ready_made
+        self.looks_first = self.has_guard or contract.restores != PLAIN or may_be_ready_made
         self.resources = set(started.touches)
         self.records = {name for name in started.touches if name.startswith(RECORD)}
         self.is_new_record = outcome is not None and "".join(outcome.makes).startswith(CREATES)
         self.ids = {name for name in started.uses if not name.startswith(VALUE)}
-        fields = id_fields(step.output)
-        own_ids = {fields[name] for name in OWN_ID_NAMES & fields.keys()} or fields.values()
         self.arguments = set(_list_values(step.input))
-        self.made = set(map(str, own_ids)) - self.arguments
+        self.made = _find_ids([step.output, step.written]) - self.arguments
         self.before = set(_list_values(step.captured))
         written = written_by_call(contract, input=step.input, captured=step.captured, output=step.output)
         written = step.written if step.written_known else written
@@ -63,13 +61,15 @@ class Footprint:
 def choose_checks(calls: list[Call]) -> dict[str, dict[str, str]]:
     """Return the `Intent.checks` of each workflow that has any."""
     checks: dict[str, dict[str, str]] = defaultdict(dict)
-    prints = [Footprint(it.started, it.outcome) for it in calls if it.state is CallState.UNDOABLE and it.outcome]
+    prints = [Footprint(it.started, it.outcome) for it in calls if it.state is CallState.UNDOABLE]
+    prints = [it for it in prints if it.step.output_known or it.contract.restores == COMPARE or it.is_transaction]
     databases = defaultdict(list)
     for number, each in enumerate(prints):
         if each.is_transaction:
             databases[each.step.input["database"]].append(each.step)
         is_covered = each.is_transaction and not each.step.input.get("unprotected")  # only its own check sees that
-        if each.looks_first and not is_covered and not any(it.may_build_on(each) for it in prints[number + 1 :]):
+        is_hidden = not each.has_guard and any(it.may_build_on(each) for it in prints[number + 1 :])
+        if each.looks_first and not (is_covered or is_hidden):
             checks[each.step.workflow_id][each.step.step_id] = ""
     for first, *later in databases.values():
         checks[first.workflow_id][first.step_id] = " ".join(step.input["tag"] for step in reversed(later))
@@ -81,6 +81,15 @@ def is_relied_on(call: Call, kept: StepEvent) -> bool:
     arguments = (call.outcome and call.outcome.undo_arguments) or call.started.undo_arguments
     has_same_undo = kept.tool_name == call.started.tool_name and kept.undo_arguments == arguments != b"{}"
     return has_same_undo or Footprint(kept).may_build_on(Footprint(call.started, call.outcome))
+
+
+def _find_ids(objects: list[Any]) -> set[str]:
+    """Return the ids by which these objects name themselves, also inside an envelope."""
+    for each in objects:
+        if fields := id_fields(each):
+            return {str(fields[name]) for name in OWN_ID_NAMES & fields.keys() or fields}
+    inner = [part for each in objects if isinstance(each, dict) for part in each.values() if isinstance(part, dict)]
+    return _find_ids(inner) if inner else set()
 
 
 def _list_values(value: Any) -> Iterator[str]:

@@ -22,6 +22,8 @@ from amends.schemas.rules.undo_requests import (
     CHANGED,
     CHECKS,
     CONFIRM,
+    EDITED,
+    FINAL,
     INTEND,
     INTENT_OFFSET,
     UNCHECKED,
@@ -41,7 +43,7 @@ INDEX_LAG_MS = 20
 class AwaitRecord(NamedTuple):
     """Wait for a new status record of a workflow to which the flow has written. Result: `WorkflowEcho` or None."""
 
-    workflow_id: str
+    workflow_id: str  # with "", the flow only pauses
     within_ms: int
 
 
@@ -77,10 +79,12 @@ class Undoing:
             if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent
                 refusal = "busy" if task is work.tasks[-1] else "unfinished"
                 break
-            if ended.phase is not Phase.COMPENSATED and number:  # an older turn's undo must not pass this one
+            if (
+                ended.phase is not Phase.COMPENSATED and task is not work.tasks[0]
+            ):  # an older turn's undo must not pass this one
                 refusal = "unfinished"
                 break
-        yield from work.read_calls(tasks)
+        yield from work.read_calls(tasks, is_confirmed=True)
         if refusal:
             raise RefusedError(refusal)
 
@@ -96,13 +100,13 @@ class Undoing:
     def _prepare(self) -> Flow[bool]:
         """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click."""
         work = self._work
-        phases = _list_phases(work)
+        before = _summarise(work)
         announced = {it.workflow_id: it for it in work.tasks if it.phase not in TURNED_PHASES}
         if not announced:
             return True
         for task in work.tasks:
             if task.phase is Phase.TURNED:  # its writes would look like conflicts
-                if (yield from self._confirm(task)).phase is Phase.TURNED:
+                if (yield from self._follow(task)).phase is Phase.TURNED:
                     raise RefusedError("unfinished")
                 yield from work.read()
                 return False
@@ -116,13 +120,14 @@ class Undoing:
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
             yield from work.read()
-        if _list_phases(work) != phases:
+        if _summarise(work) != before:
             return False
         for number, call in enumerate(work.calls):
-            if findings.get(call.started.step_id) == CHANGED:
-                work.calls[number] = call._replace(state=CallState.CHANGED)
-        if findings:
-            raise RefusedError(CHANGED if CHANGED in findings.values() else UNCHECKED)
+            if (finding := findings.get(call.started.step_id)) in (CHANGED, FINAL):
+                work.calls[number] = call._replace(state=CallState(finding))
+        for refusal in (FINAL, CHANGED, UNCHECKED):
+            if refusal in findings.values():
+                raise RefusedError(refusal)
         return True
 
     def _check(self, roots: dict[str, WorkflowEcho]) -> Flow[dict[str, str]]:
@@ -138,16 +143,33 @@ class Undoing:
             if status.phase not in TURNED_PHASES and (intent is None or intent.offset < self._intents[id]):
                 raise RefusedError("busy")
             if intent is not None:
-                findings |= {**dict.fromkeys(intent.checks, UNCHECKED), **intent.findings}
+                for step, finding in {**dict.fromkeys(intent.checks, UNCHECKED), **intent.findings}.items():
+                    is_of_several = checks.get(id, {}).get(step)  # the conflict may be that of any of the transactions
+                    findings[f"from {step}" if is_of_several else step] = finding
         return findings
+
+    def _follow(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
+        """Wait for a rollback that has begun. The intent only subscribes to its status records."""
+        offset = yield from self._write(task, INTEND, {CHECKS: "{}"})
+        return (yield from self._await(task, offset, lambda it: not it.open_undos))
 
     def _confirm(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
         """Have a task rolled back, and return its status once that has ended or the time is up."""
-        again = self._request.again
-        is_expired = (yield ReadClock()).wall_ms >= require_offer(task).until_ms
-        if task.phase is Phase.COMPENSATED and (is_expired or again != (REVOKED in task.attributes)):
+        work = self._work
+        offer = require_offer(task)
+        is_same_message = offer.message and offer.message == require_offer(work.own).message
+        is_asked_for = task in work.tries or is_same_message  # and not merely a later turn
+        again = bool(self._request.again and is_asked_for)
+        if task.phase is Phase.COMPENSATED and (yield ReadClock()).wall_ms >= offer.until_ms:
+            may_run_again = REVOKED not in task.attributes
+            if is_asked_for and may_run_again != again:
+                raise RefusedError("expired")
             return task
-        attributes = {INTENT_OFFSET: str(self._intents.get(task.workflow_id, -1))} | ({AGAIN: "true"} if again else {})
+        attributes = {INTENT_OFFSET: str(self._intents.get(task.workflow_id, -1))}
+        if again:
+            attributes[AGAIN] = "true"
+        elif self._request.later and task is work.own:
+            attributes[EDITED] = "true"
         offset = yield from self._write(task, CONFIRM, attributes)
         status = yield from self._await(task, offset, lambda it: not it.open_undos)
         if status.workflow_offset != task.workflow_offset:
@@ -189,5 +211,5 @@ def _find_intent(status: WorkflowEcho) -> Intent | None:
     return offer.intent if offer else None
 
 
-def _list_phases(work: Work) -> list[object]:
+def _summarise(work: Work) -> list[object]:
     return [*((it.workflow_id, it.phase) for it in work.tasks), *((it.started.step_id, it.state) for it in work.calls)]

@@ -22,6 +22,7 @@ _HEADINGS: Mapping[str, str] = {
     CallState.STAYS: "Cannot be taken back",
     CallState.FINAL: "Final",
 }
+_AFTER_REFUSAL = {**_HEADINGS, CallState.UNDOABLE: "Still in place"}
 _REFUSALS = {
     "unknown": "This request was not found. It may be too old to undo.",
     "no_consent": "Undo is not available for this request.",
@@ -77,6 +78,7 @@ class Receipt:
     until_ms: int = 0
     reason: str = ""
     refusal: str = ""
+    _is_from_undo: bool = field(default=False, repr=False)
 
     @property
     def can_undo(self) -> bool:
@@ -90,14 +92,15 @@ class Receipt:
 
     def text(self, labels: Mapping[str, str] | None = None) -> str:
         """Return English sentences for the user. `labels` replaces the contracts' labels, by tool."""
-        sentences = []
-        for state, heading in _HEADINGS.items():
+        is_explained = self.refusal and (self._is_from_undo or not self.changes)
+        sentences = [_REFUSALS[self.refusal]] if is_explained else []
+        for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
             changes = (each for each in self.changes if each.state == state)
             # The requests and transactions of one tool call share its label.
             named = dict.fromkeys((read_label(it._started, (labels or {}).get(it.tool)), it.call_id) for it in changes)
             if named:
                 sentences.append(f"{heading}: {', '.join(label for label, _ in named)}.")
-        return " ".join([*sentences, _REFUSALS.get(self.refusal, "")]).strip() or "Nothing was changed."
+        return " ".join(sentences) or "Nothing was changed."
 
     __str__ = text
 

@@ -16,6 +16,7 @@ from amends.producers.undoing.receipts import Change, Receipt, read_label
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.keys import digest
+from amends.schemas.rules.interrupted_turns import is_answered
 from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, NO_EFFECTS, name_thread
 from amends.schemas.rules.undo_requests import OBJECTION, UNDONE_BY, CallState, Entry, Offer, read_offer, shorten
 
@@ -47,7 +48,7 @@ class Request(NamedTuple):
     run: str = ""
     by: str = ""
     reason: str = ""
-    within_ms: int = 0
+    within_ms: int = 0  # 0 for a receipt
     asker: str = ""  # the running task whose model has asked
     askers_calls: Sequence[StepEvent] = ()
 
@@ -73,6 +74,7 @@ class Work:
 
     Attributes:
         own: The task that the request names.
+        tries: That task, with its interrupted tries and its retries.
         tasks: The root workflows to roll back, oldest first.
         calls: Their calls and those of their children, in the same order.
         listed: The tasks in the thread's index, by id.
@@ -82,6 +84,7 @@ class Work:
 
     def __init__(self, request: Request, starts: Iterable[StepEvent] = ()) -> None:
         self.request = request
+        self.tries: list[WorkflowEcho] = []
         self.tasks: list[WorkflowEcho] = []
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
@@ -91,48 +94,54 @@ class Work:
 
     @property
     def until_ms(self) -> int:
-        return min((offer.until_ms for offer in map(read_offer, self.tasks) if offer), default=0)
+        tasks = {it.workflow_id: it for it in (*self.tasks, *(call.task for call in self.calls))}
+        offers = (read_offer(each) for each in tasks.values() if each.phase not in TURNED_PHASES)
+        return min((offer.until_ms for offer in offers if offer), default=0)
 
     def build_receipt(self, refusal: str = "") -> Receipt:
         changes = tuple(
             Change(it.tool_name, state.value, read_label(it), it.call_id.partition("#")[0], it)
             for _, it, state, _ in self.calls
         )
-        return Receipt(self.request.id, self.request.run, changes, self.until_ms, self._reason, refusal)
+        request = self.request
+        return Receipt(request.id, request.run, changes, self.until_ms, self._reason, refusal, request.within_ms > 0)
 
     def read(self) -> Flow[None]:
         """Read the tasks and their calls."""
-        is_held = yield from self._read_own()
+        yield from self._read_own()
         own = self.own
         others = []
         for id, task in self.listed.items():
             if id not in (own.workflow_id, self.request.asker):
                 may_lag = (offer := read_offer(task)) and offer.intent  # the index is behind an undo
                 others.append((may_lag and (yield LookUp(id))) or task)
-        group = _find_tries(own, others)
-        first = min(map(order_of, group))
-        later = [it for it in others if it not in group and order_of(it) > first]
-        if self.request.later:  # another agent may use the same thread id for other people
-            group += [it for it in later if order_of(it) > order_of(own) and it.agent_id == own.agent_id]
-        # Work without changes is ended too if it could be resumed, or is to run again.
-        ends_own = has_changes(own) or (is_held and (self.request.again or not self.listed))
-        tasks = [it for it in group if (it is own and ends_own) or it.phase in _OPEN or _has_work(it)]
-        yield from self.read_calls(sorted(tasks, key=order_of))
+        now_ms = (yield ReadClock()).wall_ms
+        self.tries = _find_tries(own, others)
+        later = [it for it in others if it not in self.tries and order_of(it) > min(map(order_of, self.tries))]
+        is_repeat = require_offer(own).is_edited and not self.request.again
+        yield from self.read_calls(self._choose_tasks(later if self.request.later and not is_repeat else [], now_ms))
 
-        if all(each.phase in TURNED_PHASES for each in tasks):
+        if any(each.phase not in TURNED_PHASES for each in self.tasks):
+            is_forgotten = require_offer(own).thread and own.workflow_id not in self.listed
+            if is_forgotten or now_ms >= self.until_ms:
+                raise RefusedError("expired")
+        elif is_repeat or not self.request.later:
             return
-        is_forgotten = require_offer(own).thread and own.workflow_id not in self.listed
-        if is_forgotten or (yield ReadClock()).wall_ms >= self.until_ms:
-            raise RefusedError("expired")
-        if any(_is_running(each) or each.open_undos for each in later if each not in tasks):
-            raise RefusedError("busy")
-        if any(_has_work(each) and each.phase is not Phase.COMPENSATED for each in later if each not in tasks):
-            raise RefusedError("later")
-        if sum(NO_EFFECTS not in each.attributes for each in later) >= CLOSED_TASKS_MAX - NEWEST_KEPT:
-            raise RefusedError("too_large")  # the index may have lost one
+        _check_later_turns(later, self.tasks)
 
-    def _read_own(self) -> Flow[bool]:
-        """Find the task that the request names, and its thread. Return whether its processor still holds it."""
+    def _choose_tasks(self, later: list[WorkflowEcho], now_ms: int) -> list[WorkflowEcho]:
+        """Return the tasks to roll back. One without changes counts if that decides whether it runs again."""
+        own = self.own
+        offer = require_offer(own)
+        covered = self.tries + [it for it in later if order_of(it) > order_of(own) and it.agent_id == own.agent_id]
+        is_small_talk = offer.thread and is_answered(own) and not (self.request.later or self.request.again)
+        ends_own = has_changes(own) or (now_ms < offer.until_ms and not is_small_talk)
+        return sorted(
+            (it for it in covered if (it is own and ends_own) or it.phase in _OPEN or _has_work(it)), key=order_of
+        )
+
+    def _read_own(self) -> Flow[None]:
+        """Find the task that the request names, and its thread. The request then names exactly that run."""
         request = self.request
         held = yield LookUp(request.id)
         offer = held and read_offer(held)
@@ -146,8 +155,7 @@ class Work:
             own = own or (yield ReadLastStatus(request.id))  # which tells an expired job from an unknown one
         elif request.id not in self.listed and not (offer and offer.thread == thread):
             own = _find_answer(request.id, list(self.listed.values()))
-            held = own and (yield LookUp(own.workflow_id))
-            own = held or own
+            own = own and ((yield LookUp(own.workflow_id)) or own)
         if own is None:
             raise RefusedError("unknown")
         run = digest(own.scope.encode())[:8]
@@ -159,16 +167,15 @@ class Work:
         self.own = own
         self.request = request._replace(id=own.workflow_id, run=run)
         self._reason = own.attributes.get(OBJECTION, "")
-        return held is not None
 
-    def read_calls(self, tasks: list[WorkflowEcho]) -> Flow[None]:
+    def read_calls(self, tasks: list[WorkflowEcho], *, is_confirmed: bool = False) -> Flow[None]:
         """Make these the request's tasks."""
         calls = []
         for task in tasks:
             calls += yield from self._list_calls(task)
         self.tasks = tasks
         self.calls = calls
-        if any(each.state is CallState.FINAL for each in calls):
+        if any(each.state is CallState.FINAL for each in calls) and not is_confirmed:
             raise RefusedError("final")
 
     def _list_calls(self, task: WorkflowEcho) -> Flow[list[Call]]:
@@ -192,7 +199,9 @@ class Work:
         if child is None and entry.state is CallState.UNDOABLE:
             raise RefusedError("expired")
         link = (parent.workflow_id, parent.workflow_offset)
-        if child is None or (child.parent_workflow_id, child.parent_workflow_offset) != link or not _has_work(child):
+        if child is None or (child.parent_workflow_id, child.parent_workflow_offset) != link:
+            return []
+        if child.phase is Phase.COMPENSATED and UNDONE_BY not in child.attributes:  # it has failed by itself
             return []
         calls = yield from self._list_calls(child)
         return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
@@ -229,6 +238,16 @@ def _has_work(task: WorkflowEcho) -> bool:
     """Return whether a task belongs on a receipt. One that has failed and is closed does not."""
     has_failed = task.phase in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS) and UNDONE_BY not in task.attributes
     return has_changes(task) and not has_failed
+
+
+def _check_later_turns(later: list[WorkflowEcho], covered: list[WorkflowEcho]) -> None:
+    left = [each for each in later if each not in covered]
+    if any(_is_running(each) or each.open_undos for each in left):
+        raise RefusedError("busy")
+    if any(_has_work(each) and each.phase is not Phase.COMPENSATED for each in left):
+        raise RefusedError("later")
+    if sum(NO_EFFECTS not in each.attributes for each in later) >= CLOSED_TASKS_MAX - NEWEST_KEPT:
+        raise RefusedError("too_large")  # the index may have lost one
 
 
 def _is_running(task: WorkflowEcho) -> bool:

@@ -33,11 +33,11 @@ ROLLED_BACK_AT = "rolled_back_at_ms"
 BOOKMARK = "bookmark"
 """The attribute of a task's heartbeat that says how its conversation ends. Its status record has the latest one."""
 NO_EFFECTS = "no_effects"
-"""The attribute of a task's status record if it has succeeded, and has only talked and read."""
+"""The attribute of a task's status record if it has only talked and read, and has succeeded or has `undo_for`."""
 KEY_LENGTH = 32
 CLOSED_TASKS_MAX = 20
 NEWEST_KEPT = 5
-"""These stay even without effects. They show what the model was told, and their messages may arrive again."""
+"""An index keeps its newest tasks even without effects, because their messages may arrive again."""
 _TASK = "task"
 
 

@@ -44,6 +44,8 @@ INTENT_OFFSET = "intent_offset"
 """Attribute of a confirmation, and of a dry check's probe command and answer."""
 AGAIN = "again"
 """Attribute of a confirmation: the job or the message may run again."""
+EDITED = "edited"
+"""Attribute of a confirmation: the later turns have been undone too, so a repeat must leave those that follow."""
 
 DRY_ROLE = "dry_role"
 DRY_AFTER = "dry_after"
@@ -52,6 +54,7 @@ FINDING = "finding"
 """Attribute of its answer, with one of these values."""
 CLEAR = "clear"
 CHANGED = "changed"
+FINAL = "final"
 UNCHECKED = "unchecked"
 
 OFFER = "undo_offer"
@@ -61,7 +64,7 @@ OBJECTION = "objection"
 """Attribute of a status record and of a heartbeat: why the work was rejected, in words for the next model."""
 MESSAGE = "message_name"
 CONTINUES = "continues"
-"""Attributes of a heartbeat, for the offer."""
+"""Attributes of a STARTED, for the offer. A heartbeat can replace the second."""
 
 
 class CallState(StrEnum):
@@ -103,6 +106,7 @@ class Offer(NamedTuple):
     message: str
     continues: str  # the interrupted turns whose work it has gone on with
     intent: Intent | None
+    is_edited: bool
 
 
 def read_offer(status: WorkflowEcho) -> Offer | None:

@@ -25,7 +25,7 @@ from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find
 from amends.integrations.langchain.leaving import AnswerWatcher
 from amends.integrations.langchain.node_calls import watch_node_calls
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
-from amends.integrations.langchain.notices import NOTICE, RECEIPT, Notice, answer_request
+from amends.integrations.langchain.notices import NOTICE, RECEIPT, UNDO, Notice, answer_request
 from amends.integrations.langchain.progress import Layout, NodePath
 from amends.integrations.langchain.requests import watch_requests
 from amends.integrations.langchain.results import LangChainAdapter
@@ -172,6 +172,8 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         return self.protection.last_run
 
     def stream(self, input: Any, config: RunnableConfig | None = None, **options: Any) -> Iterator[Any]:
+        if isinstance(input, dict) and input.keys() & {UNDO, RECEIPT}:
+            raise ValueError(f"{UNDO} and {RECEIPT} are for a server's clients. In Python, call undo() or receipt().")
         invocation = GraphInvocation(SYNC, self, input, config)
         run = complete(invocation.new_run(self.protection))
         unprotected: Any = super().stream

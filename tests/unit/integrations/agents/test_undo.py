@@ -20,7 +20,7 @@ from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW, build_
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import AlreadyEnded, Secret, Step, compensable, irreversible, reversible
+from amends.tools import AlreadyEnded, InUse, Secret, Step, StillThere, compensable, irreversible, reversible
 
 THREAD = "ada"
 
@@ -199,6 +199,29 @@ def test_an_edit_takes_the_later_turns_back_newest_first(desk, sandbox, last):
     assert (desk.books[2:], desk.record["seat"]) == (["-Oslo", "-Rome"], "1A")
 
 
+@pytest.mark.parametrize("calls", [[], ["book Rome"]])
+def test_an_edit_that_arrives_again_leaves_the_new_work(desk, sandbox, calls):
+    first = desk.say(*calls)
+    sandbox.advance("3h")
+    assert undo(first, later=True).is_undone
+    desk.say("book Oslo")
+    assert (undo(first, later=True).is_undone, desk.books[-1]) == (True, "Oslo")
+
+
+def test_an_edit_is_refused_if_another_agent_has_acted_since(desk):
+    first = desk.say(agent_name="triage")
+    desk.say("book Rome", agent_name="travel")
+    assert undo(first, later=True).refusal == "later"
+
+
+def test_a_retried_undo_by_the_model_leaves_a_newer_turn(desk):
+    desk.say("book Rome")
+    desk.say("undo_last_request", id="undo that", error=TimeoutError)
+    desk.say("book Oslo")
+    desk.say("undo_last_request", id="undo that")
+    assert desk.books == ["Rome", "-Rome", "Oslo"]
+
+
 def test_an_edit_goes_on_after_an_outage(desk, sandbox):
     first = desk.say("book Rome")
     desk.say("book Oslo")
@@ -274,9 +297,10 @@ def test_a_repeated_verdict_leaves_the_corrected_run(desk):
     assert (undo("job", again=True, run=run).refusal, desk.books) == ("replaced", ["Rome", "-Rome", "Oslo"])
 
 
-def test_an_operators_rollback_stays_final(desk, sandbox):
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_a_late_verdict_does_not_bring_a_cancelled_job_back(desk, sandbox, by_operator):
     run = desk.work("book Rome")
-    sandbox.roll_back("job")
+    sandbox.roll_back("job") if by_operator else undo("job")
     undo("job", again=True, run=run)
     with pytest.raises(AlreadyEnded):
         desk.work("book Rome")
@@ -291,6 +315,18 @@ def test_a_child_in_another_service_is_checked_and_undone_only_with_its_parent(d
     assert (undo("job").refusal, undo("order").refusal) == ("no_consent", "changed")
     desk.record["seat"] = "3C"
     assert (undo("order").is_undone, desk.record["seat"]) == (True, "1A")
+
+
+def test_a_childs_undo_window_counts(desk, sandbox):
+    with workflow("order", undo_for="5d"):
+        desk.work("book Rome")
+    sandbox.advance("49h")
+    assert undo("order").refusal == "expired"
+
+
+def test_every_guard_is_asked(desk):
+    desk.tools["book"].verify(guards=True)(lambda what: InUse() if what == "Rome" else StillThere())
+    assert (undo(desk.say("book Rome", "book Oslo")).refusal, desk.books) == ("changed", ["Rome", "Oslo"])
 
 
 def test_a_dry_check_runs_no_users_undo_even_if_it_wraps_a_ready_made_one(sandbox):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
+from amends.producers.extension.model import TURNED_PHASES, is_rollback_over, read_label
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import Effect
 from amends.schemas.facts import StepEvent
@@ -31,6 +31,8 @@ PAUSED_NOTE = (
 REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. The other calls are still in effect."
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
+MADE_BY = "made_by"
+"""Attribute of a STARTED: the name of the tool whose code has made the call, a space, and a digest of its arguments."""
 
 ListParameters = Callable[[str, Collection[str]], Collection[str]]
 """Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""
@@ -101,7 +103,8 @@ def describe_rollback(
         call = f" (call {step.call_id})" if step.call_id else ""
         residue = f"; it leaves behind: {step.residue}" if step.residue else ""
         arguments = quote_arguments(calls.get(step.step_id), list_parameters)
-        lines.append(f"- {step.tool_name}: {step.fate}{residue}{call}{arguments}")
+        maker = name_maker(calls.get(step.step_id))
+        lines.append(f"- {step.tool_name}{maker and ' by '}{maker}: {step.fate}{residue}{call}{arguments}")
     if any(step.is_open for step in task.steps):
         lines.append("An operator will decide on what is not undone. Do not assume that it is present or gone.")
     return "\n".join(lines) if task.steps else f"{lines[0]} It had changed nothing."
@@ -120,6 +123,11 @@ def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -
     lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
     lines += [f"- {call.tool_name}{quote_arguments(call, list_parameters)}" for call in calls[-CALLS_MAX:]]
     return "\n".join(lines) if calls else ""
+
+
+def name_maker(call: StepEvent | None) -> str:
+    """Name the model's call whose code has made a request or a transaction, or return ""."""
+    return f"{call.attributes[MADE_BY].split()[0]} ({read_label(call)})" if call and MADE_BY in call.attributes else ""
 
 
 def quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:

@@ -132,7 +132,7 @@ class EarlierTasks:
         self.refused_later: list[str] = []
         self.paused_calls = PausedCalls()
         self.results = Shown()
-        self.lost = LostCalls(is_retry=bool(decision.continues))
+        self.lost = LostCalls(decision.continues)
         self.put_off: set[str] = set()
         self._may_put_off = False
         self._settling = threading.Lock()
@@ -219,10 +219,12 @@ class EarlierTasks:
         self.lost.load(tasks, untold, partial(read_calls, self._ledger), self.results)
 
     def find_last_change(self) -> WorkflowEcho | None:
-        """Return the conversation's latest task with changes, even undone ones, that is no try at this request."""
-        own = (self._id, *self._decision.continues, *self._decision.undone_tries)
-        tasks = (it for id, it in self._statuses.items() if it and id not in own and self._is_of_conversation(it))
-        return max((it for it in tasks if has_changes(it) and not it.parent_workflow_id), key=order_of, default=None)
+        """Return the conversation's last task with changes, even undone ones, before the first try at this request."""
+        tries = filter(None, map(self._tasks.find, (*self._decision.continues, *self._decision.undone_tries)))
+        first = min(map(order_of, tries), default=None)
+        tasks = (it for id, it in self._statuses.items() if it and id != self._id and self._is_of_conversation(it))
+        earlier = (it for it in tasks if (first is None or order_of(it) < first) and not it.parent_workflow_id)
+        return max(filter(has_changes, earlier), key=order_of, default=None)
 
     def list_kept(self) -> list[StepEvent]:
         """Return the lost calls that stay."""

@@ -10,26 +10,25 @@ shows are left alone for the same reason. A call stays lost until an answered tu
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from amends.integrations.agents.conversation.differences import (
     ARGUMENTS_CHARACTERS_MAX,
     CALLS_MAX,
+    MADE_BY,
     ListParameters,
     Shown,
+    name_maker,
     quote_arguments,
 )
-from amends.producers.extension.model import Call, read_label
+from amends.producers.extension.model import Call
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import ALLOW, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.jobs import is_run_again
 from amends.tools.arguments.resource_keys import resource_digests
-
-MADE_BY = "made_by"
-"""Attribute of a STARTED: the name of the tool whose code has made the call, a space, and a digest of its arguments."""
 
 
 class LostCall(NamedTuple):
@@ -43,13 +42,16 @@ class LostCall(NamedTuple):
     is_being_undone: bool
     is_news: bool
     task_id: str
+    is_shown: bool = False  # it is not lost, but the same message cannot mean a further one
 
 
 class LostCalls:
-    """The lost calls that one run and its sub-agents must not repeat."""
+    """The lost calls that one run and its sub-agents must not repeat. `retried` has the tasks that it continues."""
 
-    def __init__(self, *, is_retry: bool) -> None:
-        self._is_retry = is_retry
+    def __init__(self, retried: tuple[str, ...]) -> None:
+        self._retried = retried
+        self._is_retry = bool(retried)
+        self._own: list[LostCall] = []
         self.calls: list[LostCall] = []
         self._undone: list[str] = []  # the tools of unfinished calls that the conversation shows as finished
         self._taken: dict[tuple[str, bool], Call] = {}  # by step id, and by whether the call was equal
@@ -84,20 +86,26 @@ class LostCalls:
                 self._called.add(event.tool_name)
                 is_abandoned = event.step_id in abandoned
                 stays = event.status is StepStatus.SUCCEEDED and not is_abandoned
-                if (stays or is_news) and not (event.optional or shown.has_step(event, task.workflow_id)):
+                if shown.has_step(event, task.workflow_id):
+                    if stays and task.workflow_id in self._retried:
+                        calls[event.step_id] = LostCall(event, stays, False, False, task.workflow_id, is_shown=True)
+                elif (stays or is_news) and not event.optional:
                     calls[event.step_id] = LostCall(
                         event, stays, is_abandoned and task.open_undos > 0, is_news, task.workflow_id
                     )
-        self.calls = list(calls.values())
+        self.calls = [*calls.values(), *self._own]
+
+    def add_own(self, starts: Iterable[StepEvent]) -> None:
+        """Add the finished calls that a resumed task has lost. Its workflow replays all but the transactions."""
+        self._own = [LostCall(it, True, False, False, it.workflow_id) for it in starts if is_run_again(it.tool_name)]
+        self.calls += self._own
 
     def describe(self, list_parameters: ListParameters) -> str:
         """Return their part of the model's note. It quotes only results that the model would have seen."""
         lines = [f"- {tool}: undone" for tool in self._undone]
         for event, stays, is_being_undone, *_ in self.news[-CALLS_MAX:]:
             arguments = quote_arguments(event, list_parameters)
-            name = event.tool_name + arguments
-            if MADE_BY in event.attributes:
-                name = f"{event.attributes[MADE_BY].split()[0]} ({read_label(event)})"
+            name = name_maker(event) or event.tool_name + arguments
             unsure = "got no result, and is being undone" if is_being_undone else "may have taken effect"
             lines.append(f"- {name}: {'in effect' if stays else unsure}")
             if stays and arguments and event.output_payload and MADE_BY not in event.attributes:
@@ -112,8 +120,9 @@ class LostCalls:
         touches = set(resource_digests(contract, call.arguments))
         is_exempt = (_may_repeat(call) or is_reverted) and not is_run_again(contract.tool_name)
         same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name and not is_exempt]
+        same_tool = [each for each in same_tool if not each.is_shown or _has_same_maker(each.event, call)]
         found = [each for each in same_tool if _is_equal(each.event, call, digest)]
-        found = found or [each for each in same_tool if self._is_alike(each.event, call, touches)]
+        found = found or [each for each in same_tool if self._is_alike(each, call, touches)]
         for lost in found:
             is_equal = lost.event.call_digest == digest
             # `setdefault` is atomic, so parallel calls take different ones.
@@ -123,13 +132,14 @@ class LostCalls:
         self._written.append(touches)
         return None
 
-    def _is_alike(self, lost: StepEvent, call: Call, touches: set[str]) -> bool:
+    def _is_alike(self, lost: LostCall, call: Call, touches: set[str]) -> bool:
         """Return whether a call may be a lost one in other words. As in a job, a retry's needs no declared resource."""
-        if (lost.step_id, True) in self._taken:
+        if (lost.event.step_id, True) in self._taken:
             return False
         if MADE_BY in (call.attributes or {}):  # the tool's code may have added the time or a new reference
-            return _has_same_maker(lost, call)
-        return _is_models(call) and touches == set(lost.touches) and (self._is_retry or bool(touches))
+            return _has_same_maker(lost.event, call)
+        has_same_target = touches == set(lost.event.touches) and (self._is_retry or bool(touches))
+        return has_same_target and _is_models(call) and not lost.is_shown
 
     def may_be_outdated(self, lost: LostCall, call: Call) -> bool:
         """Return whether a later message's call, such as a cancellation, may have changed what a lost call did."""

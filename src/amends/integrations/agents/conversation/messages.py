@@ -61,7 +61,8 @@ class Turn:
 
 
 _current: ContextVar[Turn | None] = ContextVar("amends_turn", default=None)
-_unstarted: ContextVar[Turn | None] = ContextVar("amends_unstarted_turn", default=None)  # its stream is read later
+_unstarted: ContextVar[tuple[Turn, ...]] = ContextVar("amends_unstarted_turns", default=())
+"""The turns whose streams may be read later. If there are several, nothing shows which of them a run belongs to."""
 
 
 @contextmanager
@@ -84,7 +85,8 @@ def answering(message_id: object) -> Iterator[Turn]:
         raise ValueError(f"answering() needs the id of a message, not {message_id!r}.")
     turn = Turn(digest_name(str(message_id)))
     token = _current.set(turn)
-    _unstarted.set(None)
+    waiting = [each for each in _unstarted.get() if not each._notices]
+    _unstarted.set(())
     try:
         yield turn
     finally:
@@ -94,7 +96,7 @@ def answering(message_id: object) -> Iterator[Turn]:
         weakref.finalize(turn, _warn_if_unused, turn._notices)
         with suppress(RuntimeError):  # a thread's context would pass the turn on to its next request
             asyncio.get_running_loop()
-            _unstarted.set(turn)
+            _unstarted.set((*waiting[-1:], turn))
 
 
 def _warn_if_unused(notices: list[Notice]) -> None:
@@ -112,8 +114,8 @@ def join_turn(notice: Notice, unrelated: Notice | None = None) -> str:
         unrelated: The notice of a run whose context the code has merely inherited. That run's turn is not joined.
     """
     turn = _current.get()
-    if turn is None and (unstarted := _unstarted.get()) and not unstarted._notices:
-        turn = unstarted
+    if turn is None and len(waiting := _unstarted.get()) == 1 and not waiting[0]._notices:
+        turn = waiting[0]
     if turn is None or any(each is unrelated for each in turn._notices):
         return ""
     turn._notices.append(notice)

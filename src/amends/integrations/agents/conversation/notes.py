@@ -83,7 +83,7 @@ class Note(msgspec.Struct, omit_defaults=True):
         awaits_approvals: Replaces the earlier list.
         bookmark: How the stored conversation ends, for the thread's next task (`schemas.rules.threads`).
         interruption: See `schemas.rules.interrupted_turns`.
-        message_name, continues, objection: See `schemas.rules.undo_requests`.
+        continues, objection: See `schemas.rules.undo_requests`.
         paused_at: The response of each call that waits, by its id, for a conversation that cannot name its task.
     """
 
@@ -102,7 +102,6 @@ class Note(msgspec.Struct, omit_defaults=True):
     awaits_approvals: WaitingCalls | None = None
     bookmark: str = ""
     interruption: str = ""
-    message_name: str = ""
     continues: str = ""
     objection: str = ""
     paused_at: dict[str, str] = {}

@@ -75,6 +75,7 @@ class Notice:
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
     succeeded: set[str] = field(default_factory=set)  # tools
     not_repeated: list[str] = field(default_factory=list)
+    held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
     discarded_pause: str | None = None
     has_withdrawn_request: bool = False  # that pause had a call that needed an operator's approval
@@ -128,7 +129,8 @@ class Notice:
             items.append(self._name("not_done" if is_gone else "unknown", call.tool, call._step_id))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
-            items.append(NoticeItem("not_repeated", tool, labels.pop() if len(labels) == 1 else tool))
+            label = self.held_back.get(tool, labels.pop() if len(labels) == 1 else tool)
+            items.append(NoticeItem("not_repeated", tool, label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
 
     def _name(self, kind: str, tool: str, step_id: str = "") -> NoticeItem:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from uuid import uuid4
@@ -41,7 +40,7 @@ from amends.producers.extension import Exclusive, configure, find_handle, pause_
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.rules.threads import name_thread
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
-from amends.schemas.rules.undo_requests import NAME_LENGTH, shorten
+from amends.schemas.rules.undo_requests import CONTINUES, MESSAGE, NAME_LENGTH, shorten
 from amends.tools.calling.blocks import Binding, find_owner
 from amends.tools.definition.durations import Duration
 from amends.tools.errors import AmendsError, Fault, LedgerUnavailable, NotApproved
@@ -111,7 +110,6 @@ class RunContext:
         self.can_be_undone = "undo_for" in self.options and outer is None
         has_undo_tool = self.can_be_undone and any(name == UNDO_TOOL for name, _, _ in toolbox.listed)
         self.undo_gate = UndoGate() if has_undo_tool and settings.is_chat else None
-        self.continued: set[str] = set()
         self._is_named_by_parent = False
         own = self._name_own_task()
         message = self.turn_message if own.task != request.task else ""
@@ -237,11 +235,15 @@ class RunContext:
         exclusive = Exclusive(paused_by or self.request.paused_by, awaits_status=bool(self.message) or is_ahead)
         task_settings = self.settings.outermost or self.settings
         has_own_rule = task_settings.requires or task_settings.succeeded  # which may have counted on an accepted call
+        self.continued = " ".join(map(shorten, decision.continues))
+        # The digest of a message begins with what `shorten` makes of its id.
+        for_offer = (MESSAGE, self.turn_message[:NAME_LENGTH]), (CONTINUES, self.continued)
         configure(
             self.workflow,
             tracking=Tracking.UNLESS_ABANDONED,
             exclusive=exclusive,
             shortens_waits=True,
+            attributes=for_offer if self.can_be_undone else (),
             keeps_finished=self.keeps_finished,
             keeps_answer=task_settings.is_chat and not (has_own_rule or self.is_child),  # only a root's is reported
         )
@@ -370,13 +372,11 @@ class RunContext:
 
     # --- actions that the start, the calls and the end share --------------------------------------------------------
 
-    def note_continued(self, ids: Iterable[str]) -> None:
-        """Record the run's message and interrupted turns that it goes on with, so that one undo covers them all."""
-        if self.can_be_undone:
-            self.continued.update(map(shorten, ids))
-            # The digest of a message begins with what `shorten` makes of its id.
-            message = self.turn_message[:NAME_LENGTH] if not self.is_resuming else ""
-            self.names.save(Note(message_name=message, continues=" ".join(sorted(self.continued))))
+    def note_continued(self, id: str) -> None:
+        """Record that the run goes on with the work of an interrupted turn, so that one undo covers both."""
+        if self.can_be_undone and shorten(id) not in self.continued:
+            self.continued += f" {shorten(id)}"
+            self.names.save(Note(continues=self.continued))
 
     def keep_open(self, reason: str, lasting: Duration | None = None) -> None:
         """Have the workflow pause until the thread's next message when its block ends."""

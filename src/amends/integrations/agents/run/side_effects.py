@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 
 from amends.integrations.agents.conversation.call_ids import digest
-from amends.integrations.agents.conversation.lost_calls import MADE_BY
+from amends.integrations.agents.conversation.differences import MADE_BY
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
@@ -62,10 +62,14 @@ def _side_effect_flow(
     may_be_outdated = root.earlier.lost.may_be_outdated(lost, call)
     is_same = lost.is_news and lost.event.call_digest == own_digest
     if may_be_outdated or result is MISSING or not is_same:
+        label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments) or (call.attributes or {}).get(
+            LABEL
+        )
+        root.notice.held_back[called_as(call.contract)] = label or called_as(call.contract)
         condition = "a later call has reverted that" if may_be_outdated else "the user wants a further one"
         message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
         raise EarlierCallDone(message, None if result is MISSING else result)
-    root.note_continued([lost.task_id])
+    root.note_continued(lost.task_id)
     if invocation is not None:
         invocation.skipped += 1
         invocation.has_replayed = True

@@ -122,7 +122,6 @@ async def start(run: RunContext, mode: Mode) -> None:
         await end(run, mode, error)
         raise
     run.notice.workflow_id = run.workflow.id
-    run.note_continued(run.decision.continues)
     run.notice.is_unjudged = run.open_calls().is_enforced and not run.keeps_finished
 
 
@@ -217,7 +216,6 @@ def _catching_up(run: RunContext, runtime: Runtime, arrival: Arrival, began_ms: 
         if run.earlier.has_undone_work or run.earlier.has_paused or has_news:
             raise outdated
         run.note = ""
-        run.note_continued(())
     except AmendsError as error:
         run.notice.refusal = None if error is outdated else error
         run.open_calls().stop(error)
@@ -313,6 +311,9 @@ def _read_history(run: RunContext) -> None:
         # The stored conversation may lack what a stopped run did, so its model may deny that.
         done = (call for call in calls.journal.calls() if call._is_successful_write)
         run.notice.done_before = [it for it in done if not (run.keeps_finished and results.has_call(it._call_id))]
+        if run.keeps_finished and run.earlier is not None:
+            ids = (call._step_id for call in run.notice.done_before)
+            run.earlier.lost.add_own(filter(None, map(calls.journal.starts.get, ids)))
     if resumes_stopped_run and (shown := run.reports.shown) is not None:
         made = {call._step_id for call in calls.journal.calls() if call._is_successful_write}
         starts = {it.step_id: it for it in events if isinstance(it, StepEvent) and it.input_payload}

@@ -9,10 +9,12 @@ from amends.integrations.agents.run.context import RunContext, find_position
 from amends.producers import Receipt
 from amends.producers.extension import clock, perform
 from amends.producers.extension.model import Request, Undoing, Work
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.tools import read_only
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import LedgerUnavailable
+
+_UNDONE_BEFORE = "The last change had been undone already, so nothing more was undone."
 
 
 @read_only("amends.undo_last_request")
@@ -24,6 +26,9 @@ def undo_last_request() -> str:
     # A turn that has been undone counts too, or a repeat of this call would undo the one before it.
     if (last := run.earlier.find_last_change()) is None:
         return "Nothing was undone, because no earlier change is known."
+    if last.phase is Phase.COMPENSATED:
+        run.notice.receipt = run.notice.receipt or _UNDONE_BEFORE
+        return _UNDONE_BEFORE
     runtime = run.find_runtime()
     assert runtime is not None
     within_ms = duration_ms(run.settings.report_within)

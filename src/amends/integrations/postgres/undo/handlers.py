@@ -25,7 +25,7 @@ from amends.tools.answers import (
     Undone,
     Unknown,
 )
-from amends.tools.runner import stop_if_dry
+from amends.tools.runner import is_dry_check
 
 if TYPE_CHECKING:
     from amends.integrations.postgres.database import Database
@@ -102,6 +102,7 @@ def undo(
     may_skip = False
     try:
         with _closed(step) as (database, log):
+            _restore_later_transactions(database)
             if log.is_undone:
                 return _answer(AlreadyUndone(log.evidence), log.remainder, log.warnings)
             if _is_lost(step, log):
@@ -111,12 +112,10 @@ def undo(
             if unprotected := step.input.get("unprotected"):
                 unlogged = [f"the transaction also has {'; '.join(unprotected)}"]
                 require_overruled(unlogged, overruled, "Revert that yourself, and use undo-anyway for the rest")
-            _restore_later_transactions(database)
             may_skip = log.rows > 1 and not skip_conflicts
             restored = restore(database, _tag_of(step), Decisions(overruled, skip_conflicts is True, texts))
             if restored.example and not restored.rows:
                 raise type(restored.example)(f"every row has a conflict: {restored.example}", *restored.example.checks)
-            stop_if_dry()  # which rolls the transaction back
             evidence, warnings = describe_result(restored)
             if restored.skipped:
                 remainder, warnings = describe_remainder(restored)
@@ -129,14 +128,14 @@ def undo(
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
         if isinstance(conflict, RewrittenError):
             advice.append("If that write was your repair, use undo-anyway. Do the same if the database was moved")
-        elif not isinstance(conflict, DefinitionError) and current_step()._dry_after is None:
+        elif not isinstance(conflict, DefinitionError) and not is_dry_check():
             _note_conflict(step, conflict)
         checks = " ".join(dict.fromkeys([*conflict.checks, *overruled]))
         return InUse(". ".join([f"Nothing was restored, because {conflict}", *advice]), check=checks)
     except DatabaseError as error:
         answer = Unknown if is_committing else NotUndone
         return answer(str(error), retry_after=error.retry_after)
-    if restored.updated or (remainder and restored.recounted):
+    if (restored.updated or (remainder and restored.recounted)) and not is_dry_check():
         logger.warning(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
@@ -202,11 +201,11 @@ def _tag_of(step: Step) -> str:
 
 @contextmanager
 def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
-    """Begin a transaction in which nothing more can be written under the step's tag."""
+    """Begin a transaction in which nothing more can be written under the step's tag. A dry check never commits."""
     from amends.integrations.postgres.database import fetch_one
 
     tag = _tag_of(step)
-    with _connect_to(step.input["database"]) as database, database.transaction():
+    with _connect_to(step.input["database"]) as database, database.transaction(force_rollback=is_dry_check()):
         database.execute(f"set transaction isolation level read committed, read write; {SETTINGS}")
         database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")

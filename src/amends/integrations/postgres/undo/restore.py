@@ -44,6 +44,7 @@ from amends.integrations.postgres.undo.tables import (
     require_overruled,
 )
 from amends.integrations.postgres.undo.unique_values import mark_names_in_use
+from amends.tools.runner import is_dry_check
 
 _ROUNDS_MAX = 50
 _MOVED = "may be the same row as one that has a conflict"
@@ -256,6 +257,8 @@ def _require_no_problem(part: _Part) -> None:
 
 def _advance_sequences(database: Database, table: Table) -> None:
     """Move a table's sequences past its restored rows, since TRUNCATE may have restarted them."""
+    if is_dry_check():  # no rollback resets a sequence
+        return
     query = f"""
         select attname::text, seqrelid::regclass::text, seqincrement > 0 from pg_attribute
         join pg_sequence on seqrelid = pg_get_serial_sequence({literal(table.name)}, attname)::regclass
