@@ -202,7 +202,8 @@ def fate(workflow: Workflow, step: Step) -> str:
         return "no effect was found" if step.recheck_at_ms and not is_doubted_refusal(step) else "did not happen"
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
-    outcome = "stays in effect" if stays_on_request(step, workflow.header) else _OF_UNDO[undo.state]
+    stays = step.loss_accepted_by and stays_on_request(step, workflow.header)
+    outcome = "stays in effect" if stays else _OF_UNDO[undo.state]
     if undo.state not in CLOSED_UNDO:
         if (later := find_awaited_step(workflow, step)) is not None:
             return f"waits for the decision on {later.tool_name}, a later write to the same record"

@@ -115,7 +115,8 @@ class Admission:
             limiter = self._tool(after.tool_name, contract)
             is_late_answer = was.state is UndoState.DUE and not was.accepted_until_ms
             if was.state is UNDO_OPEN or is_late_answer or _was_accepted_since(was, contract, limiter.breaker):
-                self._assume_announced(limiter, before, at_ms)
+                if before.overdue_at_ms or limiter.breaker.opened_at_ms:
+                    self._assume_announced(limiter, before, at_ms)
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
 
     def _assume_announced(self, limiter: Limiter, step: Step, at_ms: int) -> None:

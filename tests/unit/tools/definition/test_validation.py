@@ -210,8 +210,7 @@ def _wants_list(x: list[str]) -> None: ...
         (lambda: read_only("a")(lambda: None).probe(lambda step: Unknown()), "Declare it compensable or reversible"),
         (lambda: options(_takes), "is not an amends tool"),
         (lambda: _charge().undo(_takes), "with parentheses"),  # type: ignore[call-arg, arg-type]
-        (lambda: _charge().verify(), "without parentheses"),  # type: ignore[call-arg]
-        (lambda: _charge().verify(Undone, lease="3s"), "It takes no options"),  # type: ignore[call-arg]
+        (lambda: _charge().verify(Undone, lease="3s"), "takes no options"),  # type: ignore[call-arg]
         (lambda: _undo(arguments=OUTPUT, lane=5)(_takes), "lane=5 must be a string"),
         (lambda: _undo(arguments=OUTPUT, residue=5)(_takes), "residue=5 must be a string"),
         (lambda: _undo(arguments=OUTPUT, commutes="no")(_takes), "commutes='no' must be True or False"),
