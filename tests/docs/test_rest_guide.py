@@ -29,7 +29,7 @@ def test_the_guides_declaration_passes_its_check_and_rolls_back(tmp_path, monkey
             client.patch("/contacts/ada", json={"city": "Paris"})
             client.post("/contacts", json={"name": "Bob"})
     assert (crm.contacts["ada"]["city"], sandbox.incidents()) == ("Rome", [])
-    assert (list(crm.contacts), [method for method, _ in crm.requests].count("DELETE")) == (["ada"], 2)
+    assert (list(crm.contacts), [method for method, _ in crm.requests].count("DELETE")) == (["ada"], 3)
 
 
 def test_the_contract_for_a_request_cancels_the_order_that_the_call_returned(monkeypatch, request):

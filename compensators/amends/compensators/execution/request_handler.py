@@ -78,10 +78,15 @@ def _note(exchange: Exchange) -> Exchange:
     return exchange
 
 
+def find_own_connection() -> Connection | None:
+    """Return the connection that `send_on_own_connection` uses."""
+    asked = _lender.get()
+    return None if asked is None else asked.own_connection
+
+
 def own_credentials() -> list[str]:
     """Return the values of the headers with which `send_on_own_connection` authenticates. Raises NoHandler."""
-    asked = _lender.get()
-    connection = None if asked is None else asked.own_connection
+    connection = find_own_connection()
     return [] if connection is None else list(build_auth_headers(connection).values())
 
 

@@ -78,7 +78,10 @@ def _warn_once(what: str, tool_name: str) -> None:
 def predicted_image(
     call: Call, captured: bytes, input_bytes: int, admitted: Admitted, limits: Limits
 ) -> Generator[Effect, Any, bytes | None]:
-    """Return the after-image that the tool's `writes` function predicts, or None if there is no usable prediction."""
+    """Return the after-image that the tool's `writes` predicts, or None if there is no prediction to record."""
+    # A compensator evaluates an expression itself, but cannot tell a required argument's None from an omission.
+    if call.capture is not None and (call.capture.written_argument, None) in call.arguments.items():
+        return encode_payload(None)
     if call.capture is None or call.capture.predicts is None:
         return None
     predicts = dataclasses.replace(call.capture.predicts, injected=call.capture.injected)

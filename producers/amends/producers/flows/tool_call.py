@@ -329,7 +329,8 @@ def _write_outcome(
             outcome = mark_unless_replayable(outcome, call, result)
         if call.secrets and outcome.output_payload:
             warn_of_secret(call, "result", outcome.output_payload)
-        if call.capture is not None and started.written is None:
+        # A None argument is still read back, because the service may store a default in its place.
+        if call.capture is not None and (started.written is None or call.capture.written_argument):
             outcome = yield from with_after_image(outcome, call, config.limits)
         write: Write = yield WriteEvent(outcome)
         for smaller in OUTCOME_REDUCERS:

@@ -124,7 +124,7 @@ class _Candidate:
         filters = {} if is_documented else self._paths.get(self._shape, {}).get("GET", self._read).parameters
         fields = {**shown.fields, **filters}
         options: dict[str, Any] = {
-            "collection": collection + self._item["suffix"],
+            "collection": collection + _find_suffix(self.create or self._read),
             "item": item + self._item["suffix"],
             "envelope": envelope,
             "update": self._update != "PATCH" and self._update,
@@ -136,6 +136,9 @@ class _Candidate:
         notes.append(
             "Add any other list that can refer to an object to `referenced_by`, or an undo may delete it in use."
         )
+        origin, prefix = split_server(server)
+        if prefix:
+            notes.append(f"Give the compensator's connection the URL {origin}, without {prefix}.")
         given = {option: value for option, value in options.items() if value}
         return given | {"referenced_by": list(self._find_references(server, item, id_field, envelope))}, notes
 
@@ -180,7 +183,7 @@ class _Candidate:
             parent, _, child = shape.rpartition("/")
             filters = [name for name in listing.parameters if words(name) == [*self._noun, *words(id_field)[-1:]]]
             if parent == f"{self._shape}/{{}}" and "{" not in child and not _list_required_query(listing):
-                url = f"{item}/{child}{self._item['suffix']}"
+                url = f"{item}/{child}{_find_suffix(listing)}"
             elif filters and "{" not in shape and shape != self._shape:
                 url = f"{server}{listing.http.path}?{filters[0]}={{{id_field}}}"
             else:
@@ -190,6 +193,11 @@ class _Candidate:
                 yield url
             elif lists:
                 yield {"url": url, "items": lists[0]}
+
+
+def _find_suffix(tool: FoundTool) -> str:
+    """Return the ending of an operation's path, which can differ between a collection and its objects."""
+    return next(filter(tool.http.path.endswith, (".json", "/", "")))
 
 
 def _list_required_query(tool: FoundTool) -> list[str]:

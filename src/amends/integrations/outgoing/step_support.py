@@ -4,9 +4,9 @@ A request's `capture` is a GET that reads the before-image with the caller's cli
 (`{base}/...`, by default the request's own), `query`, `output` (by default `body`), `present_when` and `absent_when`.
 
 A capture that hits a rate limit waits as `Retry-After` asks, for up to a minute in all. If it fails, the request is
-not sent. The caller gets the read's 401, 403, 407 or 429, or its client's exception, and otherwise `Rejected`.
-`restore` also needs a Python capture that reads the same value, because the compensator does not have the caller's
-client.
+not sent. The caller gets the read's 400, 401, 403, 407, 414, 422 or 429, or its client's exception, and otherwise
+`Rejected`. `restore` also needs a Python capture that reads the same value, because the compensator does not have the
+caller's client.
 
 If a contract has a `key_header` but is declared `idempotency: neither`, a retry under the caller's key waits for the
 probe, for up to a minute beyond `settles_in`, and is sent only if the first try had no effect. With `replay_header`, it

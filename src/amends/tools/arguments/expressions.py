@@ -376,8 +376,9 @@ def written_by_call(
         value = compile_expression(contract.writes).search(root)
     except SEARCH_ERRORS:
         return MISSING
-    # Null is ambiguous, because a path that matches nothing also yields null.
-    return MISSING if value is None or contains_not_kept(value) else value
+    # A null from the data may be a path that matches nothing, or an optional argument that the call did not send.
+    is_ambiguous = value is None and paths_read(contract.writes)
+    return MISSING if is_ambiguous or contains_not_kept(value) else value
 
 
 def is_accepted(contract: Contract, input: object, output: object) -> bool:

@@ -59,6 +59,8 @@ class Handler:
     guards: bool = field(default=False, kw_only=True)  # For a verify: it also runs before the undo.
     predicts: Handler | None = None
     """For a capture: the function that predicts the after-image. It also receives the before-image as `captured`."""
+    written_argument: str | None = None
+    """For a capture: the argument that `writes` names, if it is required. Its None is then a value, not an omission."""
 
     @property
     def location(self) -> str:

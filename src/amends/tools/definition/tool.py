@@ -45,6 +45,7 @@ from amends.tools.arguments.expressions import (
     Missing,
     Resolved,
     Unresolved,
+    argument_named_by,
     resolve,
     with_parsed_reads,
 )
@@ -273,7 +274,8 @@ class Tool:
     def add_capture(self, handler: Handler, writes: str) -> None:
         self._add(handler, self.capture)
         validation.check_capture(self, handler, writes)
-        self.capture = handler
+        argument = writes and argument_named_by(writes)
+        self.capture = replace(handler, written_argument=argument) if argument in self.shape.required else handler
         self._writes = writes
 
     def add_preflight(self, handler: Handler) -> None:

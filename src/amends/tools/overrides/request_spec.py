@@ -52,6 +52,9 @@ REFINES = {"unclear_when": "present_when", "in_use_when": "still_there_when"}
 
 CALLER_REJECTED = frozenset({401, 403, 407, 429})
 """Statuses that reject the caller. The request had no effect, and they say nothing about the resource."""
+REJECTS_ANY_METHOD = CALLER_REJECTED | {400, 414, 422}
+"""Statuses of a read that a write would get too, because they reject the caller or a malformed id. A 404 is not one: it
+may come from a wrong capture URL, and the caller of a DELETE would take it for success."""
 
 CONNECTION_NAME = re.compile(r"[a-z0-9]+(?:_[a-z0-9]+)*")
 """Restricted so that a connection name can be part of an environment variable's name."""

@@ -28,7 +28,7 @@ def query(name, *, required=False):
 
 def things(path="/pets/{petId}", get=None, post=None, methods=("patch", "delete")):
     return {
-        path.rpartition("/{")[0]: {"post": post or {}},
+        path.rpartition("/{")[0] + path.rpartition("}")[2]: {"post": post or {}},
         path: {"get": get or gives("id"), **{method: {"requestBody": body()} for method in methods}},
     }
 
@@ -227,3 +227,21 @@ def test_accepting_from_a_newer_document_keeps_the_users_edits(discover, tmp_pat
 
     contracts.write_text(ours.replace("shop.pet", "shop.animal"))
     assert "ambiguous" in run("accept", proposals, "shop.pet", "--into", contracts, code=2).stderr
+
+
+@pytest.mark.parametrize(("of_lists", "of_item"), [("/", ""), ("", "/"), (".json", "")])
+def test_each_url_keeps_the_ending_that_the_document_gives_it(report, of_lists, of_item):
+    paths = {
+        f"/pets{of_lists}": {"post": {}},
+        f"/pets/{{id}}{of_item}": {"get": gives("id"), "delete": {}},
+        f"/pets/{{id}}/toys{of_lists}": {"get": {}, "post": {}},
+    }
+    assert declared(report(document(paths)))["shop.pet"] == {
+        "collection": f"{SHOP}/pets{of_lists}",
+        "item": f"{SHOP}/pets/{{id}}{of_item}",
+        "referenced_by": [f"{SHOP}/pets/{{id}}/toys{of_lists}"],
+    }
+
+
+def test_a_proposal_below_a_base_path_names_the_url_of_its_connection(report):
+    assert "the URL https://shop.example, without /v1" in str(report(document(things())))

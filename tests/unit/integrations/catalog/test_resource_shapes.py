@@ -338,3 +338,80 @@ def test_another_object_at_the_same_url_is_neither_written_nor_taken_for_restore
         client.patch("/contacts/ada", json={"city": "Paris"})
         crm.contacts["ada"] = ADA | {"city": city, field: "2"}
     assert (crm.contacts["ada"]["city"], f"another {field}" in told(box)) == (city, True)
+
+
+@pytest.mark.parametrize("options", [{}, {"soft_delete": {"archived": True}}])
+def test_the_check_finds_an_upsert_whose_undo_deletes_the_older_object(crm, check, options):
+    with pytest.raises(AssertionError, match="existed_when"):
+        check(options, create={"id": "sample", "city": "Oslo"})
+    assert [id for id, each in crm.contacts.items() if not each.get("archived")] == ["ada"]
+
+
+def test_the_check_passes_a_declared_upsert(crm, check):
+    check({"create": {"existed_when": 200}}, create={"id": "sample", "city": "Oslo"})
+    assert crm.contacts == {"ada": ADA}
+
+
+@pytest.mark.parametrize("status", [409, 422, 500])
+def test_the_check_passes_a_service_that_refuses_a_duplicate(crm, check, status):
+    @habit(crm)
+    def refuse(usual, method, target, body):
+        return (status, {}, {}) if method == "POST" and "1" in crm.contacts else usual()
+
+    check({})
+    assert crm.contacts == {"ada": ADA}
+
+
+@pytest.mark.parametrize("field", ["password", "unshown"])
+@pytest.mark.parametrize(("method", "parent"), [("PUT", ""), ("PUT", "address"), ("PATCH", "address")])
+def test_a_restore_that_could_erase_a_hidden_field_is_not_sent(crm, client, method, parent, field):
+    def hide(value):
+        return {key: hide(part) for key, part in value.items() if key != field} if isinstance(value, dict) else value
+
+    habit(crm)(lambda usual, *_: tuple(map(hide, usual())))
+    sent = {"street": "Corso", field: "dummy-value"}
+    with failing(crm) as box:
+        client.request(method, "/contacts/ada", json={parent: sent} if parent else sent)
+    assert "dummy-value" in str(crm.contacts)
+    assert f"{field}, which may be masked or hidden" in told(box)
+
+
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+@pytest.mark.parametrize("by", ["name", "id"])
+def test_a_link_is_restored_without_any_field_of_the_newly_linked_object(crm, client, method, by):
+    low, high = {"id": "1", "name": "Low", "color": "blue"}, {"id": "2", "name": "High", "color": "red"}
+    crm.contacts["ada"]["priority"], crm.is_terse = low, True
+    sent = []
+
+    @habit(crm)
+    def link(usual, method, target, body):
+        if method == "GET":
+            return usual()
+        sent.append(body["priority"])
+        return usual("PATCH", body={"priority": low if sent[-1][by] == low[by] else high})
+
+    with failing(crm) as box:
+        client.request(method, "/contacts/ada", json={"priority": {by: high[by]}})
+    assert (sent[1:], told(box)) == ([{by: low[by]}], "")
+
+
+@pytest.mark.parametrize("status", [400, 414, 422])
+def test_the_caller_sees_the_status_for_a_malformed_id(crm, client, status):
+    crm.answers.append(("GET", (status, {})))
+    with failing(crm) as box:
+        assert client.patch("/contacts/made-up", json={"city": "Paris"}).status_code == status
+    assert (crm.requests, told(box)) == ([("GET", "/contacts/made-up")], "")
+
+
+@pytest.mark.parametrize(("method", "path"), [("POST", "/contacts"), ("PATCH", "/contacts/ada")])
+def test_an_incident_names_a_connection_that_repeats_the_declared_path(crm, client, method, path):
+    connections = {"crm": {"url": f"{crm.url}/contacts/", "token": TOKEN}}
+    with Sandbox(connections=connections) as box, intercept(contracts=declare(crm)), box.failing_workflow():
+        client.request(method, path, json={"city": "Paris"})
+    assert "remove /contacts from the connection's URL" in told(box)
+
+
+def test_the_check_names_a_connection_that_repeats_the_declared_path(crm, check):
+    crm.answers.append(("POST", (404, {})))
+    with pytest.raises(AssertionError, match="Requests go to /contacts/contacts/"):
+        check({}, connection={"url": f"{crm.url}/contacts"})

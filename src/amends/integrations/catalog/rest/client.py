@@ -64,6 +64,14 @@ class ObjectClient:
         self._etag = reply.etag
         return dict(reply.body)
 
+    def explain(self, failure: str) -> str:
+        """Return a failure's message, with advice if the connection's URL is its likely cause."""
+        from amends.compensators.execution.request_handler import find_own_connection  # agents import this module too
+
+        connection = find_own_connection()
+        advice = connection and self._of.describe_repeated_path(connection.url)
+        return f"{failure}. {advice}" if advice else failure
+
     def get(self, target: str) -> Reply:
         """Return a response with a JSON body, which no cache has supplied."""
         try:
@@ -115,9 +123,9 @@ class ObjectClient:
         if status == HTTPStatus.PRECONDITION_FAILED:
             message += ". If the service's ETags never match, add If-Match to the resource's `ignore`"
         if is_refusal(status):
-            raise NoEffectError(message + self._quote(reply.body), status)
+            raise NoEffectError(self.explain(message) + self._quote(reply.body), status)
         if status not in _SUCCESSES:
             raise UnclearError(message, status)
         if reply.is_page:  # a proxy's login page can have status 200 too
-            raise UnclearError(f"{message} with a body that is not JSON")
+            raise UnclearError(self.explain(f"{message} with a body that is not JSON"))
         return reply

@@ -30,6 +30,7 @@ _IDENTITY = re.compile(r"(date)?creat(ed|ion)(at|on|date|time|timestamp)?|[gu]?u
 """The fields that an object keeps for life, in lowercase and without separators."""
 _IDENTITY_PARENTS = ((), ("meta",), ("metadata",))
 """Where such a field describes the object itself. Elsewhere, it may belong to a linked object."""
+_LINK_IDS = ("id", "_id", "gid", "uid", "uuid", "self", "href")
 
 
 class RecordedUpdate:
@@ -141,8 +142,11 @@ class RecordedUpdate:
         blocks = {path[0] for path in paths} | {name for name in repeated if not is_secret(self._named[name])}
         # Another kind of request may not merge as the call did.
         is_like_call = "json" in media_type and not self._is_action and not self._of.send_whole
+        # No read shows a password that the call has stored, but a restore without it may erase it all the same.
+        unshown = {path: None for path in self.leaves.unreadable if not is_empty(value_at(known.sent, path))}
+        links = self._list_changed_links(paths)
         kept = {}
-        for path, value in list_leaves(current).items():
+        for path, value in (unshown | list_leaves(current)).items():
             is_at_risk = path[0] in blocks or (self._is_whole and not path[0].startswith(BESIDE))
             if not is_at_risk or _is_below(path, paths):
                 continue
@@ -155,14 +159,24 @@ class RecordedUpdate:
                 continue
             was_changed = _is_below(path, [*self.leaves.own, *self.leaves.unclear])
             has_survived = is_same(known.before, now, path) and not (was_changed or is_new)
-            # Only the response shows that. A value in the read after the call may be a colleague's.
-            is_set_by_service = _is_below(path, self.leaves.unclear) and is_same(known.answer, now, path)
+            # A value in the read after the call may be a colleague's, unless it describes a newly linked object.
+            witness = known.after if _is_below(path, links) else known.answer
+            is_set_by_service = _is_below(path, self.leaves.unclear) and is_same(witness, now, path)
             is_safe_to_omit = is_like_call and (has_survived or is_set_by_service)
             if mentions(self._named, path) or not is_safe_to_omit:
                 if _is_below(path, self.leaves.unreadable):
-                    raise NeedsOperatorError(f"a restore would have to send {describe([path])}, which may be masked")
+                    raise NeedsOperatorError(
+                        f"a restore would have to send {describe([path])}, which may be masked or hidden. "
+                        "Restore the object by hand, and mark the call as undone"
+                    )
                 kept[path] = value
         return kept
+
+    def _list_changed_links(self, paths: list[Path]) -> list[Path]:
+        """Return the parents of some leaves that have another id since the call, as a priority set by its name has."""
+        changed = list_differences(self.evidence.before, self.evidence.after)
+        parents = {path[:-1] for path in paths if len(path) > 1}
+        return [path[:-1] for path in changed if path[:-1] in parents and path[-1].lower() in _LINK_IDS]
 
     def _locate(self, path: Path) -> Path:
         """Return where a leaf is in a request's body."""

@@ -28,7 +28,7 @@ from amends.integrations.outgoing.planning import READS, plan_call_in_workflow
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call_async
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
-from amends.tools.overrides.request_spec import CALLER_REJECTED
+from amends.tools.overrides.request_spec import REJECTS_ANY_METHOD
 
 _NOT_FOR_CAPTURE = ("params", "data", "json", "headers", "compress", "chunked", "expect100", "upload_tracker")
 _CONTENT = "_amends_content"  # the attribute of a response that keeps its buffered body
@@ -119,7 +119,7 @@ class _Transfer:
         target = URL(url, encoded=True).with_user(self._url.user).with_password(self._url.password)
         async with self._session.request("GET", target, headers=headers, **options) as response:
             body = await response.read()
-            error = await self._check_status(response) if response.status in CALLER_REJECTED else None
+            error = await self._check_status(response) if response.status in REJECTS_ANY_METHOD else None
         return Response(response.status, lowercase(response.headers), self._decoded(response, body), error=error)
 
     async def _check_status(self, response: Any) -> Exception | None:
