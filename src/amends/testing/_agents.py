@@ -203,11 +203,12 @@ class SandboxRuntime(HostedRuntime):
     @contextmanager
     def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> Iterator[ToolBody]:
         """Note that a tool is running, and let it suffer the next fault that is planned for it."""
-        fault = self._faults.take(name, OF_CALLS)
         call = object()
         self._calls[call] = workflow.identity
         try:
-            yield body if fault is None else lambda key: self._call_with(fault, name, body, key)
+            with self._faults.around_call(name):
+                fault = self._faults.take(name, OF_CALLS)
+                yield body if fault is None else lambda key: self._call_with(fault, name, body, key)
         finally:
             del self._calls[call]
 

@@ -103,7 +103,7 @@ class Compensator:
         self._clock = clock
         self._watchdog = LoopWatchdog(on_stuck=lambda why: log.error("a real compensator would now exit: %s", why))
         pool = cast("ProcessPool", _HandlerThreads(tools))
-        handlers = Handlers(tools, pool, self._watchdog, _SecretDecoder(), connections)
+        handlers = Handlers(tools, pool, self._watchdog, _SecretDecoder(), connections, run=faults.run_handler)
         self._deliveries = count(1)
         self._changed = threading.Condition()
         self._busy = 0

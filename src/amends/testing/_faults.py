@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import Enum
+
+from amends.compensators.core.handler_results import Answer
+from amends.compensators.execution.handler_input import Invocation
 
 
 class AgentKilled(BaseException):
@@ -38,9 +43,16 @@ class _Planned:
 
 
 class FaultPlan:
-    """Hands out the faults of each tool in the order in which they were added. Thread-safe."""
+    """Hands out the faults of each tool in the order in which they were added. Thread-safe.
+
+    Attributes:
+        around_call: Surrounds each call of the named tool, and may add the fault that this call suffers.
+        run_handler: If set, it runs all handlers. It is told whether the handler is a coroutine function.
+    """
 
     def __init__(self) -> None:
+        self.around_call: Callable[[str], AbstractContextManager[object]] = nullcontext
+        self.run_handler: Callable[[Invocation, bool], Awaitable[Answer]] | None = None
         self._lock = threading.Lock()
         self._planned: list[_Planned] = []
 
