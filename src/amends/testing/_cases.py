@@ -83,7 +83,7 @@ FALSE_REFUSAL = (
 UNSEEN = "A rehearsal would pass any undo of this. Show the change in `world`, or name the tool in `accept`."
 
 
-def advise_on_call(case: Case, contract: Contract, status: StepStatus | None, probed: Decision | None) -> str:
+def advise_on_call(contract: Contract, status: StepStatus | None, probed: Decision | None, *, has_written: bool) -> str:
     """Explain a wrong result from what the disturbed call and its probe have reported, or return ""."""
     if status is StepStatus.FAILED:
         return FALSE_REFUSAL
@@ -94,7 +94,7 @@ def advise_on_call(case: Case, contract: Contract, status: StepStatus | None, pr
         )
     if probed is Decision.ABSENT:
         return "The probe missed the call's effect. Send the key with the call's first write, and search by `step.key`."
-    if probed is Decision.PRESENT and case.name == DOWN.name:
+    if probed is Decision.PRESENT and not has_written:
         return "The probe found an effect that the call never had. Search by `step.key`."
     if probed is Decision.PRESENT and contract.probe:
         return "The undo got its arguments from the probe. `Present` must carry what the tool would have returned."

@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partialmethod
 from typing import Any
 from unittest.mock import patch
@@ -28,29 +28,31 @@ _RESPONSE = (
 
 @dataclass
 class Traffic:
-    """The requests of one call or handler, and the fault that they suffer once `after_writes` writes have passed."""
+    """The requests of one call or handler, and their fault.
+
+    `position` counts writes if the disturbed request arrives, and otherwise all requests.
+    """
 
     has_changed: Callable[[], bool]  # whether the data has changed since this was last asked
     fault: NetworkFault | None = None
-    after_writes: int = 0
-    writes: int = 0
-    writes_before_last_request: int = 0
+    position: int = 0
+    requests: int = 0
+    writes: list[int] = field(default_factory=list)  # their numbers among the requests, from 1
     was_disturbed: bool = False
 
     def on_request(self) -> NetworkFault | None:
-        self.writes_before_last_request = self.writes
-        return self._take(arrives=False)
+        self.requests += 1
+        return self._take(self.requests, arrives=False)
 
     def on_response(self) -> NetworkFault | None:
         if not self.has_changed():
             return None
-        fault = self._take(arrives=True)
-        self.writes += 1
-        return fault
+        self.writes.append(self.requests)
+        return self._take(len(self.writes), arrives=True)
 
-    def _take(self, *, arrives: bool) -> NetworkFault | None:
+    def _take(self, count: int, *, arrives: bool) -> NetworkFault | None:
         fault = self.fault
-        if fault is None or fault.arrives != arrives or self.writes != self.after_writes:
+        if fault is None or fault.arrives != arrives or count <= self.position:
             return None
         self.was_disturbed = True
         if not fault.lasts:

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from contextvars import ContextVar, copy_context
+from contextvars import ContextVar
 from typing import Any
 
 from amends.schemas.commands import Incident
@@ -86,9 +86,11 @@ def rehearse(
 
 async def rehearse_async(job: Callable[[], object], **options: Any) -> str:
     """Like `rehearse`. All coroutines except that of `world` run on the test's event loop."""
-    context = copy_context()
-    context.run(_test_loop.set, asyncio.get_running_loop())
-    return await asyncio.to_thread(context.run, rehearse, job, **options)
+    token = _test_loop.set(asyncio.get_running_loop())
+    try:
+        return await asyncio.to_thread(rehearse, job, **options)
+    finally:
+        _test_loop.reset(token)
 
 
 @contextmanager
@@ -229,7 +231,7 @@ class _Rehearsal:
         return self._report(WRONG, trial, wrong, case.advice) if wrong else OK
 
     def _try_cell(self, case: Case, call: Call) -> str:
-        """Try a fault at each write of a call or of its handler, and return the worst verdict."""
+        """Try a fault at each request of a call or of its handler, and return the worst verdict."""
         builds_on_kill = case.kills and case is not cases.KILL
         if self._stays(call.contract) or (builds_on_kill and self._verdicts[cases.KILL] != OK):
             return NOT_TRIED
@@ -240,7 +242,8 @@ class _Rehearsal:
         mark = ""
         if case.network and case.role is not Role.PROBE:
             if traffic and traffic.writes:
-                positions = range(traffic.writes if case.network.arrives else traffic.writes_before_last_request + 1)
+                first = traffic.writes[0] if case is cases.DECLINED else 0
+                positions = range(first, len(traffic.writes) if case.network.arrives else traffic.requests)
             elif case.fallback:
                 case = dataclasses.replace(case, network=None)
                 mark = "*"
@@ -252,7 +255,7 @@ class _Rehearsal:
         if case.role is Role.FORWARD and not builds_on_kill and case is not cases.DECLINED and self._continues():
             endings.append({"is_retried": True})
         verdict = NOT_TRIED
-        for position in positions[1:] if case is cases.DECLINED else positions:
+        for position in positions:
             for ending in endings:
                 verdict = _worst([verdict, self._try(Trial(self._program, case, call.name, position), **ending)])
                 if verdict not in (OK, NOT_TRIED):
@@ -307,7 +310,9 @@ class _Rehearsal:
         if silent := find_changes(before, after) - self._explain(trial, incidents):
             advice = advice or trial.case.advice
             if target and not advice:
-                advice = cases.advise_on_call(trial.case, target.contract, trial.find_outcome(target), target.probed)
+                advice = cases.advise_on_call(
+                    target.contract, trial.find_outcome(target), target.probed, has_written=bool(target.changes)
+                )
             verdicts.append(self._report(WRONG, trial, describe_changes(before, after, silent), advice))
         contracts = {call.contract.tool_name: call.contract for call in trial.calls.values()}
         for incident in incidents:

@@ -104,14 +104,14 @@ class Call:
 
 
 class Trial(Sandbox):
-    """A sandbox in which `case` happens to the call `target`, once that call or its handler has made some writes."""
+    """A sandbox in which `case` happens to the call `target`, at a `Traffic.position`."""
 
-    def __init__(self, program: Program, case: Case = ROLLBACK, target: str = "", after_writes: int = 0) -> None:
+    def __init__(self, program: Program, case: Case = ROLLBACK, target: str = "", position: int = 0) -> None:
         super().__init__(**program.sandbox_options)
         self._faults.around_call = self._around_call
         self._faults.run_handler = self._run_handler
         self._program = program
-        self._after_writes = after_writes
+        self._position = position
         self._noting = threading.Lock()
         self.case = case
         self.target = target
@@ -203,7 +203,7 @@ class Trial(Sandbox):
         is_due = role not in call.traffic or (role is Role.PROBE and call.probed is Decision.ABSENT)
         is_part_of_undo = self.case.role is Role.UNDO and role in (Role.VERIFY, Role.CAPTURE)
         is_hit = call.name == self.target and is_due and (role is self.case.role or is_part_of_undo)
-        traffic = Traffic(has_changed, self.case.network if is_hit else None, self._after_writes)
+        traffic = Traffic(has_changed, self.case.network if is_hit else None, 0 if is_part_of_undo else self._position)
         call.traffic.setdefault(role, traffic)
         return traffic
 
