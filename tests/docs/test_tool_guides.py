@@ -1,4 +1,4 @@
-"""Runs the examples of the guides to tools and to testing, and judges them by the services that they call."""
+"""Runs the examples of the README and the guides, and judges them by the services that they call."""
 
 from __future__ import annotations
 
@@ -10,6 +10,12 @@ from types import ModuleType, SimpleNamespace
 import httpx
 import pytest
 from tests.architecture.source_roots import ROOT
+from tests.docs.reader import Reader
+from tests.docs.rehearsals import as_job
+from tests.services.catalog.servers import Front
+
+from amends.producers import undo, workflow
+from amends.testing import rehearse
 
 
 @pytest.fixture
@@ -17,7 +23,7 @@ def load(monkeypatch):
     """A function that imports the one Python block of a page that contains a phrase."""
 
     def load_block(page, phrase):
-        blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text("utf-8"), re.DOTALL | re.MULTILINE)
+        blocks = re.findall(r"^```python[ \w]*\n(.*?)^```$", (ROOT / page).read_text("utf-8"), re.DOTALL | re.M)
         (block,) = [each for each in blocks if phrase in each]
         module = ModuleType("manual_example")
         monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -38,7 +44,7 @@ class Hotel:
         match request.method, request.url.path.split("/")[2:]:
             case "POST", []:
                 wanted = json.loads(request.content)
-                if any(each["room"] == wanted["room"] for each in self.bookings):
+                if any(each["room"] == wanted["room"] and each["state"] == "booked" for each in self.bookings):
                     return httpx.Response(422, json={"error": "the room is taken"})
                 self.bookings.append({**wanted, "id": str(len(self.bookings)), "state": "booked"})
                 return httpx.Response(201, json=self.bookings[-1])
@@ -114,3 +120,83 @@ def test_the_example_of_a_test_passes_on_the_readmes_module(load, amends_sandbox
     example.hotel = load("README.md", "def cancel")
     example.test_a_booking_is_cancelled(amends_sandbox)
     assert not list(tmp_path.glob("*.booking"))
+
+
+def test_the_first_contract_passes_a_rehearsal(load, hotel):
+    def answer(request):
+        response = hotel.answer(httpx.Request(request.method, request.target, content=request.data))
+        return response.status_code, response.json() if response.content else None
+
+    example = load("docs/guide/tools.md", "def was_booked")
+    example.hotel.close()
+    with Front(answer) as front, httpx.Client(base_url=front.url, trust_env=False) as example.hotel:
+        rehearse(
+            as_job(example.book, "2"),
+            world=lambda: [each for each in hotel.bookings if each["state"] == "booked"],
+            reset=hotel.__init__,
+            edit=lambda: hotel.bookings[-1].update(room="3"),
+        )
+
+
+def test_the_dry_check_sees_a_changed_room(book, hotel, amends_sandbox):
+    with workflow("trip", undo_for="1h"):
+        book("2")
+    hotel.bookings[-1]["room"] = "3"
+    assert undo("trip").refusal == "changed"
+    assert hotel.cancellations == []
+
+
+@pytest.mark.parametrize(("page", "tool"), [("README.md", "book"), ("docs/guide/chat.md", "book_hotel")])
+def test_a_booking_in_a_file_passes_a_rehearsal(load, page, tool, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rehearse(
+        as_job(getattr(load(page, "def cancel"), tool), "Florence"),
+        world=lambda: {file.name: file.read_text() for file in tmp_path.iterdir()},
+        reset=lambda: [file.unlink() for file in tmp_path.iterdir()],
+        edit=lambda: next(tmp_path.iterdir()).write_text("Paris"),
+    )
+
+
+def test_a_change_of_city_and_its_email_pass_a_rehearsal(load):
+    def move_and_tell():
+        example.move(7, "Paris")
+        mail.send_email("ada@example.com")
+
+    cities = {}
+    mail = load("docs/guide/tools.md", "def leave_email")
+    example = load("docs/guide/tools.md", "def move_back")
+    example.crm = SimpleNamespace(get_city=cities.get, set_city=cities.__setitem__)
+    rehearse(
+        as_job(move_and_tell), world=lambda: cities.get(7), reset=cities.clear, edit=lambda: cities.update({7: "Oslo"})
+    )
+
+
+def test_a_cursor_passes_a_rehearsal(load):
+    cursors = {}
+    example = load("docs/guide/jobs.md", "def advance")
+    example.cursors = SimpleNamespace(get=cursors.get, set=cursors.__setitem__)
+    rehearse(
+        as_job(example.advance, "invoices", 5, retry_within="30m"),
+        world=cursors.copy,
+        reset=lambda: cursors.update(invoices=0),
+        edit=lambda: cursors.update(invoices=9),
+    )
+
+
+def test_a_guarded_trip_passes_a_rehearsal(load):
+    example = load("docs/guide/undo.md", "def cancel")
+    trips, taxis = example.TRIPS, example.TAXIS
+    rehearse(
+        as_job(example.book, "Rome"),
+        world=lambda: {trip: {"city": city, "has_taxi": trip in taxis} for trip, city in trips.items()},
+        reset=lambda: (trips.clear(), taxis.clear()),
+        edit=lambda: taxis.update(trips),
+    )
+
+
+def test_the_example_of_a_rehearsal_passes_on_the_job_guides_program(tmp_path):
+    Reader("../guide/jobs.md", tmp_path, {"redis://localhost:6379": "memory://"})
+    shop = tmp_path / "shop.py"
+    shop.write_text(re.sub(r".*# Remove this failure.*\n.*\n", "", shop.read_text()))
+    reader = Reader("../guide/testing.md", tmp_path)
+    assert "1 passed" in reader.run("PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 pytest")

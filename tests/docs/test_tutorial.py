@@ -34,20 +34,20 @@ SHOP = """
 from langchain_core.runnables import RunnableConfig
 from amends.tools import compensable, contract
 
-STATE = set()
+STATE = []
 
 @compensable("payments.charge")
-async def charge(order: str) -> None: STATE.add(order)
+async def charge(order: str) -> None: STATE.append(order)
 
 @charge.undo(arguments={"order": "input.order"})
 def give_back(order: str) -> None: STATE.remove(order)
 
-def hold_seat(seat: str, config: RunnableConfig) -> None: STATE.add(seat)
+def hold_seat(seat: str, config: RunnableConfig) -> None: STATE.append(seat)
 
 @contract("hold_seat", effect="compensable").undo(arguments={"seat": "input.seat"})
 def release_seat(seat: str) -> None: STATE.remove(seat)
 
-def book_car(car: str) -> None: STATE.add(car)
+def book_car(car: str) -> None: STATE.append(car)
 def cancel_car(car: str) -> None: "Does not undo the booking."
 
 def book_boat(boat: str) -> None: "Has no visible effect."
@@ -103,7 +103,9 @@ def test_the_tutorial_protects_the_agent():
     follow("amends discover accept")
     assert "TODO: complete the fixture" in follow("python -m pytest", 1)
     make_the_edits()
-    assert follow("amends check").count("in some cases") == 2
+    report = follow("amends check")
+    assert report.count("in some cases") == 2
+    assert "rehearse(" in run(re.search(r"Only the declarations were read.*`(amends docs .+)`", report)[1])
     assert "2 passed" in follow("python -m pytest")
     assert not Path("bookings.sqlite").exists()
     printed = run(f"python -c {shlex.quote(REQUESTS)}")
@@ -135,7 +137,10 @@ def test_the_starters_test_passes_only_for_undos_that_work():
     assert "\nAMENDS_KAFKA__COMPRESSION_TYPE=zstd\n" in Path("amends.env").read_text()
     run("amends discover accept proposals.yaml --all --into contracts.yaml")
     edit("test_undos.py", r": \.\.\.", ': "x"')
-    edit("test_undos.py", r"pytest\.fail[^\n]*", "import shop; shop.STATE.clear(); return lambda: shop.STATE")
+    assert "5 errors" in run("python -m pytest test_undos.py", 1)
+    accept = '{"charge": ["payments.charge"], "hold_seat": [name], "book_car": [name]}.get(name, [])'
+    options = f"dict(world=lambda: shop.STATE, reset=shop.STATE.clear, accept={accept})"
+    edit("test_undos.py", r"pytest\.fail[^\n]*", f"import shop; return {options}")
     outcomes = re.findall(r"\[(\w+)\] (PASSED|FAILED)", run("python -m pytest -v test_undos.py", 1))
     assert {name for name, outcome in outcomes if outcome == "PASSED"} == {"charge", "hold_seat"}
     assert {name for name, outcome in outcomes if outcome == "FAILED"} == {"book_car", "book_boat", "update_profile"}

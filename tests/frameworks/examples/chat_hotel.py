@@ -1,6 +1,6 @@
 from pathlib import Path
 
-from amends.tools import KEY, Absent, Present, Step, StillThere, Undone, compensable
+from amends.tools import KEY, Absent, InUse, Present, Step, StillThere, Undone, compensable
 
 
 @compensable("hotel.book", label="the booking in {city}", refused_when="output.status == 'sold out'")
@@ -12,8 +12,8 @@ def book_hotel(city: str, *, key: str = KEY) -> dict[str, str]:
     return {"id": key}
 
 
-@book_hotel.undo(arguments={"booking": "output.id"}, idempotency="natural")
-def cancel(booking: str) -> None:
+@book_hotel.undo(arguments={"booking": "output.id", "city": "input.city"}, idempotency="natural")
+def cancel(booking: str, city: str) -> None:
     Path(f"{booking}.booking").unlink(missing_ok=True)
 
 
@@ -22,6 +22,9 @@ def find(step: Step) -> Present | Absent:
     return Present({"id": step.key}) if Path(f"{step.key}.booking").exists() else Absent()
 
 
-@book_hotel.verify
-def is_cancelled(booking: str) -> Undone | StillThere:
-    return StillThere() if Path(f"{booking}.booking").exists() else Undone()
+@book_hotel.verify(guards=True)
+def check(booking: str, city: str) -> Undone | StillThere | InUse:
+    file = Path(f"{booking}.booking")
+    if not file.exists():
+        return Undone()
+    return StillThere() if file.read_text() == f"{city}\n" else InUse("the city was changed")

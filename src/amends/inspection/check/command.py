@@ -85,6 +85,7 @@ def check(
     else:
         _show(rows, unclassified, unused, stopped)
         _show_lanes(lanes)
+        typer.echo("\nOnly the declarations were read. Test them with `rehearse`: see `amends docs guide/testing`.")
     raise typer.Exit(1 if unclassified or stopped else 0)
 
 
