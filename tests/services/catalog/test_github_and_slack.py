@@ -10,6 +10,7 @@ from slack_sdk.errors import SlackApiError
 from tests.services.catalog.github_mock import MAIN, NEXT
 from tests.services.catalog.slack_mock import CHANNEL
 
+from amends.producers import workflow
 from amends.tools.calling.exemption import exempt
 
 
@@ -160,6 +161,18 @@ def test_a_lost_post_is_known_by_its_mark_unless_it_has_metadata_of_its_own(opti
         slack.api.chat_postMessage(channel=CHANNEL, text="Hello", **options)
     left = [each["metadata"]["event_type"] for each in slack.mock.messages.values()]
     assert (kinds(sandbox), left) == (incidents, ["own"] * len(incidents))
+
+
+@pytest.mark.parametrize("text", ["Hello", "Shipped order-76 and order-77"])
+def test_a_lost_post_is_not_confused_with_an_equal_one_that_has_another_mark(text, vendor, protected):
+    slack = vendor("slack")
+    with protected(slack) as sandbox:
+        with workflow("order-76"):
+            theirs = slack.api.chat_postMessage(channel=CHANNEL, text=text)["ts"]
+        with sandbox.failing_workflow("order-77"), suppress(ConnectionError):
+            slack.front.lose = "request"
+            slack.api.chat_postMessage(channel=CHANNEL, text=text)
+    assert (kinds(sandbox), list(slack.mock.messages)) == ([], [theirs])
 
 
 def test_an_attachment_that_slack_has_normalised_is_no_edit(vendor, protected):

@@ -146,6 +146,13 @@ def _build_mark(key: str) -> Json:
     return {"event_type": "amends_call", "event_payload": {"key": key}}
 
 
+def _has_other_mark(message: Json, key: str) -> bool:
+    match message.get("metadata"):
+        case {"event_type": "amends_call", "event_payload": {"key": str(found)}}:
+            return found != key
+    return False
+
+
 def probe_message(step: Step) -> Present | Absent | Unknown:
     """Find the message that the call posted."""
     sent = sent_fields(step)
@@ -162,6 +169,8 @@ def probe_message(step: Step) -> Present | Absent | Unknown:
     me = _checked("auth.test", SLACK.get("/api/auth.test"))
     candidates = []
     for message in messages:
+        if "metadata" not in sent and _has_other_mark(message, step.key):  # a caller's metadata may be a copied mark
+            continue
         is_equal = _has_content(message, sent)
         is_mine = any(
             me.get(f"{name}_id") == message.get(key, "") for name, key in (("user", "user"), ("bot", "bot_id"))
