@@ -197,6 +197,19 @@ def test_an_intercepted_payment_is_not_made_again(declared, new_key):
         assert (len(rig.service.payments), rig.service.refunds) == (1, [])
 
 
+@pytest.mark.parametrize(("retry", "payments"), [("B", 1), ("BA", 1), ("BB", 2), ("AB", 2)])
+def test_a_retry_must_insist_on_an_intercepted_payment_with_other_arguments(retry, payments):
+    with payment_rig(REPLAYING, probe=probe(by_key=True)) as rig:
+        paying = contract("pay", effect="none")
+        tools = protect(
+            {"pay": lambda offer: rig.pay(str(uuid.uuid4()), body=offer.encode())}, contracts=[paying], chat="keep"
+        )
+        for offers in ("A", retry):
+            with answering("first"), tools.task(thread="chat") as task:
+                results = [task.call_tools([("pay", {"offer": it}, uuid.uuid4().hex)])[0] for it in offers]
+        assert ("ch_1001" in results[0].text, len(rig.service.payments)) == (True, payments)
+
+
 def test_only_a_side_effect_waits_for_an_undo(sandbox):
     desk = Desk(chat=True)
     desk.is_down = True

@@ -54,7 +54,7 @@ class LostCalls:
         self._own: list[LostCall] = []
         self.calls: list[LostCall] = []
         self._undone: list[str] = []  # the tools of unfinished calls that the conversation shows as finished
-        self._taken: dict[tuple[str, bool], Call] = {}  # by step id, and by whether the call was equal
+        self._taken: dict[tuple[str, bool], Call] = {}  # by step id, and by whether the call repeated it
         self._written: list[set[str]] = []  # the resources of each side effect that this run has made
         self._called: set[str] = set()
 
@@ -122,11 +122,14 @@ class LostCalls:
         same_tool = [each for each in self.calls if each.event.tool_name == contract.tool_name and not is_exempt]
         same_tool = [each for each in same_tool if not each.is_shown or _has_same_maker(each.event, call)]
         found = [each for each in same_tool if _is_equal(each.event, call, digest)]
+        # The tool's code may have added the time or a new reference.
+        found = found or [it for it in same_tool if MADE_BY in it.event.attributes and _has_same_maker(it.event, call)]
+        is_repeat = bool(found)
         found = found or [each for each in same_tool if self._is_alike(each, call, touches)]
         for lost in found:
             is_equal = lost.event.call_digest == digest
             # `setdefault` is atomic, so parallel calls take different ones.
-            is_first = self._taken.setdefault((lost.event.step_id, is_equal), call) is call
+            is_first = self._taken.setdefault((lost.event.step_id, is_repeat), call) is call
             if is_first or not lost.stays or (is_equal and self._is_retry and _is_models(call)):
                 return lost
         self._written.append(touches)
@@ -134,12 +137,11 @@ class LostCalls:
 
     def _is_alike(self, lost: LostCall, call: Call, touches: set[str]) -> bool:
         """Return whether a call may be a lost one in other words. As in a job, a retry's needs no declared resource."""
-        if (lost.event.step_id, True) in self._taken:
+        if lost.is_shown or (lost.event.step_id, True) in self._taken or touches != set(lost.event.touches):
             return False
-        if MADE_BY in (call.attributes or {}):  # the tool's code may have added the time or a new reference
-            return _has_same_maker(lost.event, call)
-        has_same_target = touches == set(lost.event.touches) and (self._is_retry or bool(touches))
-        return has_same_target and _is_models(call) and not lost.is_shown
+        if maker := (call.attributes or {}).get(MADE_BY):
+            return self._is_retry and maker.split()[0] == lost.event.attributes.get(MADE_BY, "").partition(" ")[0]
+        return _is_models(call) and (self._is_retry or bool(touches))
 
     def may_be_outdated(self, lost: LostCall, call: Call) -> bool:
         """Return whether a later message's call, such as a cancellation, may have changed what a lost call did."""
