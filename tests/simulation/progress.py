@@ -27,6 +27,7 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
     violations = [
         Violation(NO_PROGRESS, f"{incident.kind} needs an operator: {incident.summary}")
         for incident in _list_open_incidents(pipeline)
+        if not _reports_skipped_rollback(incident)
     ]
     for case in cases:
         for effect in pipeline.world.effects:
@@ -44,6 +45,11 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
         if phases.count(Phase.SUCCEEDED) != 1:
             violations.append(Violation(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}"))
     return violations
+
+
+def _reports_skipped_rollback(incident: Incident) -> bool:
+    """Whether one worker has succeeded with calls that another worker of its job then wanted to roll back."""
+    return incident.kind == "failed_after_success" and "changed its mind" in incident.detail
 
 
 def find_reported_outages(pipeline: Pipeline) -> dict[str, int]:

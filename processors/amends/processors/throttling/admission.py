@@ -150,6 +150,8 @@ class Admission:
         """
         made: list[Incident] = []
         for limiter in list(self._watched) if self._watched else ():
+            # A broker's clock can step back, and readers ignore a closing that precedes its opening.
+            appended_at_ms = max(appended_at_ms, limiter.breaker.overdue_at_ms)
             self._review_outage(limiter, appended_at_ms)
             at_ms = self._incident_due_ms(limiter)
             by_ms = now_ms if limiter.breaker.announced else appended_at_ms
