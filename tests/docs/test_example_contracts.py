@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 from importlib import import_module
 
 import boto3
-import httpx
 import pytest
 import stripe
 from examples.stripe_payments import payments
@@ -139,8 +138,6 @@ def test_sdk_script(bank, monkeypatch, stack):
         return [each for bucket in buckets for each in bucket.objects.all()]
 
     url = stack.enter_context(moto_server())
-    s3 = stack.enter_context(httpx.Client(base_url=url, trust_env=False))  # This client is not intercepted.
-    s3.headers["Authorization"] = "AWS4-HMAC-SHA256 Credential=testing/20270101/us-east-1/s3/aws4_request"
     for name, value in aws_environment(url).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)
@@ -153,8 +150,8 @@ def test_sdk_script(bank, monkeypatch, stack):
     rehearse(
         lambda: fulfil("7", customer),
         world=lambda: (bank.kept(), {(each.bucket_name, each.key): each.e_tag for each in list_objects()}),
-        reset=lambda: (reset_bank(bank), [s3.delete(f"/{each.name}/7.txt").raise_for_status() for each in buckets]),
-        edit=lambda: s3.put("/warehouse/7.txt", content=b"Hold it").raise_for_status(),
+        reset=lambda: (reset_bank(bank), [each.delete() for each in list_objects()]),
+        edit=lambda: buckets[1].put_object(Key="7.txt", Body=b"Hold it"),
         accept=["aws.s3.put_object"],  # A kill needs an operator, and so does an overwrite without versioning.
         connections={"stripe": {"url": bank.url, "token": TOKEN}},
     )

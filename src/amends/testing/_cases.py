@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from amends.schemas.contract import Contract, Idempotency
+from amends.schemas.contract import COMPARE, Contract, Idempotency
 from amends.schemas.facts import Decision, StepStatus
 from amends.testing._faults import Fault
 from amends.tools.definition.handlers import Role
@@ -44,11 +44,19 @@ EDIT = Case(
     advice="The undo must notice a change. Use `capture` and `restore` if the caller names the object. "
     "Otherwise compare the object with what the call made, and return `InUse` if it differs.",
 )
+READS_DOWN = Case(
+    "reads down",
+    NetworkFault(arrives=False, status=503),
+    advice="A capture or another read must raise if its request fails, and the job must not clean up by itself.",
+)
 KILL = Case("kill", kills=True)
 DOWN = Case("down", _DOWN, Fault.LOST_REQUEST)
 DECLINED = Case("declined", NetworkFault(arrives=False, status=402))
 OWN_PROCESS = Case(
     "own process", kills=True, advice="A handler cannot use what the agent or the test has set in memory."
+)
+UNDO_DOWN = Case(
+    "undo down", _DOWN, Fault.FAILED_UNDO, Role.UNDO, advice="Each handler must raise if its request fails."
 )
 OF_CALLS = (
     KILL,
@@ -66,7 +74,7 @@ OF_CALLS = (
         advice="The undo is not safe to interrupt and repeat. Send `KEY` with each write. If the service takes no key, "
         'declare `idempotency="neither"` and a `verify`, and turn off the client\'s retries.',
     ),
-    Case("undo down", _DOWN, Fault.FAILED_UNDO, Role.UNDO, advice="Each handler must raise if its request fails."),
+    UNDO_DOWN,
     OWN_PROCESS,
 )
 
@@ -77,16 +85,15 @@ NOT_CONTINUED = (
     "A retry must repeat each call with the same arguments and key, and its other writes must be idempotent."
 )
 FALSE_REFUSAL = (
-    "The call counted as refused after it had written. Remove that error from `refused_by`, turn off the client's "
-    "retries, or give each write a tool of its own."
+    "The call counted as refused after it had written. Remove that error from `refused_by`, or turn off the "
+    "client's retries."
 )
+SEVERAL_WRITES = "This tool makes several writes, so it can stop halfway. Give each write a tool of its own."
 UNSEEN = "A rehearsal would pass any undo of this. Show the change in `world`, or name the tool in `accept`."
 
 
 def advise_on_call(contract: Contract, status: StepStatus | None, probed: Decision | None, *, has_written: bool) -> str:
     """Explain a wrong result from what the disturbed call and its probe have reported, or return ""."""
-    if status is StepStatus.FAILED:
-        return FALSE_REFUSAL
     if status is StepStatus.SUCCEEDED:
         return (
             "The tool returned although its request had failed. It must raise, and its client may retry only with a "
@@ -111,17 +118,24 @@ def advise_on_incident(kind: str, case: Case, contract: Contract) -> str:
         case "unclassified" | "no_undo":
             return "Declare the tool's effect and its undo."
         case "arguments_missing":
-            source = "tool's result" if case is ROLLBACK else "probe's `Present`"
+            source = "probe's `Present`" if contract.probe and case is not ROLLBACK else "call"
             return f"The {source} must have what the undo's `arguments` select. A null needs a default."
         case "changed_since" if contract.writes and case is ROLLBACK:
             return (
                 "Nobody else has written, so `capture` returns another form than `writes` selects. If the service "
                 "reformats the value, pass it in that format, or convert it back in `capture`."
             )
-        case "changed_since" | "unknown" if contract.captures and not contract.writes and case is not ROLLBACK:
-            return "Declare the value that the call leaves, with `capture(writes=...)`."
+        case "changed_since" | "unknown" if (
+            contract.restores == COMPARE and not contract.writes and case is not ROLLBACK
+        ):
+            return 'Tell `capture` what the call leaves, as in writes="input.city", or writes="`null`" for a deletion.'
         case "unknown" if not contract.probe and not contract.captures:
             return "Add a probe that searches by `step.key`."
+        case "unknown" | "undo_withheld" if case is not ROLLBACK:
+            return (
+                "amends cannot tell what this call has done. Store its key on the object and probe for that, or "
+                "declare its `idempotency`. If the service allows neither, name the tool in `accept`."
+            )
         case "undo_failed" if case.role is Role.UNDO and not contract.verify:
             return "Add a `verify`, which tells amends whether the undo must run again."
     return ""

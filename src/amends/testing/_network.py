@@ -21,6 +21,7 @@ from weakref import WeakKeyDictionary
 from amends.testing._cases import NetworkFault
 
 _REQUEST_LINE = re.compile(rb"[A-Z]+ \S+ HTTP/1")
+_CONTINUE = re.compile(rb"(HTTP/1.. 100 Continue\s+)+")
 _RESPONSE = (
     b"HTTP/1.1 %d Injected\r\nContent-Type: application/json\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}"
 )
@@ -104,7 +105,7 @@ class _Exchange:
 _exchanges: WeakKeyDictionary[socket.socket, _Exchange] = WeakKeyDictionary()
 
 
-def _send(connection: socket.socket, original: Callable[..., Any], data: Any, *flags: Any) -> Any:
+def _send(connection: socket.socket, original: Callable[..., Any], data: Any, *flags: Any, **named: Any) -> Any:
     if is_scattered := original.__name__ == "sendmsg":
         data = list(data)
     exchange = _exchanges.get(connection)
@@ -114,20 +115,22 @@ def _send(connection: socket.socket, original: Callable[..., Any], data: Any, *f
         exchange = None
     # An event loop wakes itself through a Unix socket.
     if not (exchange or traffic) or connection.family == socket.AF_UNIX:
-        return original(connection, data, *flags)
+        return original(connection, data, *flags, **named)
     sent = b"".join(data) if is_scattered else bytes(data)
     if traffic and not exchange:
         exchange = _exchanges[connection] = _Exchange(traffic, bool(_REQUEST_LINE.match(sent)))
         exchange.suffer(traffic.on_request(), connection)
-    return len(sent) if exchange and exchange.substitute is not None else original(connection, data, *flags)
+    return len(sent) if exchange and exchange.substitute is not None else original(connection, data, *flags, **named)
 
 
-def _receive(connection: socket.socket, original: Callable[..., Any], target: Any, *more: Any) -> Any:
+def _receive(connection: socket.socket, original: Callable[..., Any], target: Any, *more: Any, **named: Any) -> Any:
     exchange = _exchanges.get(connection)
     if exchange is None or exchange.is_answered:
-        return original(connection, target, *more)
+        return original(connection, target, *more, **named)
     if exchange.substitute is None:
-        received = original(connection, target, *more)
+        received = original(connection, target, *more, **named)
+        if _CONTINUE.fullmatch(received if isinstance(target, int) else target[:received]):
+            return received
         exchange.suffer(exchange.traffic.on_response(), connection)
         exchange.is_answered = exchange.substitute is None
         if exchange.is_answered:

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from functools import partial
@@ -23,11 +23,12 @@ from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Decision, StepEvent, StepStatus
 from amends.schemas.serialization.codec import decode_as
-from amends.testing._cases import OWN_PROCESS, ROLLBACK, Case
+from amends.testing._cases import OWN_PROCESS, READS_DOWN, ROLLBACK, Case
 from amends.testing._faults import AgentKilled
 from amends.testing._network import Traffic, observing
 from amends.testing._sandbox import Sandbox
 from amends.testing._world import Reading, find_changes, flatten
+from amends.tools.calling.exemption import exempt
 from amends.tools.definition.handlers import Role
 from amends.tools.registry import HandlerRegistry
 
@@ -52,6 +53,7 @@ class Program:
     timeout_s: float
     loop: asyncio.AbstractEventLoop  # tools and handlers share it, because they share their clients
     _context: Context = field(default_factory=copy_context)
+    _tasks: list[Future[Any]] = field(default_factory=list)
     _deadline: float = 0
     _trial_name: str = ""
 
@@ -59,20 +61,27 @@ class Program:
         """Start a trial's time limit, and reset the data."""
         self._trial_name = trial_name
         self._deadline = time.monotonic() + self.timeout_s
-        self.call(self.reset)
+        self.call_unrecorded(self.reset)
 
-    def call(self, function: Callable[[], Any], *, on_own_loop: bool = False) -> Any:
+    def call_unrecorded(self, function: Callable[[], Any], *, on_own_loop: bool = False) -> Any:
+        """Call a function whose requests `intercept` must let pass."""
+        return self.call(function, exempt(), on_own_loop=on_own_loop)
+
+    def call(
+        self, function: Callable[[], Any], within: AbstractContextManager[Any], *, on_own_loop: bool = False
+    ) -> Any:
         outcome: Future[Any] = Future()
 
         def run() -> None:
             try:
-                value = function()
-                if inspect.iscoroutine(value):
-                    value = (
-                        asyncio.run(value)
-                        if on_own_loop
-                        else asyncio.run_coroutine_threadsafe(value, self.loop).result()
-                    )
+                with within:
+                    value = function()
+                    if inspect.iscoroutine(value) and on_own_loop:
+                        value = asyncio.run(value)
+                    elif inspect.iscoroutine(value):
+                        task = asyncio.run_coroutine_threadsafe(value, self.loop)
+                        self._tasks.append(task)
+                        value = task.result()
                 outcome.set_result(value)
             except BaseException as error:
                 outcome.set_exception(error)
@@ -80,6 +89,8 @@ class Program:
         if (left_s := self._deadline - time.monotonic()) > 0:
             threading.Thread(target=self._context.copy().run, args=(run,), daemon=True).start()
         if not wait([outcome], left_s).done:
+            for task in self._tasks:
+                task.cancel()
             raise OutOfTime(
                 f"the trial {self._trial_name!r} did not end within its `timeout` of {self.timeout_s:g} s. "
                 "Check that nothing retries for ever, and that `world` does not wait for a running tool."
@@ -88,7 +99,7 @@ class Program:
 
     def read(self) -> Reading:
         """Read the world. This may block `loop`, from inside a socket."""
-        return flatten(self.call(self.world, on_own_loop=True))
+        return flatten(self.call_unrecorded(self.world, on_own_loop=True))
 
 
 @dataclass
@@ -98,6 +109,7 @@ class Call:
     name: str  # the tool's name, and a number from its second call on
     step_id: str
     contract: Contract
+    names_workflow: bool  # its arguments hold the workflow's id, which only a twin would share
     changes: set[str] = field(default_factory=set)
     traffic: dict[Role, Traffic] = field(default_factory=dict)  # of each role's first attempt
     probed: Decision | None = None
@@ -116,12 +128,13 @@ class Trial(Sandbox):
         self.case = case
         self.target = target
         self.calls: dict[str, Call] = {}
+        self.other_traffic = Traffic(lambda: False, case.network if case is READS_DOWN else None, position)
         self.was_disturbed = False
 
     def run_job(self) -> BaseException | None:
         """Run the job and any rollback that it causes, and return its exception."""
         try:
-            self._program.call(self._program.job)
+            self._program.call(self._program.job, observing(self.other_traffic))
         except OutOfTime:
             raise
         except (Exception, AgentKilled, BaseExceptionGroup) as error:
@@ -144,10 +157,8 @@ class Trial(Sandbox):
                 with suppress(ValueError):  # the incident does not offer it, or is closed
                     self.decide(incident, decision)
         if call := self.calls.get(self.target):
-            traffic = call.traffic.get(self.case.role)
-            self.was_disturbed = (
-                bool(traffic and traffic.was_disturbed) if self.case.network else not self._faults.unused()
-            )
+            was_hit = any(each.was_disturbed for each in call.traffic.values())
+            self.was_disturbed = was_hit if self.case.network else not self._faults.unused()
         self.clear_faults()
         return list(incidents.values())
 
@@ -170,7 +181,8 @@ class Trial(Sandbox):
                 contract = decode_as(Contract, event.contract)
                 name = f"{tool} #{len(known) + 1}" if known else tool
                 if contract.effect is not Effect.NONE:
-                    return self.calls.setdefault(name, Call(name, event.step_id, contract))
+                    names_workflow = event.workflow_id.encode() in (event.input_payload or b"")
+                    return self.calls.setdefault(name, Call(name, event.step_id, contract, names_workflow))
         return None
 
     @contextmanager
@@ -203,7 +215,7 @@ class Trial(Sandbox):
         is_due = role not in call.traffic or (role is Role.PROBE and call.probed is Decision.ABSENT)
         is_part_of_undo = self.case.role is Role.UNDO and role in (Role.VERIFY, Role.CAPTURE)
         is_hit = call.name == self.target and is_due and (role is self.case.role or is_part_of_undo)
-        traffic = Traffic(has_changed, self.case.network if is_hit else None, 0 if is_part_of_undo else self._position)
+        traffic = Traffic(has_changed, self.case.network if is_hit else None, self._position)
         call.traffic.setdefault(role, traffic)
         return traffic
 
@@ -217,16 +229,8 @@ class Trial(Sandbox):
                 await process.kill()
         is_watched = call and self.target in ("", call.name)
         traffic = self._watch(call, asked.role, self._program.read()) if call and is_watched else None
-
-        def run() -> Answer:
-            with observing(traffic):
-                if is_async:
-                    return asyncio.run_coroutine_threadsafe(
-                        invoke_in_loop(self._tools, asked), self._program.loop
-                    ).result()
-                return invoke(self._tools, asked)
-
-        answer: Answer = self._program.call(run)
+        run = partial(invoke_in_loop if is_async else invoke, self._tools, asked)
+        answer: Answer = self._program.call(run, observing(traffic))
         if call and isinstance(answer, ProbeAnswer):
             call.probed = answer.decision
         return answer

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
 Reading = dict[str, Counter[object]]
-"""The values at each path. Equal rows share their paths, so a path can have several values."""
+"""The values at each path. Equal rows share their paths, so a path can have several values.
 
-_CONTAINER = Counter[object]([...])
+A container's own value is a frozenset, which for a row of a list holds its contents.
+"""
+
 _NUMBERS = (int, float, Decimal)
 _AMOUNT_MAX = 10**9  # a larger number is likely to be a time
 _SHOWN_CHARACTERS = 100
@@ -25,17 +27,16 @@ def flatten(value: object) -> Reading:
     return reading
 
 
-def _walk(value: Any, path: str) -> Iterator[tuple[str, object]]:
-    if isinstance(value, list | set | frozenset):
-        parts = [(f"[{_identify(row)}]", row) for row in value]
-    elif (fields := _find_fields(value)) is not None:
-        parts = [(f".{name}", each) for name, each in fields.items()]
+def _walk(value: Any, path: str, *, is_row: bool = False) -> list[tuple[str, object]]:
+    if not isinstance(value, list) and (fields := _find_fields(value)) is not None:
+        parts = [leaf for name, each in fields.items() for leaf in _walk(each, f"{path}.{name}")]
+    elif isinstance(value, Iterable) and not isinstance(value, str | bytes):
+        parts = [leaf for row in value for leaf in _walk(row, f"{path}[{_identify(row)}]", is_row=True)]
+    elif isinstance(value, float):
+        return [(path, round(value, 9))]
     else:
-        yield path, value if isinstance(value, _NUMBERS) else repr(value)
-        return
-    yield path, ...
-    for name, part in parts:
-        yield from _walk(part, path + name)
+        return [(path, value if isinstance(value, _NUMBERS) else repr(value))]
+    return [(path, frozenset(parts if is_row else ())), *parts]
 
 
 def _find_fields(value: Any) -> Mapping[Any, object] | None:
@@ -62,17 +63,23 @@ def describe_changes(old: Reading, new: Reading, paths: set[str] | None = None) 
     """Describe the differences at `paths`, or all of them."""
     paths = find_changes(old, new) if paths is None else paths
     paths = select_values(paths, old, new) or paths
-    return [f"{path} should be {_show(old.get(path))}, but is {_show(new.get(path))}" for path in sorted(paths)]
+    shown = ((path, _show(old.get(path)), _show(new.get(path))) for path in sorted(paths))
+    return [f"{path} differs" if was == now else f"{path} should be {was}, but is {now}" for path, was, now in shown]
 
 
 def _show(values: Counter[object] | None) -> str:
-    shown = ("present" if each is ... else str(each)[:_SHOWN_CHARACTERS] for each in (values or Counter()).elements())
-    return " and ".join(shown) or "absent"
+    if values is None:
+        return "absent"
+    return " and ".join(
+        "present" if isinstance(it, frozenset) else str(it)[:_SHOWN_CHARACTERS] for it in values.elements()
+    )
 
 
 def select_values(paths: set[str], *readings: Reading) -> set[str]:
     """Leave out the paths of containers, which several writers can share."""
-    return {path for path in paths if all(each.get(path) != _CONTAINER for each in readings)}
+    return {
+        path for path in paths if not any(isinstance(it, frozenset) for each in readings for it in each.get(path, ()))
+    }
 
 
 def select_amounts(paths: set[str], reading: Reading) -> set[str]:

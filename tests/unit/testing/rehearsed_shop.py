@@ -2,6 +2,7 @@
 
 import json
 import os
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
 
@@ -89,6 +90,11 @@ def was_ordered(step: Step) -> Present | Absent:
 def cancel(id: int, name: str) -> InUse | None:
     if has("global") and not SESSION:
         return None
+    if has("check hides errors"):
+        with suppress(httpx.HTTPError):
+            if post("find", where={"id": id, "note": "gift"}):
+                return InUse("it has a note")
+        post("cancel", id=id)
     for each in post("find", where={"name": name} if has("undo by name") else {"id": id}):
         if each["note"] and not has("blind undo"):
             return None if has("silent skip") else InUse("it has a note")

@@ -11,7 +11,7 @@ from itertools import count
 import httpx
 import pytest
 from tests.unit.testing import rehearsed_shop
-from tests.unit.testing.rehearsed_shop import Shop, order, reserve
+from tests.unit.testing.rehearsed_shop import Shop, order, post, reserve
 
 from amends.producers import workflow
 from amends.testing import rehearse, rehearse_async
@@ -65,6 +65,7 @@ def test_right_contracts_pass_with_every_call_disturbed(shop):
         ("undo by name", "WRONG, job, earlier twin", "Select by the returned id"),
         ("blind undo", "note should be 'gift', but is absent", "InUse"),
         ("silent skip", "WRONG, job, edit", "InUse"),
+        ("check hides errors", "WRONG, shop.order, undo down", "must raise if its request fails"),
         ("global", "WRONG, shop.order, own process", "in memory"),
     ],
 )
@@ -125,6 +126,26 @@ def test_a_retry_that_repeats_work_is_found(shop):
         order("Ada")
 
     assert "after the retry, world.stock should be 7, but is 5" in findings(shop, calls, job=CONTINUED)
+
+
+def test_a_capture_that_hides_an_outage_is_found(shop, monkeypatch):
+    monkeypatch.setenv("SHOP_MISTAKE", "find ignores the status")
+    cancel = reversible("shop.cancel")(lambda: post("cancel", id=0))
+    cancel.capture(writes="`null`")(lambda: post("find", where={}) or None)
+    cancel.restore(arguments={"rows": "captured"})(lambda rows=(): shop.orders.update(enumerate(rows)))
+
+    report = findings(shop, lambda: [cancel()], reset=lambda: shop.orders.update({0: {"id": 0}}))
+
+    assert "WRONG, job, reads down: world.orders[0].id should be 0, but is absent" in report
+
+
+def test_accept_excuses_neither_a_broken_undo_nor_a_hidden_effect(shop):
+    book = compensable("shop.book")(lambda: post("order"))
+    book.undo(arguments={"id": "output.number"})(lambda id: post("cancel", id=id))
+    scrap = irreversible("shop.scrap")(lambda: post("stock", add=-1))
+
+    assert "operator, job, rollback" in findings(shop, lambda: [book()], accept=["shop.book"])
+    assert "shop.reserve shares world.stock" in findings(shop, lambda: [reserve(1), scrap()], accept=["shop.scrap"])
 
 
 def test_a_world_that_shows_nothing_proves_nothing(shop):
@@ -204,3 +225,5 @@ def test_rows_are_matched_in_any_order_and_a_duplicate_counts():
     assert not describe_changes(rows, flatten([(2, "Oslo"), (1, "Rome")]))
     assert describe_changes(rows, flatten([(2, "Oslo"), (1, "Bern")])) == ["world[1].1 should be 'Rome', but is 'Bern'"]
     assert describe_changes(flatten(["Ada"]), flatten(["Ada", "Ada"]))
+    assert describe_changes(flatten([("mug", "a", 9), ("mug", "b", 2)]), flatten([("mug", "a", 2), ("mug", "b", 9)]))
+    assert not describe_changes(flatten({1: (1, 0.3)}.values()), flatten([(1, 0.1 + 0.2)]))
