@@ -258,7 +258,7 @@ class Tool:
             self.name = f"{self.kind.lane}.{self.name}"
         self.contract, self.contract_bytes = _declared(self.name, self.kind, self.account, self.extras)
         if self.kind.compares:
-            self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}), predicts=None)
+            self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}), predicts=None, written_argument=None)
 
 
 @dataclass(slots=True)
