@@ -9,14 +9,16 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 from typing import TypeVar, cast
 from unittest.mock import patch
 
+from amends.compensators.core.effects import CallAnswer, CallUndo, Uncertain
 from amends.schemas.commands import Command
 from amends.testing import AgentKilled, Sandbox
 from amends.testing._agents import _Connection
+from amends.testing._executor import CommandExecutor
 from bench.fleet.judge import Decision
 from bench.fleet.timeline import STUCK_AFTER_S, Timeline
 
@@ -24,6 +26,20 @@ T = TypeVar("T")
 
 POLL_MS = 250
 HEARTBEAT_CHECK_MS = 2_000
+
+
+class _MortalExecutor(CommandExecutor):
+    """Drops a command without a trace if the compensator is killed inside its undo."""
+
+    async def execute(self, command: Command, owner: str, compensator: str) -> None:
+        with suppress(AgentKilled):
+            await super().execute(command, owner, compensator)
+
+    async def _call_undo(self, effect: CallUndo) -> CallAnswer:
+        answer = await super()._call_undo(effect)
+        if isinstance(answer, Uncertain) and answer.error.type.endswith(AgentKilled.__name__):
+            raise AgentKilled("the compensator was killed")
+        return answer
 
 
 class Backend:
@@ -45,6 +61,7 @@ class SandboxBackend(Backend):
             "amends.producers.execution.clock.elapsed_ms": lambda: timeline.now_ms,
             "amends.producers.execution.heartbeat.HeartbeatThread._run": lambda _: None,
             "amends.testing._scheduler.Scheduler._run": lambda _: None,
+            "amends.testing._compensator.CommandExecutor": _MortalExecutor,
             "amends.testing._agents._TimedCondition.wait": self._wait,
             "amends.integrations.postgres.steps.LEDGER_WITHIN_S": STUCK_AFTER_S,  # a limit in real time
             "amends.integrations._modes.time": SimpleNamespace(sleep=lambda s: timeline.sleep(round(s * 1_000))),

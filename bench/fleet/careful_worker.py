@@ -37,9 +37,12 @@ class CarefulWorker(Worker):
             super().run(replace(delivery, offer=record["offer"]))
         except (FinalError, RunError) as error:
             if isinstance(error, FinalError) or delivery.is_last:
-                self._execute("update jobs set is_given_up = true where id = %s", [job.id])
-                _take_back(job)
+                self.reject(job)
             raise
+
+    def reject(self, job: Job) -> None:
+        self._execute("update jobs set is_given_up = true where id = %s", [job.id])
+        _take_back(job)
 
     def _call(self, delivery: Delivery, action: Action) -> str | None:
         values = [action.value, delivery.job.id]

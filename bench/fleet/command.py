@@ -16,12 +16,14 @@ queue delivers a job up to 20 times under one id, over more than three hours. No
   without   Only those keys and retries.
   careful   Also a table with each job's choice and progress, and a try/except that takes a failed job back.
   complete  amends with keys, probes and verify handlers. Batch jobs use retry_within, fail_on and remember_for.
-  afresh    The same with remember_for alone, so each failed try is undone. A chat's is in all of amends' columns.
+  afresh    The same with remember_for alone, so each failed try is undone.
   tutorial  Like complete, but each tool declares only its undo and its refusals.
 
 The services' books are read 26 hours after the last delivery. A job must have each of its effects once and for one
 offer or, if the queue gave up on it, none. Colleagues' edits must remain. Neither an incident nor a dead letter excuses
 wrong books. A job needs an operator if its books are wrong, it was possible but is not done, or it has an incident.
+
+--situations assumes no rates. In each of its rows, the same thing happens to 30 batch jobs.
 """
 
 from __future__ import annotations
@@ -34,9 +36,11 @@ from dataclasses import replace
 
 from amends.local.servers.postgres import start_postgres
 from bench.fleet.day import COLUMNS, run_day
-from bench.fleet.report import format_table
+from bench.fleet.report import format_situation, format_table
 from bench.fleet.scenario import CALM, Rates, Scenario
+from bench.fleet.situations import SITUATIONS
 
+COMPARED = ("without", "careful", "complete")
 OUTAGES_MS = {"none": 0, "2m": 120_000, "1h": 3_600_000}
 
 
@@ -50,6 +54,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--differing", type=float, help="the share of retries that choose another offer (default: 0)")
     parser.add_argument("--killed", type=float, help="the share of runs that are killed, also with --calm")
     parser.add_argument("--only", choices=COLUMNS, nargs="+", default=list(COLUMNS), help="the columns to run")
+    parser.add_argument("--situations", action="store_true", help="print the README's table instead")
     options = parser.parse_args(arguments)
     if options.jobs < 1:
         parser.error(f"--jobs must be at least 1, not {options.jobs}")
@@ -63,6 +68,11 @@ def main(arguments: list[str]) -> int:
     verdicts = {}
     server = start_postgres()
     try:
+        if options.situations:
+            print("| Situation | Retries | Careful | amends |\n|---|---|---|---|")
+            for title, situation in SITUATIONS.items():
+                print(format_situation(title, [run_day(situation, column, server) for column in COMPARED]), flush=True)
+            return 0
         for column in options.only:
             began_s = time.monotonic()
             verdicts[COLUMNS[column].title] = run_day(scenario, column, server)

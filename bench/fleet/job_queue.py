@@ -16,6 +16,7 @@ from bench.fleet.world import World
 DELIVERIES_MAX = 20  # with 3 hours and 21 minutes of backoff, which outlasts the longest outage
 BACKOFF_FIRST_MS = 10_000
 BACKOFF_MAX_MS = 900_000
+REJECTED_AFTER_MS = 2 * 3_600_000
 
 
 class JobQueue:
@@ -51,6 +52,9 @@ class JobQueue:
         else:
             self.log.acknowledged_at_ms.setdefault(delivery.job.id, self._world.timeline.now_ms)
             self._end(delivery)
+            if delivery.job.is_rejected:
+                self._world.timeline.sleep(REJECTED_AFTER_MS)
+                self._worker.reject(delivery.job)
 
     def _retry(self, delivery: Delivery) -> None:
         if delivery.is_last:

@@ -62,14 +62,14 @@ def judge(jobs: Iterable[Job], books: Books, log: QueueLog, decisions: Collectio
         is_done = not any(_is_missing(books, (job.id, action)) for action in job.actions)
         if is_done:
             verdict.done[kind] += 1
-        elif job.is_sold_out:
+        elif job.is_sold_out or job.is_rejected:
             verdict.sold_out += 1
         else:
             verdict.never_done[kind] += 1
         if fault := next(_find_faults(job, books, is_done=is_done, is_acknowledged=is_acknowledged), None):
             verdict.wrong[fault] += 1
             verdict.silently_wrong += is_acknowledged and job.id not in with_incident
-        has_ended_well = not fault and (is_done or job.is_sold_out)
+        has_ended_well = not fault and (is_done or job.is_sold_out or job.is_rejected)
         verdict.need_operator += not has_ended_well or job.id in with_incident
         if _is_charged_again(job, books):
             verdict.charged_again[f"sold-out {kind}" if job.is_sold_out else kind] += 1
@@ -92,6 +92,10 @@ def _find_faults(job: Job, books: Books, *, is_done: bool, is_acknowledged: bool
     """Yield what is wrong in a job's books, the gravest first."""
     counts = [books.effects[job.id, action] for action in job.actions]
     paid, booked, mailed = (books.offers.get((job.id, action), set()) for action in WITH_OFFER)
+    if job.is_rejected:
+        if any(books.effects[job.id, action] for action in job.actions if action is not Action.MAIL):
+            yield "rejected, but not taken back"
+        return
     if max(counts) > 1:
         yield "an effect doubled"
     if is_acknowledged and not is_done:

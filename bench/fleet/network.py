@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import httpx
 
+from amends.testing import AgentKilled
 from bench.fleet.delivery import DELIVERY
 from bench.fleet.scenario import Fate, Mishap, Scenario
 from bench.fleet.services import Services, find_subject
@@ -57,6 +58,8 @@ class Network(httpx.BaseTransport):
                 return httpx.Response(503, json={"error": "service unavailable"})
             case Fate.NO_CONNECTION:
                 raise httpx.ConnectError("connection refused") from ConnectionRefusedError()
+            case Fate.SENDER_KILLED:
+                raise AgentKilled("the sender was killed")
             case Fate.ANSWER_LOST:
                 self._services.answer(request)
         raise httpx.ReadTimeout("timed out")

@@ -35,6 +35,20 @@ def format_table(columns: Mapping[str, Verdict], jobs: int) -> str:
     return "\n".join(f"| {' | '.join(map(str.ljust, cells, widths))} |" for cells in lines)
 
 
+def format_situation(title: str, verdicts: list[Verdict]) -> str:
+    """Return a row that names what went wrong in each column, and in how many jobs."""
+    cells = []
+    for each in verdicts:
+        others = {
+            "never done": each.never_done.total(),
+            "refunded and charged again": each.charged_again.total(),
+            "miscounted stock": each.stock_error,
+            "open incidents": each.decisions.total(),
+        }
+        cells.append("; ".join(f"{name}: {count}" for name, count in {**each.wrong, **others}.items() if count))
+    return f"| {title} | {' | '.join(cell or 'right' for cell in cells)} |"
+
+
 def _summarize(durations_ms: list[int]) -> str:
     if not durations_ms:
         return ""

@@ -27,6 +27,9 @@ class Action(StrEnum):
 WITH_OFFER = (Action.CHARGE, Action.BOOK, Action.MAIL)
 """The tools that take the offer which the run has chosen."""
 
+Sent = tuple[tuple[str, Action, str, str], int]
+"""A request's job, action, sender and method, and its number among such requests."""
+
 
 class Fate(Enum):
     """What happens to a request."""
@@ -37,6 +40,7 @@ class Fate(Enum):
     ANSWER_LOST = auto()
     UNAVAILABLE = auto()
     NO_CONNECTION = auto()
+    SENDER_KILLED = auto()
 
 
 class Mishap(Enum):
@@ -55,6 +59,7 @@ class Job:
     is_chat: bool = False
     arrives_at_ms: int = 0
     is_sold_out: bool = False  # only the hotel and the judge may read this
+    is_rejected: bool = False  # after its success
 
 
 @dataclass(frozen=True)
@@ -96,7 +101,7 @@ class Scenario:
             return Mishap.KILL_BETWEEN_CALLS, None
         return dice.choice([Mishap.KILL_BETWEEN_CALLS, Mishap.KILL_BEFORE_EFFECT, Mishap.KILL_AFTER_EFFECT]), action
 
-    def choose_fate(self, action: Action, now_ms: int, request: object) -> Fate:
+    def choose_fate(self, action: Action, now_ms: int, request: Sent) -> Fate:
         dice = self._dice("request", action, request)
         is_outage = OUTAGE_AT_MS <= now_ms < OUTAGE_AT_MS + self.outage_ms
         if is_outage and action is Action.CHARGE:

@@ -11,11 +11,11 @@ import httpx
 
 from amends.integrations import answering
 from amends.integrations.tool_loop import Task, protect
-from amends.producers import workflow
+from amends.producers import undo, workflow
 from amends.tools import AlreadyEnded, AmendsError
 from bench.fleet.application import Tools
 from bench.fleet.delivery import Delivery, FinalError, RunError
-from bench.fleet.scenario import WITH_OFFER, Action, Mishap
+from bench.fleet.scenario import WITH_OFFER, Action, Job, Mishap
 from bench.fleet.world import World
 
 THINKING_MS = 2_000
@@ -30,6 +30,9 @@ class Worker:
 
     def run(self, delivery: Delivery) -> None:
         _perform(delivery, self._call)
+
+    def reject(self, job: Job) -> None:
+        """Take a finished job back. Retries alone cannot."""
 
     def _call(self, delivery: Delivery, action: Action) -> str | None:
         """Call a tool, and return its error, if any."""
@@ -61,10 +64,20 @@ class ProtectedWorker(Worker):
         else:
             self._run_batch_job(delivery)
 
+    def reject(self, job: Job) -> None:
+        undo(job.id, "the customer has rejected it")
+
     def _run_batch_job(self, delivery: Delivery) -> None:
         fail_on = (FinalError,) if self._retry_within else ()
+        undo_for = "24h" if delivery.job.is_rejected else None
         try:
-            with workflow(delivery.job.id, retry_within=self._retry_within, remember_for=REMEMBER_FOR, fail_on=fail_on):
+            with workflow(
+                delivery.job.id,
+                retry_within=self._retry_within,
+                remember_for=REMEMBER_FOR,
+                fail_on=fail_on,
+                undo_for=undo_for,
+            ):
                 super().run(delivery)
         except AlreadyEnded as ended:
             if not ended.has_succeeded:

@@ -9,8 +9,11 @@ from bench.fleet.command import OUTAGES_MS
 from bench.fleet.day import COLUMNS, run_day
 from bench.fleet.delivery import DELIVERY
 from bench.fleet.judge import Books, Decision, QueueLog, Verdict, judge
-from bench.fleet.report import format_table
+from bench.fleet.report import format_situation, format_table
 from bench.fleet.scenario import CALM, OUTAGE_AT_MS, Action, Job, Scenario
+from bench.fleet.services import Services
+from bench.fleet.situations import SITUATIONS
+from bench.fleet.world import World
 
 from amends.local.servers.postgres import start_postgres
 
@@ -65,15 +68,38 @@ def test_the_table_scales_counts_but_not_times():
 
 
 @pytest.fixture(scope="module")
-def day():
+def server():
+    started = start_postgres()
+    yield started
+    started.stop()
+
+
+@pytest.fixture
+def day(server):
     """Return a function that runs a day with only the given trouble."""
-    server = start_postgres()
 
     def run(column, jobs, outage_ms=0, **rates):
         return run_day(Scenario(jobs, 1, outage_ms, replace(CALM, **rates)), column, server)
 
-    yield run
-    server.stop()
+    return run
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("column", ["careful", "complete"])
+@pytest.mark.parametrize(("words", "earliest_s"), [("clean-up is killed", 15), ("down", 3_600), ("rejected", 7_200)])
+def test_a_situation_delays_the_refund_and_does_not_lose_it(server, monkeypatch, column, words, earliest_s):
+    refunds_ms = []
+    answer = Services.answer
+
+    def note(services, request):
+        if request.method == "DELETE" and "charges" in request.url.path:
+            refunds_ms.append(World.current.timeline.now_ms)
+        return answer(services, request)
+
+    monkeypatch.setattr(Services, "answer", note)
+    [situation] = [each for title, each in SITUATIONS.items() if words in title]
+    assert format_situation("", [run_day(replace(situation, jobs=1), column, server)]) == "|  | right |"
+    assert [at_ms >= earliest_s * 1_000 for at_ms in refunds_ms] == [True]
 
 
 @pytest.mark.slow
