@@ -11,7 +11,7 @@ from amends.schemas.rules.incident_decisions import decision_names
 
 def render() -> str:
     guide = paragraph(
-        """If you have been paged, start with [Being on call](../operations/on-call.md). The actions under *Press* are
+        """If you have been paged, start with [Being on call](../operations/on-call.md). The names under *Action* are
         buttons in the console, and [decisions](cli.md#amends-incidents-resolve) or commands in the CLI. These are the
         kinds to know first:"""
     )

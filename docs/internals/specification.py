@@ -12,8 +12,9 @@ time limit, its lease, after which the outcome counts as unknown. Three parties 
    the attempts of an undo. If one's outcome is unknown, it allows another only if a repeat cannot pay twice.
 3. A compensator runs an attempt only if its own "started" is the first for that attempt, so no attempt runs twice.
 
-This model has one run of one workflow, and no call uses the result of another. It has no clock, so an expired lease is
-just an event. "A tour of one killed call" in architecture.md shows the real code, and lists what the model leaves out.
+These three parts model one run of one workflow, in which no call uses the result of another. Part 4 builds on them,
+and says when the work of a job or a chat is kept and when it is undone. The model has no clock, so an expired lease is
+just an event. The tours in architecture.md show the real code, and list what the model leaves out.
 
 Each `if` and `case` above the story is a rule. tests/unit/test_specification.py compares them with the real code on
 generated cases, and checks that the two disagree when any one rule is removed.
@@ -317,6 +318,69 @@ def check_ownership(command: UndoCommand, between: list[Event]) -> str:
     if any(event.status in ("started", "re-sent") for event in calls):  # That call may have to be undone first.
         return "stale"
     return "owned"
+
+
+# --- 4. Interrupted work is continued, and unwanted work is undone ----------------------------------------------------
+
+
+@dataclass
+class Work:
+    """A job with `on_existing="retry"`, or a chat's message, over all of its deliveries."""
+
+    options: set[str]  # "retry_within" and "remember_for" for a job, "chat" and "keep" for a chat, and "undo_for"
+    state: str = "unknown"  # or "waiting" for a retry, "kept", "undone", "succeeded" or "revoked"
+    calls: list[str] = field(default_factory=list)  # The calls that amends knows to be in effect.
+    books: list[str] = field(default_factory=list)  # What the services have done.
+
+
+def deliver_work(work: Work, calls: list[str], end: str) -> str:
+    """Run one try. It ends in "success", in an "error" after its calls, or in a "kill" inside its last call."""
+    if work.state in ("succeeded", "revoked"):
+        return "refused"
+    for call in calls:
+        if call not in work.calls:  # Otherwise the try gets the recorded result, or sends the first key again.
+            work.calls.append(call)
+            work.books.append(call)
+    if end == "success":
+        work.state = "succeeded"
+    elif "retry_within" in work.options:  # The queue will try again, so a refund would be needless.
+        work.state = "waiting"
+    elif "keep" in work.options:  # The user may already have read "You are booked".
+        work.state = "kept"
+        if end == "kill":  # She cannot have heard of the unfinished call.
+            work.books.append(f"undo {work.calls.pop()}")
+    else:
+        roll_back(work)
+    return "ran"
+
+
+def roll_back(work: Work) -> None:
+    """Do in one step what parts 2 and 3 achieve if every undo succeeds."""
+    while work.calls:
+        work.books.append(f"undo {work.calls.pop()}")
+    work.state = "undone"
+
+
+def let_hours_pass(work: Work) -> None:
+    """Outlast `retry_within` and the grace period, but not `remember_for`, `undo_for` or a thread's memory."""
+    if work.state == "waiting":  # The queue has given the job up.
+        roll_back(work)
+    if not work.options & {"remember_for", "undo_for", "chat"}:  # A late delivery now does the work a second time.
+        work.state = "unknown"
+        work.calls.clear()
+
+
+def take_back(work: Work, changed: set[str]) -> str:
+    """Handle the application's `undo`. Someone else has since changed the records of the calls in `changed`."""
+    if "undo_for" not in work.options:
+        return "refused"
+    if work.state == "unknown":  # A job that is still queued will run.
+        return "refused"
+    if changed.intersection(work.calls):  # Every dry check comes before the first undo, so a refusal changes nothing.
+        return "refused"
+    roll_back(work)
+    work.state = "revoked"  # A redelivery must not bring the work back.
+    return "undone"
 
 
 # --- The story of one killed call -------------------------------------------------------------------------------------

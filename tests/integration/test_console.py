@@ -75,7 +75,8 @@ def ledger(settings: KafkaSettings) -> KafkaSettings:
     incident = Incident(
         INCIDENT, "dead", IncidentState.OPEN, 3, "refund given up", "The refund\nfailed 5 times.", "order-1", begin
     )
-    write(topics.incidents, INCIDENT, dataclasses.replace(incident, step_id="1" * 32))
+    incident = dataclasses.replace(incident, step_id="1" * 32, attributes={"acknowledged_by": "ada"})
+    write(topics.incidents, INCIDENT, incident)
     letter = dataclasses.replace(
         full(DeadLetter), workflow_id="order-1", incident_id=INCIDENT, tool_name="payments.charge"
     )
@@ -145,6 +146,8 @@ def test_incidents_are_listed_shown_and_watched(amends: Amends) -> None:
     assert amends("incidents", "list", "--check", "--kind", "stray")[0] == OK
     _, out, _ = amends("incidents", "show", INCIDENT[:6])
     assert "failed 5 times." in out
+    assert ["acknowledged", "by", "ada"] in [line.split() for line in out.splitlines()]
+    assert "press" not in out.lower()  # a terminal has no buttons
     assert document(amends, "incidents", "show", INCIDENT)["version"] == 3
 
 

@@ -16,7 +16,8 @@ from itertools import product, takewhile
 from pathlib import Path
 from random import Random
 from types import FunctionType
-from typing import NamedTuple
+from typing import Any, NamedTuple
+from uuid import uuid4
 
 import pytest
 from docs.internals import specification as spec
@@ -24,8 +25,11 @@ from tests.support.compensator_harness import LEASE_MS, CompensatorHarness, entr
 from tests.support.flow_driver import RUNNING, TERMS, FlowDriver, call
 from tests.support.partition_ledger import Ledger, contract_of
 
+from amends import producers
 from amends.compensators.core import effects as compensator
 from amends.compensators.core.execute_command import decide
+from amends.integrations import RolledBack, answering
+from amends.integrations.tool_loop import protect
 from amends.processors.planning.compensation_plan import plan
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.model import effects as agent
@@ -49,6 +53,8 @@ from amends.schemas.rules import jobs
 from amends.schemas.rules.data_flow import RULES
 from amends.schemas.rules.retries import UNAVAILABLE, UNDO_ATTEMPTS
 from amends.schemas.serialization.codec import decode
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import KEY, AlreadyEnded, InUse, Rejected, StillThere, Undone, compensable
 from amends.tools.errors import AmendsError
 
 SEEDS = range(300)
@@ -336,6 +342,116 @@ def play_compensator(seed: int) -> Case:
     return Case(f"seed {seed}", real, specified)
 
 
+# --- jobs and chats ---------------------------------------------------------------------------------------------------
+
+DURATIONS = {"retry_within": "1h", "remember_for": "7d", "undo_for": "7d"}
+KINDS_OF_WORK = ["", "retry_within", "remember_for", "retry_within remember_for", "chat", "chat keep"]
+CALLS_BY_END = {"success": ["charge", "ship"], "error": ["charge"], "kill": ["charge", "ship"]}
+CHANGES_BY_UNDO: dict[str, set[str]] = {"undo": set(), "undo after a change": {"charge"}}
+
+
+class Shop:
+    """An application that runs one job or answers one message, and the books of its services."""
+
+    def __init__(self, sandbox: Sandbox, options: set[str]) -> None:
+        self.sandbox = sandbox
+        self.books: list[str] = []
+        self.changed: set[str] = set()
+        self.tools = {name: self.declare(name) for name in ("charge", "ship")}
+        self.options: dict[str, Any] = {name: DURATIONS[name] for name in options & DURATIONS.keys()}
+        self.thread = "thread" if "chat" in options else None
+        if self.thread:
+            self.options["chat"] = "keep" if "keep" in options else True
+
+    def declare(self, name: str) -> Callable[..., str]:
+        in_effect: dict[str, bool] = {}  # by key
+
+        def act(key: str = KEY) -> str:
+            if key not in in_effect:
+                in_effect[key] = True
+                self.books.append(name)
+            return key
+
+        act.__name__ = name
+        tool = compensable(f"shop.{name}")(act)
+
+        @tool.undo(arguments={"id": "output"}, idempotency="natural")
+        def revert(id: str) -> None:
+            in_effect[id] = False
+            self.books.append(f"undo {name}")
+
+        @tool.verify(guards=True)
+        def check(id: str) -> InUse | StillThere | Undone:
+            if name in self.changed:
+                return InUse("a colleague relies on it")
+            return StillThere() if in_effect[id] else Undone()
+
+        return tool
+
+    def run(self, end: str) -> None:
+        if not self.thread:
+            with producers.workflow("work", on_existing="retry", **self.options):
+                self.make_calls(end, lambda name: self.tools[name]())
+            return
+        with answering("work"), protect(list(self.tools.values()), **self.options).task(thread=self.thread) as task:
+            self.make_calls(end, lambda name: task.call_tools([(name, {}, uuid4().hex)]))
+            task.finish("Done.")
+
+    def make_calls(self, end: str, make_call: Callable[[str], object]) -> None:
+        if end == "kill":
+            self.sandbox.kill_in("shop.ship")
+        for name in CALLS_BY_END[end]:
+            make_call(name)
+        if end == "error":
+            raise ConnectionResetError
+
+    def play(self, event: str) -> str | None:
+        self.changed = CHANGES_BY_UNDO.get(event, set())
+        if event in CHANGES_BY_UNDO:
+            receipt = producers.undo("work", thread=self.thread) if self.thread else producers.undo("work")
+            return "refused" if receipt.refusal else "undone"
+        if event == "hours":
+            self.sandbox.advance("3h")
+            return None
+        try:
+            self.run(event)
+        except (AgentKilled, ConnectionResetError):
+            self.sandbox.advance("5m")
+        except (AlreadyEnded, Rejected, RolledBack):
+            return "refused"
+        return "ran"
+
+
+def play_work(options: set[str], events: tuple[str, ...]) -> Case:
+    with Sandbox() as sandbox:
+        shop = Shop(sandbox, options)
+        real = [(shop.play(event), list(shop.books)) for event in events]
+
+    def play(work: spec.Work, event: str) -> str | None:
+        if event in CHANGES_BY_UNDO:
+            return spec.take_back(work, CHANGES_BY_UNDO[event])
+        if event in CALLS_BY_END:
+            return spec.deliver_work(work, CALLS_BY_END[event], event)
+        spec.let_hours_pass(work)
+        return None
+
+    def specified() -> object:
+        work = spec.Work(options)
+        return [(play(work, event), list(work.books)) for event in events]
+
+    return Case((options, events), real, specified)
+
+
+def play_all_work() -> Iterator[Case]:
+    """Play each end of a try and each next event, under each set of options. A last try shows what is kept."""
+    events = [*CALLS_BY_END, *CHANGES_BY_UNDO, "hours"]
+    for kind, consent in product(KINDS_OF_WORK, ("", "undo_for")):
+        options = set(f"{kind} {consent}".split())
+        yield play_work(options, ("undo", "success", "undo", "hours", "success"))
+        for first, second in product(CALLS_BY_END, events):
+            yield play_work(options, (first, second, "success"))
+
+
 # --- the comparison ---------------------------------------------------------------------------------------------------
 
 
@@ -345,6 +461,7 @@ def cases() -> dict[str, list[Case]]:
     return {
         "agent": [play_agent(*situation) for situation in situations],
         "compensator": [play_compensator(seed) for seed in SEEDS],
+        "application": list(play_all_work()),
         "processor": [case for seed in SEEDS for case in play_processor(seed)],
     }
 
@@ -362,7 +479,7 @@ def list_removals() -> Iterator[object]:
             setattr(rule, condition, original)
 
 
-@pytest.mark.parametrize("party", ["agent", "processor", "compensator"])
+@pytest.mark.parametrize("party", ["agent", "processor", "compensator", "application"])
 def test_the_real_code_decides_as_specified(party: str, cases: dict[str, list[Case]]) -> None:
     for case in cases[party]:
         assert case.real == case.specified(), case.situation

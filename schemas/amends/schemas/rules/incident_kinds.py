@@ -37,12 +37,12 @@ class IncidentKind:
 
 
 _BY_HAND = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
-_REVERT = "Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place."
+_REVERT = "Revert the effect yourself and use `mark-undone`, or use `accept-loss` to leave it in place."
 _MAY_STILL_LAND = (
     " A request that got no answer can still land for ten minutes, and amends does not look again after your decision. "
     "If you find no effect of this call, wait that long and check again."
 )
-_NOTED = "Press `mark-undone` if you have repaired it, or `accept-loss` to leave it. Both close the incident."
+_NOTED = "Use `mark-undone` if you have repaired it, or `accept-loss` to leave it. Both close the incident."
 _IN_EFFECT = "The call is still in effect, and the workflow cannot close."
 
 UNKNOWN_KIND = IncidentKind(
@@ -61,9 +61,9 @@ _KINDS = {
         at_stake="The call is still in effect, unless an attempt that got no answer went through.",
         check="Read the last error, and check that the service works again. If the incident says that an attempt may "
         "have taken effect, look for that attempt at the service.",
-        press="Press `mark-undone` if the service shows that the undo went through. If it did not, press `retry` once "
-        "the cause is fixed. If its arguments are wrong, press `edit-args`. If the service will never accept it, "
-        "revert the call in another way and press `mark-undone`, or press `accept-loss`.",
+        press="Use `mark-undone` if the service shows that the undo went through. If it did not, use `retry` once "
+        "the cause is fixed. If its arguments are wrong, use `edit-args`. If the service will never accept it, "
+        "revert the call in another way and use `mark-undone`, or use `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
     ),
     "breaker_open": IncidentKind(
@@ -108,21 +108,21 @@ _KINDS = {
         happened="A compensator moved a record that it could not read to the dead letters, and ran nothing.",
         at_stake="If the record was an undo, that undo is delayed. It is not lost.",
         check="Check whether the compensator is older than the processors, or something else writes to the lane.",
-        press="Upgrade the compensator or stop the other writer. Then press `redrive`, which sends fresh commands.",
+        press="Upgrade the compensator or stop the other writer. Then use `redrive`, which sends fresh commands.",
     ),
     "paused": IncidentKind(
         title="An operator has paused undos",
         happened="An operator paused a tool or a lane, so none of its undos start.",
         at_stake="The calls stay in effect. Undo windows, retry deadlines and idempotency keys keep expiring.",
         check="Read who paused it and why.",
-        press="Press `resume` once the reason is gone.",
+        press="Use `resume` once the reason is gone.",
     ),
     "blocked": IncidentKind(
         title="An operator has blocked an agent",
         happened="An operator blocked an agent, or one release or tenant of it, so its new workflows are refused.",
         at_stake="The agent does no new work. Workflows that had already begun go on, and nothing has been undone.",
         check="Read who blocked it and why.",
-        press="Press `unblock` once the reason is gone.",
+        press="Use `unblock` once the reason is gone.",
     ),
     "unverified_decision": IncidentKind(
         title="A decision had no valid signature",
@@ -131,7 +131,7 @@ _KINDS = {
         check="Ask the operator who is named. `amends keys show` checks the keys, and `amends ledger dump` shows the "
         "record.",
         press="Repeat a real decision through the console. Otherwise revoke the writer's Kafka credentials. Then "
-        "press `acknowledge`, which closes the incident.",
+        "use `acknowledge`, which closes the incident.",
     ),
     "unknown": IncidentKind(
         title="It is unknown whether a call took effect",
@@ -139,8 +139,8 @@ _KINDS = {
         "way left to ask the service.",
         at_stake="If the call took effect, it has not been undone.",
         check="Look the call up at the service, by its arguments and time." + _MAY_STILL_LAND,
-        press="Press `present` if it took effect; a rollback then undoes it. Press `mark-absent` if it did not. If "
-        "you have already reverted it, press `mark-undone`. If the tool has a probe and its service works again, "
+        press="Use `present` if it took effect; a rollback then undoes it. Use `mark-absent` if it did not. If "
+        "you have already reverted it, use `mark-undone`. If the tool has a probe and its service works again, "
         "`retry` asks it again. If you cannot tell, leave the incident open.",
         decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND, Decision.RETRY),
     ),
@@ -150,8 +150,8 @@ _KINDS = {
         "since the call, so amends left it alone.",
         at_stake="Running the undo could destroy that newer work.",
         check="Find out what has changed, and how much of the call's effect is still there.",
-        press="If the change has been reverted, press `retry`. If the data is right as it is, press `accept-loss`. If "
-        "the change is unwanted too, press `undo-anyway`. Otherwise repair the data yourself and press `mark-undone`. "
+        press="If the change has been reverted, use `retry`. If the data is right as it is, use `accept-loss`. If "
+        "the change is unwanted too, use `undo-anyway`. Otherwise repair the data yourself and use `mark-undone`. "
         "`accept-loss` ends a queued job permanently, whereas `mark-undone` lets it run again.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
@@ -166,8 +166,8 @@ _KINDS = {
         at_stake="The call may still be in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
         "made the effect." + _MAY_STILL_LAND,
-        press="Press `undo-anyway` if the undo is safe. Press `mark-undone` if the effect is not this call's, or you "
-        "have reverted it yourself. Press `accept-loss` to leave it in place. An undo that was withheld for another "
+        press="Use `undo-anyway` if the undo is safe. Use `mark-undone` if the effect is not this call's, or you "
+        "have reverted it yourself. Use `accept-loss` to leave it in place. An undo that was withheld for another "
         "step runs by itself once that step is undone. If that step destroyed nothing, as with an email, decide "
         "its own incident with `amends incidents accept-harmless`, and declare its tool with `destroys_data=False`.",
         decisions=(Decision.RETRY, *_BY_HAND),
@@ -180,9 +180,9 @@ _KINDS = {
         happened="The rollback includes a call that is declared irreversible, such as a sent email.",
         at_stake=_IN_EFFECT,
         check="Find out what the call did, for example by reading the email, and who is affected.",
-        press="If the call destroyed no data and can stay, press `accept-harmless`, which releases the undos that it "
+        press="If the call destroyed no data and can stay, use `accept-harmless`, which releases the undos that it "
         "holds back. `accept-loss` does not release them. Or make up for the call, for example with a correction, and "
-        "then press `mark-undone`. Only `mark-undone` lets a job's retry run, which makes the call again.",
+        "then use `mark-undone`. Only `mark-undone` lets a job's retry run, which makes the call again.",
         decisions=_BY_HAND,
         may_be_harmless=True,
     ),
@@ -209,8 +209,8 @@ _KINDS = {
         happened="The undo needs a value from the call's result, such as a charge id, and that value was not recorded.",
         at_stake=_IN_EFFECT,
         check="Look the missing value up at the service.",
-        press="Press `edit-args` and supply the arguments. amends then runs the undo. Otherwise revert the call "
-        "yourself and press `mark-undone`, or press `accept-loss`.",
+        press="Use `edit-args` and supply the arguments. amends then runs the undo. Otherwise revert the call "
+        "yourself and use `mark-undone`, or use `accept-loss`.",
         decisions=(Decision.EDIT_ARGS, *_BY_HAND),
     ),
     "window_closing": IncidentKind(
@@ -220,7 +220,7 @@ _KINDS = {
         check="Open the workflow to see what the undo waits for: a backoff, a pause, a compensator or another "
         "incident.",
         press="Remove that obstacle, for example with `retry-now` or `resume`. Otherwise revert the call yourself in "
-        "time and press `mark-undone`.",
+        "time and use `mark-undone`.",
         decisions=_BY_HAND,
     ),
     "window_closed": IncidentKind(
@@ -229,8 +229,8 @@ _KINDS = {
         at_stake="The call is still in effect. The service may reject a late undo, or charge for it.",
         check="Find out whether the call is still in effect, and whether the service accepts a late undo without a "
         "fee.",
-        press="If the service still accepts the undo, press `retry` to send it late. If you or the service have "
-        "reverted the call, press `mark-undone`. If it must stay, press `accept-loss`.",
+        press="If the service still accepts the undo, use `retry` to send it late. If you or the service have "
+        "reverted the call, use `mark-undone`. If it must stay, use `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         not_retried_in_bulk="The time allowed for the undo has ended. Check the service, and decide this incident on "
         "its own.",
@@ -249,7 +249,7 @@ _KINDS = {
         happened="An agent wants to call a tool that needs a person's approval.",
         at_stake="The call has not been made. The agent waits until the request expires.",
         check="Read the arguments and who asked for the call (`amends approvals show`).",
-        press="Press `approve` to allow exactly this call once, or `reject`. You cannot approve your own request.",
+        press="Use `approve` to allow exactly this call once, or `reject`. You cannot approve your own request.",
     ),
     "unreadable": IncidentKind(
         title="A ledger record cannot be read",
@@ -287,7 +287,7 @@ _KINDS = {
         "it is a request whose error the program caught, or what its probe has found may be another call's.",
         at_stake="The call took effect or may have, and the agent does not know.",
         check="Look the call up at the service. If it has had no effect, there is nothing to revert." + _MAY_STILL_LAND,
-        press="Revert the effect yourself and press `mark-undone`, or press `accept-loss` to leave it in place. "
+        press="Revert the effect yourself and use `mark-undone`, or use `accept-loss` to leave it in place. "
         "Rolling the workflow back also closes the incident, and leaves out a call that you have marked as undone.",
         decisions=_BY_HAND,
         is_notice=True,
@@ -299,7 +299,7 @@ _KINDS = {
         "probe finds the retry's effect, and cannot show whether the first request has landed too.",
         at_stake="Something was done twice, or may have been, such as a charge.",
         check="Find both effects at the service.",
-        press="Revert one of the two calls yourself and press `mark-undone`, or keep both with `accept-loss`. After a "
+        press="Revert one of the two calls yourself and use `mark-undone`, or keep both with `accept-loss`. After a "
         "client's retry, revert only an effect that you still find. A rollback after `mark-undone` cannot tell which "
         "call you reverted, so it checks each first, or asks you.",
         decisions=_BY_HAND,
@@ -322,7 +322,7 @@ _KINDS = {
         at_stake="Nothing was undone.",
         check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
         "a job, check whether the skipped work is still needed, and whether the job's own records call it done.",
-        press="To take the work back, press `undo` on the workflow. Press `accept-loss` to close the incident.",
+        press="To take the work back, use `undo` on the workflow. Use `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,
     ),
@@ -332,7 +332,7 @@ _KINDS = {
         "key, and amends cannot tell whether one of them has succeeded on it.",
         at_stake="Nothing of this workflow was undone, and its parent cannot close.",
         check="Find out whether another order or request used the same workflow id or idempotency key.",
-        press="If none did, press `undo` on this workflow. Otherwise press `accept-loss`, which keeps the work.",
+        press="If none did, use `undo` on this workflow. Otherwise use `accept-loss`, which keeps the work.",
         decisions=_BY_HAND,
         is_notice=True,
     ),
@@ -341,7 +341,7 @@ _KINDS = {
         happened="The agent failed, but the workflow's policy does not roll back for that.",
         at_stake="The calls made so far stay in effect.",
         check="Read the agent's error.",
-        press="Have an agent resume the workflow, or press `undo` on the workflow.",
+        press="Have an agent resume the workflow, or use `undo` on the workflow.",
         decisions=_BY_HAND,
         is_notice=True,
     ),
@@ -352,21 +352,21 @@ _KINDS = {
         check="Check whether the agent's process is alive. Under a durable engine such as Temporal, check that a "
         "watcher runs and can reach the engine: its next heartbeat closes the incident.",
         press="If the agent returns, the incident closes by itself. Otherwise have an agent resume the workflow, or "
-        "press `undo` on the workflow.",
+        "use `undo` on the workflow.",
     ),
     "deadline_passed": IncidentKind(
         title="A workflow is past its deadline",
         happened="The workflow has run for longer than allowed, but its policy does not roll back for that.",
         at_stake="The agent may still be making calls.",
         check="Look at the timeline to see whether it is making progress.",
-        press="Let it continue, or press `undo` on the workflow to stop it and roll it back.",
+        press="Let it continue, or use `undo` on the workflow to stop it and roll it back.",
     ),
     "unfinished": IncidentKind(
         title="A workflow is stuck past its point of no return",
         happened="The workflow failed after its pivot, and no agent finished it within the policy's limits.",
         at_stake="The work is half done, and part of it cannot be undone.",
         check="Look at the timeline to see which steps are missing.",
-        press="Have an agent resume it, finish it yourself, or press `undo` on the workflow.",
+        press="Have an agent resume it, finish it yourself, or use `undo` on the workflow.",
     ),
     "not_approved": IncidentKind(
         title="A call ran without approval",
@@ -382,8 +382,7 @@ _KINDS = {
         happened="A rollback was requested to a savepoint that the workflow does not have.",
         at_stake="Nothing was undone.",
         check="Find the savepoints' names in the timeline.",
-        press="Press `undo` on the workflow again, with a valid name or none. Press `accept-loss` to close the "
-        "incident.",
+        press="Use `undo` on the workflow again, with a valid name or none. Use `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,
     ),

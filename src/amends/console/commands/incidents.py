@@ -67,6 +67,7 @@ from amends.schemas.rules.incident_decisions import (
     decision_label,
 )
 from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.rules.operator_actions import ACKNOWLEDGED_BY
 from amends.schemas.text import escape_line
 
 if TYPE_CHECKING:
@@ -153,6 +154,7 @@ def show_incident(
             ("lane", row.lane),
             ("agent", row.agent_id),
             ("opened (UTC)", format_timestamp(row.opened_at_ms)),
+            ("acknowledged by", row.attributes.get(ACKNOWLEDGED_BY, "")),
             ("closed (UTC)", format_timestamp(row.closed_at_ms)),
             ("closed by", row.closed_by),
         ]

@@ -29,7 +29,7 @@ class RunbookSection:
             ("What happened", self.happened),
             ("At stake", self.at_stake),
             ("Check", self.check),
-            ("Press", self.press),
+            ("Action", self.press),
         )
 
 

@@ -2,6 +2,7 @@
 
 `amends acls` prints these ACLs for your settings, and the components check the same definition at startup.
 
+- `serve` is for `amends serve`, whose services share one principal.
 - `web-console` is for `amends console`. Operators who use it or its API need no Kafka principal.
 - `console` is for CLI users who connect to Kafka and only read, and `decisions` for those who also decide.
 - `topics` is for `amends topics create`.
@@ -22,7 +23,7 @@ without Write on the ledger, and shows the members and lag of a group that it ca
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from amends.kafka.settings import KafkaSettings
@@ -40,6 +41,7 @@ class AclRole(StrEnum):
     DECISIONS = "decisions"  # operators who also write decisions
     TOPICS = "topics"  # creates the topics
     WEB_CONSOLE = "web-console"  # `amends console`
+    SERVE = "serve"  # `amends serve`
 
 
 class Resource(StrEnum):
@@ -118,6 +120,14 @@ def required_acls(
             return *required, *_status(settings, Operation.CREATE, Operation.DESCRIBE), _audit(settings, *CREATES)
         case AclRole.WEB_CONSOLE:
             return _web_console(settings, application_id)
+        case AclRole.SERVE:
+            return _merge(
+                *_processor(settings, application_id, engine),
+                *required_acls(AclRole.COMPENSATOR, settings, lanes=lanes),
+                *_web_console(settings, application_id),
+                *_notifier(settings),
+                *_agents(settings),  # for the gateway
+            )
 
 
 def console_group(settings: KafkaSettings, database_id: str) -> str:
@@ -217,6 +227,17 @@ def _web_console(settings: KafkaSettings, application_id: str) -> tuple[Acl, ...
             Acl(Resource.GROUP, topics.lane_group(lane), DESCRIBES),
         ]
     return tuple(rights)
+
+
+def _merge(*acls: Acl) -> tuple[Acl, ...]:
+    """Return one ACL for each resource, with all of its operations."""
+    merged: dict[tuple[Resource, str, bool], Acl] = {}
+    for acl in acls:
+        key = acl.resource, acl.name, acl.prefixed
+        earlier = merged.get(key, acl)
+        operations = tuple(dict.fromkeys(earlier.operations + acl.operations))
+        merged[key] = replace(acl, operations=operations, optional=earlier.optional and acl.optional)
+    return tuple(merged.values())
 
 
 def _topic(name: str, *operations: Operation) -> Acl:

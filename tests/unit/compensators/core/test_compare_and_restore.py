@@ -216,7 +216,7 @@ def test_a_changed_value_opens_a_changed_since_incident_with_a_dead_letter() -> 
     (letter,) = ledger.of(DeadLetter)
     assert "somebody else changed it since" in letter.reason
     (incident,) = ledger.of(Incident)
-    assert "If the data is right as it is, press `accept-loss`" in incident.detail
+    assert "If the data is right as it is, use `accept-loss`" in incident.detail
     ledger.wait(100_000)
     assert len(ledger.commanded()) == 1
     ledger.resolve("move", Decision.ACCEPT_LOSS, writer=Party.PERSON, version=1)

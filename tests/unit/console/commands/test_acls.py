@@ -72,6 +72,18 @@ def test_each_engine_has_its_own_changelog_and_faust_needs_no_transactions(
     assert not any(row["resource"] == "transactional-id" for row in found)
 
 
+@pytest.mark.parametrize("options", [(), ("--lane=shipping", "--engine=faust")])
+def test_serve_has_exactly_the_acls_of_its_services(
+    capsys: pytest.CaptureFixture[str], options: tuple[str, ...]
+) -> None:
+    def list_grants(*parts: str) -> list[tuple[str, ...]]:
+        rows = documents(capsys, *options, *(f"--part={part}" for part in parts))
+        return [(row["resource"], row["name"], row["pattern"], each) for row in rows for each in row["operations"]]
+
+    of_services = set(list_grants("processor", "compensator", "web-console", "notifier", "agents"))
+    assert sorted(list_grants("serve")) == sorted(of_services)
+
+
 def test_only_the_topics_role_creates_and_no_role_alters_or_deletes() -> None:
     for part in AclRole:
         for right in required_acls(part, SETTINGS):

@@ -424,7 +424,7 @@ def test_the_page_lists_missing_arguments_and_gives_its_advice_once(bench):
 
     text = text_of(bench, bench.fail("order", book))
     assert '"booking" (from output.id)' in text
-    assert text.count("Press Edit arguments and retry and supply") == 1
+    assert text.count("Use Edit arguments and retry and supply") == 1
 
 
 @pytest.fixture(params=["tool tool", "rest rest", "tool rest", "rest tool"])
