@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 from pathlib import Path
 
 import httpx
@@ -29,6 +30,12 @@ def test_every_recipe_has_a_test():
 def test_the_approval_recipe_prints_what_its_page_shows(tmp_path):
     reader = Reader("chat-approval.md", tmp_path)
     assert [reader.run("python chat.py")] == reader.blocks("text")
+
+
+def test_the_check_recipe_ends_with_the_corrected_booking(tmp_path):
+    [program] = Reader("check-and-retry.md", tmp_path).blocks("python run")
+    (tmp_path / "check.py").write_text(program)
+    assert runpy.run_path(str(tmp_path / "check.py"))["BOOKED"] == ["single"]
 
 
 def test_the_rest_recipe_restores_the_tickets(tmp_path):

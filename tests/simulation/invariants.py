@@ -612,12 +612,13 @@ def _has_open_undo(step: Step) -> bool:
 
 
 def _waits_for_later_incident(case: Case, workflow: Workflow, step: Step) -> bool:
-    """Whether a request was found only after a success, and its undo is due after one that an operator must decide."""
+    """Whether a success has not awaited a call, whose undo is due after one that an operator must decide."""
     if workflow.header.phase is not Phase.SUCCEEDED or step.undo.state is not UndoState.DUE:
         return False
     was_found_late = _was_absent_at(case, step.step_id, case.succeeded[workflow.header.started_offset] + 1)
     later = workflow.steps[step.number + 1 :]
-    return was_found_late and any(_is_late_undo_with_incident(case, workflow, each) for each in later)
+    was_not_awaited = was_found_late or (case.has_late_requests and step.step_id in case.abandoned)
+    return was_not_awaited and any(_is_late_undo_with_incident(case, workflow, each) for each in later)
 
 
 def _is_late_undo_with_incident(case: Case, workflow: Workflow, step: Step) -> bool:
@@ -658,7 +659,9 @@ def _check_reported_outcomes(
     for _, end in knowledge.ends:
         if isinstance(end, lifecycle.Succeeded) and header.phase is not Phase.SUCCEEDED and not asked:
             violations.append(Violation(7, f"{header.workflow_id} was reported as succeeded, but is {header.phase}"))
-        if isinstance(end, lifecycle.Turned | WorkflowTurned) and all(map(_only_abandons, header.rollbacks)):
+        has_lost_call = header.interruption and any(step.notes.undone_alone for step in workflow.steps)
+        is_whole = all(map(_only_abandons, header.rollbacks)) and not has_lost_call
+        if isinstance(end, lifecycle.Turned | WorkflowTurned) and is_whole:
             violations.append(Violation(7, f"{header.workflow_id} was reported as rolled back, but is {header.phase}"))
     if header.phase is not Phase.SUCCEEDED:
         return violations

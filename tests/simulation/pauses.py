@@ -65,7 +65,9 @@ class PausingOperator(Process):
             pipeline.schedule.after(after_ms + again_ms, append)
 
 
-def check_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> list[Violation]:
+def check_pauses(
+    ledger: list[StoredRecord], reached: Set[tuple[str, str]], commanded: dict[str, tuple[int, int]]
+) -> list[Violation]:
     """An undo that starts during a pause reaches its service only if it overtook the withdrawal of its command."""
     events = [(record.offset, decoded(record.value)) for record in ledger]
     versions: dict[Target, int] = {}
@@ -84,7 +86,11 @@ def check_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> l
             if not paused or not is_first or delivery not in reached:
                 continue
             withdrawn = (at for at, each in events if _withdraws(each, event.step_id) and at > since[paused[0]])
-            if next(withdrawn, -1) < offset:
+            # A processor that lags behind the pause may read the undo's end with it, and then withdraws nothing.
+            folded_to, sent_at_ms = commanded[event.owner]
+            pause = next(record for record in ledger if record.offset == since[paused[0]])
+            has_lagged = folded_to < pause.offset and sent_at_ms > pause.appended_at_ms
+            if next(withdrawn, offset if has_lagged else -1) < offset:
                 violations.append(Violation(6, f"the undo of {event.step_id} ran at {offset}, during a pause"))
     return violations
 

@@ -15,6 +15,7 @@ SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
     5200276247: "the broker's clock stepped back between the opening and the closing of an outage's incident",
+    5300271556: "a kept turn's frozen agent was told of a success, although its lease had ended and undone its call",
     4000278741: "a replaced processor opened an outage's incident, whose end its successor read in the same batch",
     3300279148: "a replaced processor opened a breaker's incident by its clock, after that breaker had closed",
     4000271734: "checker: the report of an abandoned call waited for a success that waited for an operator",

@@ -44,6 +44,7 @@ from amends.producers.model.effects import (
     Follow,
     Instant,
     ListAbandoned,
+    ListResults,
     LoadHistory,
     QueueEvent,
     ReadClock,
@@ -61,7 +62,7 @@ from amends.schemas.facts import PAUSED, SCOPE, UNKNOWN_OFFSET, Failure, Workflo
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import ABANDONED, KEEPS_ANSWER, UNDO_ABANDONED
 from amends.schemas.rules.amounts import RELEASE, TENANT
-from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED
+from amends.schemas.rules.interrupted_turns import INTERRUPTION, KEEPS_FINISHED
 from amends.schemas.rules.jobs import RESULT, RETRY
 from amends.schemas.rules.late_requests import PROMPT_MS, REPLIES_WITHIN
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, IF_BEGUN_BY, ON_EXISTING, PAUSED_BY, SILENT_SINCE
@@ -335,6 +336,8 @@ def succeed_flow(
     if not status.known:
         return Turned(status)  # another party rolled back to a savepoint, so the agent's view is out of date
     if status.phase is Phase.SUCCEEDED:
+        if undo_abandoned and (yield from _has_lost_call(status)):
+            return Turned(status)
         return Succeeded()  # resumed after it had finished; every call returned its recorded result
     now: Instant = yield ReadClock()
     claim = workflow_event(config, status, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=config.instance)
@@ -367,7 +370,17 @@ def succeed_flow(
             f"the report of success is in the ledger, but no processor confirmed it "
             f"within {config.confirm_within_ms} ms"
         )
-    return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
+    if end.phase is not Phase.SUCCEEDED or (undo_abandoned and (yield from _has_lost_call(end))):
+        return Turned(end)
+    return Succeeded()
+
+
+def _has_lost_call(status: StatusView) -> Generator[Effect, Any, bool]:
+    """Return whether a kept turn was ended while its agent was silent, without a call that has since returned."""
+    if not status.abandoned or INTERRUPTION not in status.attributes:
+        return False
+    results = yield ListResults(replace(status, abandoned=frozenset()))
+    return any(each.answered and each.step_id in status.abandoned for each in results)
 
 
 def fail_flow(

@@ -19,6 +19,7 @@ from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Wor
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.rules.threads import name_thread
 from amends.tools.definition.durations import Duration, duration_ms
+from amends.tools.runner import find_step
 
 
 def receipt(id: object, *, thread: object = ..., later: bool = False, runtime: Runtime | None = None) -> Receipt:
@@ -61,7 +62,10 @@ def undo(
     Raises:
         LedgerUnavailable, LedgerUncertain: Kafka or the processor does not answer. Ask again.
         ValueError: `thread` is None or empty, or `run` is missing.
+        RuntimeError: The caller is an undo, which would hold a handler process that this request needs.
     """
+    if (step := find_step()) is not None and step.generation is not None:
+        raise RuntimeError("an undo cannot wait for another undo. Start that work as a child workflow instead")
     work = Work(Request(str(id), _name_thread(thread), later, again, run, str(by), reason, duration_ms(within)))
     return perform(work, Undoing(work, clock.elapsed_ms()).run(), runtime)
 

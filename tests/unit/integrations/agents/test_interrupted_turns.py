@@ -12,10 +12,11 @@ from tests.support.payment_service import KEYED, REPLAYING, probe
 from amends.console.views.read_model import WorkflowFilter
 from amends.integrations import EarlierTaskOpen, NoticeItem, RolledBack, answering, without_notes
 from amends.integrations.tool_loop import protect
+from amends.producers import undo
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import Rejected, Secret, compensable, contract, irreversible
+from amends.tools import Present, Rejected, Secret, compensable, contract, irreversible
 
 
 class Desk:
@@ -260,3 +261,29 @@ def test_notes_are_filtered_from_messages_and_from_their_parts():
     mixed = {"role": "user", "content": [{"text": note}, {"text": "Hello?"}]}
     shown = without_notes([{"content": note}, mixed, {"content": []}])
     assert (shown, len(mixed["content"])) == ([{"role": "user", "content": [{"text": "Hello?"}]}, {"content": []}], 2)
+
+
+def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeeded(sandbox):
+    booked = set()
+
+    @compensable("visits.book", label="a visit")
+    def book() -> None:
+        booked.add("visit")
+        with sandbox.ledger_down():
+            sandbox.advance("10m")
+
+    book.probe(lambda: Present())
+    book.undo(idempotency="natural", commutes=True)(lambda: booked.clear())
+    with pytest.raises(RolledBack), protect([book], chat="keep").task(thread="chat") as task:  # noqa: PT012
+        task.call_tools([("book", {}, "1")])
+        task.finish("You are booked.")
+    assert not booked
+    assert task.run.notice.endswith("were undone: a visit.")
+
+
+def test_an_undo_cannot_wait_for_another_undo(sandbox):
+    queue = compensable("jobs.queue")(lambda: None)
+    queue.undo()(lambda: undo("job-7"))
+    with sandbox.failing_workflow():
+        queue()
+    assert "child workflow" in sandbox.incidents()[0].detail
