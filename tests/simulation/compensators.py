@@ -162,7 +162,6 @@ class CompensatorProcess(Process):
         if PROVISIONAL in command.attributes and not self.pipeline.mix.lands_late:  # release 0.5.0 ignores it
             command = dataclasses.replace(command, attributes={})
         owner = self.next_owner()
-        self.pipeline.world.commanded[owner] = (command.as_of, record.appended_at_ms)
         if self.pipeline.schedule.is_tracing:
             self.pipeline.schedule.log(self.name, f"begins {_described(command)} as {owner}")
         task = Task(

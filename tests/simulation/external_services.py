@@ -346,7 +346,6 @@ class World:
         self._registers: dict[str, Written] = {}
         self.pending: Counter[str] = Counter()  # call key -> accepted requests that are still pending
         self.undoing: dict[int, list[str]] = defaultdict(list)  # effect -> owners of its pending undos
-        self.commanded: dict[str, tuple[int, int]] = {}  # by delivery: its command's ledger offset and append time
         self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call

@@ -11,7 +11,7 @@ from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
 
 from amends.processors.engines.in_memory.engine import StoredRecord
-from amends.schemas.facts import Resolution, Timeout, UndoEvent, UndoStatus
+from amends.schemas.facts import Resolution, Timeout, TimeoutKind, UndoEvent, UndoStatus
 from amends.schemas.rules import operator_actions as actions
 from amends.schemas.rules.lane_reports import WITHDRAWN
 from amends.schemas.rules.operator_actions import Target
@@ -65,9 +65,7 @@ class PausingOperator(Process):
             pipeline.schedule.after(after_ms + again_ms, append)
 
 
-def check_pauses(
-    ledger: list[StoredRecord], reached: Set[tuple[str, str]], commanded: dict[str, tuple[int, int]]
-) -> list[Violation]:
+def check_pauses(ledger: list[StoredRecord], reached: Set[tuple[str, str]]) -> list[Violation]:
     """An undo that starts during a pause reaches its service only if it overtook the withdrawal of its command."""
     events = [(record.offset, decoded(record.value)) for record in ledger]
     versions: dict[Target, int] = {}
@@ -86,14 +84,11 @@ def check_pauses(
             if not paused or not is_first or delivery not in reached:
                 continue
             withdrawn = (at for at, each in events if _withdraws(each, event.step_id) and at > since[paused[0]])
-            # A processor that lags behind the pause may read the undo's end with it, and then withdraws nothing.
-            folded_to, sent_at_ms = commanded[event.owner]
-            pause = next(record for record in ledger if record.offset == since[paused[0]])
-            has_lagged = folded_to < pause.offset and sent_at_ms > pause.appended_at_ms
-            if next(withdrawn, offset if has_lagged else -1) < offset:
+            if next(withdrawn, -1) < offset:
                 violations.append(Violation(6, f"the undo of {event.step_id} ran at {offset}, during a pause"))
     return violations
 
 
 def _withdraws(event: object, step_id: str) -> bool:
-    return isinstance(event, Timeout) and WITHDRAWN in event.attributes and event.step_id == step_id
+    is_for_undo = isinstance(event, Timeout) and event.kind is TimeoutKind.WINDOW  # the other kind is for a re-send
+    return is_for_undo and WITHDRAWN in event.attributes and event.step_id == step_id

@@ -672,7 +672,7 @@ class Run:
                 violations.extend(check_retries(case, pipeline.world, workflow_id, mix.grace_ms))
                 violations.extend(check_kept_calls(case, pipeline.world, workflow_id))
             if mix.pauses:
-                violations.extend(check_pauses(case.ledger, pipeline.world.reached, pipeline.world.commanded))
+                violations.extend(check_pauses(case.ledger, pipeline.world.reached))
             if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats
                 violations.extend(check_live_agents(case, partition_knowledge))
             if "processor" not in mix.roles and not mix.rebalances and not mix.rebuilds:
