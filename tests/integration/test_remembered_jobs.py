@@ -1,15 +1,13 @@
 """On Apache Kafka, a finished job is refused after its eviction, a change of processor and a rebuild."""
 
-import subprocess
-import sys
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 
 import pytest
+from tests.integration.either_engine import processor
 from tests.integration.evicting_pipeline import PATIENT, Pipeline, create_settings
-from tests.integration.running_components import environment
 from tests.integration.undo_tools import charge, lines_of
-from tests.support.kafka_helpers import ROOT, eventually, settings_of
+from tests.support.kafka_helpers import eventually, settings_of
 
 from amends.inspection.doctor.cluster_checks import check_remembered_jobs
 from amends.kafka.admin.topics import create_topics
@@ -25,17 +23,6 @@ from amends.schemas.topics import FAUST, TRANSACTIONS
 from amends.tools import AlreadyEnded
 
 pytestmark = pytest.mark.kafka
-
-
-@contextmanager
-def processor(settings, engine, *options):
-    command = [sys.executable, "-m", "bench.short_grace", "3000", *options]
-    variables = {"AMENDS_PROCESSOR__APPLICATION_ID": settings.topic_prefix, "AMENDS_PROCESSOR__ENGINE": engine}
-    with subprocess.Popen(command, cwd=ROOT, env=environment(settings) | variables) as process:
-        try:
-            yield
-        finally:
-            process.terminate()
 
 
 @pytest.mark.parametrize("engine", [TRANSACTIONS, FAUST])

@@ -4,10 +4,10 @@ from contextlib import closing
 from functools import partial
 
 import pytest
+from tests.integration.either_engine import processor
 from tests.integration.evicting_pipeline import PATIENT
 from tests.integration.overwriting_tools import plain
 from tests.integration.running_components import compensator
-from tests.integration.test_remembered_jobs import processor
 from tests.integration.undo_tools import charge, lines_of
 from tests.support.kafka_helpers import settings_of
 
