@@ -650,6 +650,11 @@ def _is_late_call_with_incident(case: Case, workflow: Workflow, step: Step) -> b
     return _has_open_incident(step) and all(case.attempted[a.name][1] > succeeded_at for a in unknown)
 
 
+def _was_kept_as_finished(case: Case, workflow: Workflow, step_id: str) -> bool:
+    succeeded_at = case.succeeded[workflow.header.started_offset]
+    return step_id not in case.abandoned and any(at < succeeded_at for at in case.present[step_id])
+
+
 def _check_reported_outcomes(
     case: Case, world: World, workflow: Workflow, knowledge: AgentKnowledge
 ) -> list[Violation]:
@@ -685,6 +690,8 @@ def _check_reported_outcomes(
         if reported in (CallOutcome.REFUSED, CallOutcome.NOT_CALLED) and remaining and knowledge.processes == 1:
             violations.append(Violation(7, f"{subject} has an effect, but the agent was told: {reported.value}"))
         unreported = [d for d in remaining if not _is_reported_as_abandoned(workflow, case.steps[d.reference])]
+        if header.interruption:  # its lease keeps a call that a webhook has confirmed while the agent was silent
+            unreported = [d for d in unreported if not _was_kept_as_finished(case, workflow, case.steps[d.reference])]
         if call_id in knowledge.without_result and unreported and knowledge.processes == 1:
             violations.append(Violation(1, f"{subject} was abandoned, and its effect remains without an incident"))
         # Concurrent processes of a workflow share an idempotency key only within one epoch.

@@ -68,7 +68,7 @@ class UndoChecker:
         if (click := self._application.clicks.get(seen.event.by)) is None:
             return
         run = seen.header.workflow_id, seen.header.started_offset
-        if click.receipt and click.receipt.refusal not in ("", "unfinished"):
+        if click.receipt and click.receipt.refusal not in ("", "unfinished", "replaced"):
             yield f"and was told that it is refused as {click.receipt.refusal}"
         for task, until_ms in self._application.relied_on:
             if (task.workflow_id, task.workflow_offset) == run and seen.at_ms < until_ms - JITTER_MS:
