@@ -36,6 +36,17 @@ def _worst(verdicts: Collection[str]) -> str:
     return max(verdicts, key=_BY_SEVERITY.index, default=NOT_TRIED)
 
 
+def _list_positions(case: Case, call: Call) -> range:
+    """Return each `Traffic.position` at which a case can disturb a call or handler that has written."""
+    traffic = call.traffic[case.role]
+    if case.network and case.network.arrives:
+        return range(len(traffic.writes))
+    if case is cases.DECLINED:
+        return range(traffic.writes[0], traffic.requests)
+    guard = call.traffic.get(Role.VERIFY, traffic) if case.role is Role.UNDO else traffic
+    return range(max(traffic.requests, guard.requests))
+
+
 class Table:
     """A rehearsal's results. Readings are compared within one trial, because generated ids differ."""
 
@@ -172,11 +183,7 @@ class Table:
         mark = ""
         if case.network and case.role is not Role.PROBE:
             if traffic and traffic.writes:
-                first = traffic.writes[0] if case is cases.DECLINED else 0
-                guard = call.traffic.get(Role.VERIFY, traffic) if case.role is Role.UNDO else traffic
-                positions = range(
-                    first, len(traffic.writes) if case.network.arrives else max(traffic.requests, guard.requests)
-                )
+                positions = _list_positions(case, call)
             elif case.fallback:
                 case = dataclasses.replace(case, network=None)
                 mark = "*"
