@@ -13,6 +13,7 @@ from amends.producers.lookup import look_up, look_up_async
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.rollback_report import Story, WorkflowReport
 from amends.producers.recorder import RecordedStep, Recorder, recorder
+from amends.producers.reference import current_reference
 from amends.producers.run_id import current_run_id
 from amends.producers.standalone import use
 from amends.producers.undoing.client import receipt, receipt_async, undo, undo_async
@@ -42,6 +43,7 @@ __all__ = [
     "Turned",
     "Unconfirmed",
     "WorkflowReport",
+    "current_reference",
     "current_run_id",
     "default_runtime",
     "look_up",

@@ -43,6 +43,12 @@ def is_abandoned(step: Step) -> bool:
     return step.notes.undone_alone or step.notes.left_in_place is not None
 
 
+def follow_its_call(workflow: Workflow, job: Step) -> Step:
+    """Return a child's step, marked for compensation if the call that queued it is undone alone."""
+    call = workflow.find(job.queued_by)
+    return with_notes(job, undone_alone=True) if call and call.notes.undone_alone else job
+
+
 def is_given_up(step: Step) -> bool:
     """Whether a call is left in place and nothing more can be learnt about it, so that a success need not wait."""
     return step.notes.left_in_place is not None and find_open_incident(step.incidents, "unknown") is not None
@@ -123,7 +129,7 @@ def reported(step: Step, offset: int, at_ms: int) -> Step:
 
 def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
     """Return why an abandoned call must not be undone on its own, or "" if it may be."""
-    if step.effect is NO_EFFECT:
+    if step.effect is NO_EFFECT or step.child is not None:
         return ""
     contract = workflow.contract_of(step)
     if contract is None or contract.undo is None or step.effect in (Effect.IRREVERSIBLE, Effect.UNCLASSIFIED):
@@ -138,6 +144,8 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
     for other in workflow.steps:
         if other.number == step.number or call_status(other) is ABSENT or workflow.is_marked_step(other):
             continue
+        if other.queued_by == step.step_id:
+            continue  # it is undone with the call
         if other.tool_name == contract.undo.agent_tool:
             continue  # `agent_undo` decides whether the agent has undone the call itself
         if _shares_undo(workflow, step, other):

@@ -106,7 +106,7 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
 
 
 def _listed_under(workflow: Workflow, step: Step) -> str:
-    if step.notes.undone_alone:
+    if step.notes.undone_alone and step.child is None:
         return ABANDONED
     if not step.notes.outcome_wanted or step.number in workflow.marked:
         return ""

@@ -49,6 +49,8 @@ class EndedJobs:
         """Return how a job has ended, if that still counts. `held` is its newest run, unless that is evicted."""
         if held is not None and (ending := _find_ending(held)):
             return ending if now_ms < _find_expiry_ms(held) else None
+        if held is not None and _is_undone_with_parent(held):
+            return None
         digest = _digest(workflow_id)
         bucket = self._buckets[digest[0]]
         at = bucket.rfind(digest)
@@ -59,13 +61,15 @@ class EndedJobs:
 
     def add(self, header: Header, now_ms: int) -> None:
         """Note a run that is being evicted."""
-        if (ending := _find_ending(header)) is None:
+        ending = _find_ending(header)
+        if ending is None and not _is_undone_with_parent(header):
             return
+        until_s = min(_SECOND_MAX, _find_expiry_ms(header) // 1000) if ending else 0  # 0 hides an earlier entry
         digest = _digest(header.workflow_id)
         number = digest[0]
         bucket = self._buckets[number]
         last_page = len(bucket) // _PAGE_BYTES
-        bucket += _ENTRY.pack(digest, _ENDINGS.index(ending), min(_SECOND_MAX, _find_expiry_ms(header) // 1000))
+        bucket += _ENTRY.pack(digest, _ENDINGS.index(ending or Attempt.SUCCEEDED), until_s)
         self._changed[number, self._first_pages[number] + last_page] = bytes(bucket[last_page * _PAGE_BYTES :])
 
         while len(bucket) > _PAGE_BYTES:
@@ -101,6 +105,11 @@ def _find_ending(header: Header) -> Attempt | None:
     if not header.remember_for_ms:
         return None
     return Attempt.REVOKED if header.is_revoked else _ENDING_OF_PHASE.get(header.phase)
+
+
+def _is_undone_with_parent(header: Header) -> bool:
+    """Whether a job's success no longer counts, so that another parent can queue it again."""
+    return bool(header.remember_for_ms and header.parent_link and header.parent_link.asks and not header.superseded)
 
 
 def _find_expiry_ms(header: Header) -> int:

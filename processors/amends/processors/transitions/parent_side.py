@@ -56,6 +56,7 @@ from amends.schemas.rules.parent_child import (
     AS_OF,
     CHILD_STARTED_OFFSET,
     NEEDS_CHECK,
+    QUEUED_BY,
     RECOUNTED,
     RESIDUE,
     SINCE_MS,
@@ -104,6 +105,7 @@ def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int)
         effect=Effect.COMPENSABLE,
         attempts=(there,),
         child=Child(child_id),
+        queued_by=truncate_text(event.attributes.get(QUEUED_BY, "")),
     )
 
 

@@ -72,7 +72,7 @@ from amends.schemas.rules.late_requests import AFTER_UNDO, DOUBTED, PROVISIONAL,
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import IN_ADVANCE, Action, action_of
 from amends.schemas.rules.ownership import IF_BEGUN_BY
-from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
+from amends.schemas.rules.parent_child import QUEUED_BY, UNDONE_BY_RELATIVE
 from amends.schemas.rules.undo_requests import FINDING
 
 _STARTED: Final = StepStatus.STARTED
@@ -232,7 +232,7 @@ def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
         return False
     if type(event) is WorkflowEvent and event.status is _WORKFLOW_STARTED:
         return child_side.may_resume(header.parent_link, event) and is_free_for(header, event, at_ms)
-    if event.status is _CHILD_CLOSED:  # written by the child's agent, not the parent's
+    if event.status is _CHILD_CLOSED or QUEUED_BY in event.attributes:  # written by the child's agent, not the parent's
         return False
     if event.workflow_offset == UNKNOWN_OFFSET and IF_BEGUN_BY in event.attributes:  # its agent has given up
         return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from amends.processors.aggregate.abandoned_steps import follow_its_call
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NOWHERE, Step, StoredRollback, replace
 from amends.processors.model.step_notes import with_notes
@@ -85,6 +86,9 @@ def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -
     workflow.reindex()
     for step in sorted(steps, key=lambda each: -each.first_offset):  # a step left in place may keep an earlier one
         put(workflow, workflow.steps[step.number], offset, at_ms)
+    for step in workflow.steps:
+        if (job := follow_its_call(workflow, step)) is not step:
+            put(workflow, job, offset, at_ms)
 
 
 def _listed(workflow: Workflow, event: WorkflowEvent, name: str) -> list[Step]:

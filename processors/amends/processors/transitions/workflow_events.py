@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import status_shards
+from amends.processors.aggregate import abandoned_steps, status_shards
 from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
@@ -219,7 +219,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         child = apply(workflow, event, offset, at_ms)
         if child is not None:
             relative_undos.hear(workflow, event.relative_calls, offset)
-            put(workflow, child, offset, at_ms)
+            put(workflow, abandoned_steps.follow_its_call(workflow, child), offset, at_ms)
         return
     if child_side.is_request(event):
         if not child_side.is_asked(workflow.header.parent_link, event):

@@ -236,7 +236,7 @@ class Session:
         policy = None if options.policy is None else encode_policy(options.policy)
         mark = runtime.next_name(runtime.instance)
         config = self._terms(runtime, self._instance_around(runtime) or mark, outer)
-        if options.retries and not (observe or parent or options.parent):  # a parent decides for its child
+        if options.retries and not (observe or parent):  # an enclosing block decides for its child
             config = replace(config, retry_within_ms=options.retry_within_ms, remember_for_ms=options.remember_for_ms)
         above = options.parent or parent
         if not observe and (options.undo_for_ms or above):

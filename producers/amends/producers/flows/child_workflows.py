@@ -37,7 +37,7 @@ from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas._record import Record, replace
 from amends.schemas.commands import EndedEpoch, Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
-from amends.schemas.rules.parent_child import CHILD_OFFSET, CHILD_STARTED_OFFSET, UNBORN, int_attribute
+from amends.schemas.rules.parent_child import CHILD_OFFSET, CHILD_STARTED_OFFSET, QUEUED_BY, UNBORN, int_attribute
 
 _NAME = "amends-parent"
 _ENDED = "amends-ended-parent"
@@ -61,6 +61,7 @@ class ParentReference(Record):
     destroyed_by: str = ""  # a call that has destroyed data for good. The text form says only that there is one.
     release: str = ""
     undo_for_ms: int = 0
+    step_id: str = ""  # the call with which its children are undone (`QUEUED_BY`)
 
     def __str__(self) -> str:
         name = "+".join([_ENDED if self.has_ended else _NAME, *map(str, self.finished)])
@@ -72,6 +73,8 @@ class ParentReference(Record):
             name += f"~{self.release.encode().hex()}"
         if self.undo_for_ms:
             name += f"!{self.undo_for_ms}"
+        if self.step_id:
+            name += f"#{self.step_id.encode().hex()}"
         return f"{name}:{self.workflow_offset}:{self.epoch}:{self.lease_ms}:{self.workflow_id}"
 
     def may_be_parent_of(self, child: StatusView) -> bool:
@@ -83,6 +86,7 @@ class ParentReference(Record):
     def read(cls, text: str) -> Self:
         """Parse the output of `str(reference)`. Raises `ValueError` for any other text."""
         head, *numbers = text.split(":", 4)
+        head, sharp, step_id = head.partition("#")
         head, _, undo_for = head.partition("!")
         head, tilde, release = head.partition("~")
         head, at, tenant = head.partition("@")
@@ -90,18 +94,28 @@ class ParentReference(Record):
         workflow_id = numbers.pop() if len(numbers) == 4 else ""
         are_numbers = all(n.isascii() and n.isdigit() for n in (*numbers, *finished, undo_for or "0"))
         is_well_formed = are_numbers and all(
-            _HEX.fullmatch(label) for has, label in ((at, tenant), (tilde, release)) if has
+            _HEX.fullmatch(label) for has, label in ((at, tenant), (tilde, release), (sharp, step_id)) if has
         )
         if name not in (_NAME, _ENDED) or not workflow_id or not is_well_formed or len(finished) not in (0, 2):
             raise ValueError(
                 f"parent={text!r} is not a workflow reference; pass the result of `wf.reference()` unchanged"
             )
         offset, epoch, lease_ms = (int(number) for number in numbers)
-        tenant, release = (bytes.fromhex(label).decode(errors="replace") for label in (tenant, release))
+        tenant, release, step_id = (bytes.fromhex(it).decode(errors="replace") for it in (tenant, release, step_id))
         deletion = f"an earlier call of its parent {workflow_id}" if head.endswith(_HAS_DESTROYED) else ""
         offsets = tuple(map(int, finished))
         return cls(
-            workflow_id, offset, epoch, lease_ms, offsets, name == _ENDED, tenant, deletion, release, int(undo_for or 0)
+            workflow_id,
+            offset,
+            epoch,
+            lease_ms,
+            offsets,
+            name == _ENDED,
+            tenant,
+            deletion,
+            release,
+            int(undo_for or 0),
+            step_id,
         )
 
 
@@ -197,6 +211,7 @@ def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = (), destroye
 def announce_flow(config: ScopeConfig, parent: ParentReference) -> AnnounceFlow:
     """Write CHILD_STARTED under the parent's key. May raise `LedgerUnavailable` or `LedgerUncertain`."""
     now: Instant = yield ReadClock()
+    is_queued = parent.step_id or config.retry_within_ms or config.remember_for_ms
     event = WorkflowEvent(
         workflow_id=parent.workflow_id,
         epoch=parent.epoch,
@@ -207,6 +222,7 @@ def announce_flow(config: ScopeConfig, parent: ParentReference) -> AnnounceFlow:
         child_workflow_id=config.workflow_id,
         timestamp_ms=now.wall_ms,
         traceparent=config.traceparent,
+        attributes={QUEUED_BY: parent.step_id} if is_queued else {},
     )
     write: Write = yield WriteEvent(event)
     if not isinstance(write, Acknowledged):

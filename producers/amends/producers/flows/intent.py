@@ -65,7 +65,7 @@ class ScopeConfig(Record):
     release: str = ""
     signed_approvals: bool = False  # an approved call also needs the signed decision in the ledger
     gate: CallGate | None = None
-    retry_within_ms: int = 0  # these two are set only for a job without a parent (`schemas.rules.jobs`)
+    retry_within_ms: int = 0  # these two are set only for a job outside other blocks (`schemas.rules.jobs`)
     remember_for_ms: int = 0
     undo_for_ms: int = 0  # a child has at least its parent's
 

@@ -29,7 +29,7 @@ from amends.producers.flows.child_workflows import (
     match_child_flow,
 )
 from amends.producers.flows.intent import ScopeConfig, heartbeat, workflow_event
-from amends.producers.flows.next_attempt import look_up_job_flow, next_attempt_flow
+from amends.producers.flows.next_attempt import look_up_job_flow, next_attempt_flow, require_wanted_flow
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.effects import (
@@ -218,7 +218,9 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
         if paused_by is None:
             paused_by = (last.owner or last.scope.removesuffix(SALT_SUFFIX)) if PAUSED in last.attributes else ""
     if config.retry_within_ms or config.remember_for_ms:
-        of_job = yield from look_up_job_flow(config)
+        if parent is not None:
+            yield from require_wanted_flow(config, parent)
+        of_job = yield from look_up_job_flow(config, parent)
         opening = replace(opening, attributes=tuple(of_job.items()))
     yield Follow()
     met = UNKNOWN_OFFSET if parent is None else (yield from match_child_flow(config, parent))
@@ -233,7 +235,7 @@ def open_flow(opening: Opening, parent: ParentReference | None = None) -> OpenFl
     if not isinstance(write, Acknowledged):
         raise error_messages.not_started(config.workflow_id, write)
     if opening.retries:
-        return (yield from next_attempt_flow(config, started, write.offset))
+        return (yield from next_attempt_flow(config, started, write.offset, parent))
     if (opening.on_existing is OnExisting.RESUME or (exclusive and exclusive.awaits_status)) and not opening.observe:
         is_refused = False
         try:

@@ -19,6 +19,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any
 
+from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.intent import ScopeConfig, heartbeat
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
@@ -42,6 +43,7 @@ from amends.producers.model.ledger import History, KnownJob
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import PAUSED, Party, StepEvent, WorkflowEvent
+from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.jobs import (
     AFTER_RUN,
     NOW,
@@ -58,6 +60,7 @@ from amends.schemas.rules.jobs import (
     judge_attempt,
 )
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, SILENT_SINCE
+from amends.tools.errors import AlreadyEnded
 
 LEASES_MAX = 3
 """How many leases an entry waits. By default, a dead agent is detected after one, and a call that it left after two."""
@@ -65,7 +68,18 @@ LEASES_MAX = 3
 _WORTH_WAITING = (Attempt.RUNNING, Attempt.ROLLING_BACK)
 
 
-def look_up_job_flow(config: ScopeConfig) -> Generator[Effect, Any, dict[str, str]]:
+def require_wanted_flow(config: ScopeConfig, parent: ParentReference) -> Generator[Effect, Any, None]:
+    """Raise `AlreadyEnded` if the work that queued a job is undone. Otherwise each try would act, and be undone."""
+    known: KnownJob | None = yield FindJob(parent.workflow_id)
+    status: WorkflowEcho | None = known.status if known else (yield ReadLastStatus(parent.workflow_id))
+    if status is None or status.workflow_offset != parent.workflow_offset:
+        return
+    if status.phase in error_messages.TURNED_PHASES or parent.step_id in steps_in(status.attributes, ABANDONED):
+        message = f"workflow {config.workflow_id!r} was not run, because the work that queued it was rolled back."
+        raise AlreadyEnded(message, has_succeeded=False)
+
+
+def look_up_job_flow(config: ScopeConfig, parent: ParentReference | None) -> Generator[Effect, Any, dict[str, str]]:
     """Return the attributes that a job's options add to its STARTED.
 
     Raises:
@@ -77,6 +91,8 @@ def look_up_job_flow(config: ScopeConfig) -> Generator[Effect, Any, dict[str, st
         raise error_messages.cannot_remember(config.workflow_id)
     ending, status = known or KnownJob()
     if ending is not None and config.remember_for_ms:
+        if status and ending is Attempt.SUCCEEDED:
+            yield from _require_final(config, status.parent_workflow_id, status.parent_workflow_offset, parent)
         result = (yield from _read_result(status)) if status and ending is Attempt.SUCCEEDED else ""
         raise error_messages.job_refused(config.workflow_id, ending, result)
     options = {RETRY_WITHIN: config.retry_within_ms, REMEMBER_FOR: config.remember_for_ms}
@@ -97,7 +113,9 @@ def _list_undone(status: Status) -> dict[str, str]:
     return {name: status.attributes[name] for name in names if name in status.attributes}
 
 
-def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) -> Generator[Effect, Any, int]:
+def next_attempt_flow(
+    config: ScopeConfig, started: WorkflowEvent, offset: int, parent: ParentReference | None
+) -> Generator[Effect, Any, int]:
     """Continue after the scope's first STARTED, at `offset`. Return the offset of the one that gives it its run.
 
     Raises:
@@ -134,10 +152,12 @@ def next_attempt_flow(config: ScopeConfig, started: WorkflowEvent, offset: int) 
             wait_ms = config.lease_ms // 3
 
         latest: StatusView = yield ReadStatus()
-        if latest.phase is Phase.SUCCEEDED and (yield from _is_provisional(latest, started)):
-            raise error_messages.job_refused(config.workflow_id, Attempt.FINISHING)
+        if latest.phase is Phase.SUCCEEDED:
+            yield from _require_final(config, latest.parent_id, latest.parent_offset, parent)
+        if parent is not None and _may_take_over(config, latest) and not parent.may_be_parent_of(latest):
+            raise error_messages.job_refused(config.workflow_id, Attempt.RUNNING)  # a run never changes its parent
         if latest.phase is Phase.SUCCEEDED and config.remember_for_ms:
-            yield from look_up_job_flow(config)  # it raises with the result
+            yield from look_up_job_flow(config, parent)  # it raises with the result
         started = _build_next_start(config, started, offset, latest)
         write: Write = yield WriteEvent(started)
         if not isinstance(write, Acknowledged):
@@ -183,20 +203,19 @@ def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, offset: int, 
     return replace(refused, attributes=attributes)
 
 
-def _is_provisional(success: StatusView, started: WorkflowEvent) -> Generator[Effect, Any, bool]:
-    """Whether a child's success may yet be undone with an ancestor, other than the parent of the refused scope."""
-    own_parent = (started.parent_workflow_id, started.parent_workflow_offset)
-    id = success.parent_id
-    run = success.parent_offset
+def _require_final(
+    config: ScopeConfig, id: str | None, run: int, parent: ParentReference | None
+) -> Generator[Effect, Any, None]:
+    """Raise if the success of a child of `id` may yet be undone with an ancestor, other than this scope's `parent`."""
+    own_parent = parent and (parent.workflow_id, parent.workflow_offset)
     while id and (id, run) != own_parent:
         ancestor: WorkflowEcho | None = yield ReadLastStatus(id)
         if ancestor is None:  # it succeeded long ago
-            return False
+            return
         if ancestor.phase is not Phase.SUCCEEDED or ancestor.workflow_offset != run:
-            return True
+            raise error_messages.job_refused(config.workflow_id, Attempt.FINISHING)
         id = ancestor.parent_workflow_id
         run = ancestor.parent_workflow_offset
-    return False
 
 
 def _has_agent_written(history: History, run: int) -> bool:

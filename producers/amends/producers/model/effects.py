@@ -226,6 +226,8 @@ class ReadLastStatus(Record):
 class FindJob(Record):
     """Ask the processor about this workflow's job. Result: `KnownJob`, or None if it cannot be asked."""
 
+    workflow_id: str = ""  # another workflow to ask about
+
 
 class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""

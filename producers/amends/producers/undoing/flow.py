@@ -13,7 +13,7 @@ from amends.producers.model.effects import Acknowledged, ReadClock, WriteEvent
 from amends.producers.model.error_messages import TURNED_PHASES, not_written
 from amends.producers.undoing.dry_checks import choose_checks, is_relied_on
 from amends.producers.undoing.receipts import Receipt
-from amends.producers.undoing.work import Flow, LookUp, RefusedError, Work, require_offer
+from amends.producers.undoing.work import Flow, LookUp, RefusedError, RunningJobError, Work, require_offer
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.jobs import REVOKED
@@ -92,10 +92,13 @@ class Undoing:
         while True:
             try:
                 return (yield from self._work.read())
+            except RunningJobError:
+                within_ms = self._request.within_ms * 2 // 3  # the rest is for the dry checks
             except RefusedError as refused:
                 if str(refused) != "busy":
                     raise
-            yield from self._pause(STOP_WAITS_MS // 10, min(STOP_WAITS_MS, self._request.within_ms))
+                within_ms = min(STOP_WAITS_MS, self._request.within_ms)
+            yield from self._pause(STOP_WAITS_MS // 10, within_ms)
 
     def _prepare(self) -> Flow[bool]:
         """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click."""
@@ -116,7 +119,7 @@ class Undoing:
         findings = yield from self._check(announced)
 
         # A message that joins the thread after this read finds the intents in its index.
-        yield from work.read()
+        yield from self._read()
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
             yield from work.read()

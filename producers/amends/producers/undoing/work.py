@@ -66,6 +66,13 @@ class RefusedError(Exception):
     """Its argument is the `Receipt.refusal`."""
 
 
+class RunningJobError(RefusedError):
+    """A job's try is in the way. Unlike a chat's new message, it is worth waiting for."""
+
+    def __init__(self) -> None:
+        super().__init__("busy")
+
+
 class Work:
     """What one request has read. Its flows raise RefusedError.
 
@@ -163,6 +170,8 @@ class Work:
             raise RefusedError("replaced")
         if own.parent_workflow_id:
             raise RefusedError("no_consent")
+        if _is_running(own) and not self.listed:
+            raise RunningJobError
         require_offer(own)
         self.own = own
         self.request = request._replace(id=own.workflow_id, run=run)
@@ -203,6 +212,10 @@ class Work:
             return []
         if child.phase is Phase.COMPENSATED and UNDONE_BY not in child.attributes:  # it has failed by itself
             return []
+        if _is_running(child):
+            if self.request.within_ms:
+                raise RunningJobError
+            return []  # so that a turn's receipt offers Undo while its job is at work
         calls = yield from self._list_calls(child)
         return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
 

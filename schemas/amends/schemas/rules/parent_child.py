@@ -10,6 +10,12 @@ from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 
 CHILD_STARTED_OFFSET = "child_started_offset"
 """On the child's STARTED, the parent's ROLLBACK_REQUESTED and CHILD_CLOSED: the offset of CHILD_STARTED."""
+QUEUED_BY = "queued_by"
+"""On CHILD_STARTED: the child is a job that runs apart from its parent's agent. The value is the step that queued it.
+
+The event does not show that the parent is alive, and an interrupted turn does not end the job as it ends a sub-agent.
+If that step is abandoned and undone, so is the job. The value is empty if the job was queued outside a call.
+"""
 SINCE_MS = "since_ms"
 """On the parent's ROLLBACK_REQUESTED: the append time of the first CHILD_STARTED for this child id."""
 AS_OF = "as_of"

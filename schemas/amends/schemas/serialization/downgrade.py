@@ -90,6 +90,7 @@ from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED
 from amends.schemas.rules.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_TOOLS
 from amends.schemas.rules.late_requests import DOUBTED, LATE_REQUEST_ATTRIBUTES
 from amends.schemas.rules.operator_actions import Action, action_of
+from amends.schemas.rules.parent_child import QUEUED_BY
 from amends.schemas.rules.pauses import PAUSE_KIND
 from amends.schemas.rules.retries import NO_EFFECT
 from amends.schemas.rules.undo_requests import UNDO_FOR
@@ -161,6 +162,7 @@ _OPTIONS_OF_0_8 = {
     REMEMBER_FOR: "remember_for",
     KEEPS_FINISHED: 'chat="keep"',
     UNDO_FOR: "undo_for",
+    QUEUED_BY: "a queued job's parent",
 }
 _ATTRIBUTES_OF_0_6 = LATE_REQUEST_ATTRIBUTES | {LATER_UPDATE, RECOUNT, PAUSE_KIND, UNDONE_STEPS}
 _KEY_REFUSED = "key_refused_when"

@@ -201,7 +201,9 @@ class Scope:
         if isinstance(effect, FindJob):
             if not isinstance(self._ledger, AsksProcessors):
                 return None
-            return TaskLookup(self._ledger, self.standing_within_ms).find_job(self.terms.workflow_id)
+            return TaskLookup(self._ledger, self.standing_within_ms).find_job(
+                effect.workflow_id or self.terms.workflow_id
+            )
         assert isinstance(effect, ReadLastStatus), effect
         return self._read_last_status(effect)
 

@@ -20,6 +20,7 @@ from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
 from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED, is_interrupted
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.ownership import ACQUIRE, ON_EXISTING, RESUME
+from amends.schemas.rules.parent_child import QUEUED_BY
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 
 CLAIM_LASTS_MS = 30_000
@@ -148,7 +149,7 @@ class TaskEvents:
         self.may_have_paused |= PAUSED in event.attributes
         if event.status is WorkflowStatus.CHILD_STARTED:
             self.has_effects = True
-            self.children += [] if event.detached else [event.child_workflow_id or ""]
+            self.children += [] if event.detached or QUEUED_BY in event.attributes else [event.child_workflow_id or ""]
         if (note := read_note(event)).continued_by:
             self._add_claim(note, event.timestamp_ms)
         elif event.instance == self.owner:

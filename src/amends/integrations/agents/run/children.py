@@ -8,6 +8,7 @@ from amends.integrations.agents.conversation.notes import Note, OpenChildren, re
 from amends.producers.extension.model import Ledger
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.rules.parent_child import QUEUED_BY
 
 
 class Children:
@@ -44,7 +45,8 @@ class Children:
         listed = self._inherited = next(filter(None, lists), self._inherited)
         self.stopped.update(listed.stopped)
         # A run that was killed could not update the list.
-        last = {each.child_workflow_id: each.status for each in events if isinstance(each, WorkflowEvent)}
+        own = (each for each in events if isinstance(each, WorkflowEvent) and QUEUED_BY not in each.attributes)
+        last = {each.child_workflow_id: each.status for each in own}
         unclosed = {id for id, status in last.items() if id and status is WorkflowStatus.CHILD_STARTED}
         for id in unclosed.difference(listed.stopped).union(listed.paused).difference(held):
             status = ledger.last_status(id)
