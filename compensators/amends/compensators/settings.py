@@ -85,7 +85,8 @@ class CompensatorSettings(Section):
 
     processes: int = Field(default=2, ge=0, le=256)
     """The number of processes for synchronous handlers and for HTTP and MCP handlers. Each runs one handler at a time.
-    It can be 0 if all handlers are coroutines.
+    If a slow service occupies them, up to as many more are started for the others. It can be 0 if all handlers are
+    coroutines.
     """
 
     concurrency_max: int = Field(default=256, ge=1, le=10_000)

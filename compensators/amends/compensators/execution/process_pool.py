@@ -5,6 +5,9 @@ Each process runs one handler at a time and exits with its parent (`pool_worker.
 kernel kills the process instead (`kill_timer.py`). A handler that gets no free process within half its lease is not
 started, and the attempt does not count against the retry limit.
 
+A service that hangs must not hold up the undos of the others. The tools of one service therefore use at most `size`
+processes at once, and the pool grows to twice that size if other handlers have to wait.
+
 The standard executor cannot kill a single call, and forking is unsafe with librdkafka's threads.
 """
 
@@ -18,6 +21,7 @@ import pickle
 import signal
 import socket
 import sys
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -33,6 +37,7 @@ log = logging.getLogger(__name__)
 
 START_MS = 60_000
 START_AGAIN_MS = 1_000
+GROW_AFTER_MS = 1_000
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 _KILLED = "it was killed when its lease ended"
 
@@ -172,6 +177,8 @@ class ProcessPool:
         self._modules = tuple(modules)
         self._needed = dict(needed or {})
         self._size = size
+        self._spare = size  # how many more it may start
+        self._shares = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(size))  # by service
         self._free: asyncio.Queue[HandlerProcess] = asyncio.Queue()
         self._children: set[HandlerProcess] = set()
         self._replacing: set[asyncio.Task[None]] = set()
@@ -187,9 +194,22 @@ class ProcessPool:
 
     async def run(self, asked: Invocation) -> Answer:
         """Run a handler in a free process. Returns soon after `end_by_ms` at the latest, whatever the handler does."""
-        child = await self._free_child(asked.begin_by_ms)
-        if child is None:
-            return not_begun(asked.role, f"all {self._size} processes of the pool were busy for half the lease")
+        share = self._shares[asked.step_running.tool_name.partition(".")[0]]
+        try:
+            async with asyncio.timeout(max(0, asked.begin_by_ms - lease_clock_ms()) / 1000):
+                await share.acquire()
+        except TimeoutError:
+            return self._not_begun(asked)
+        try:
+            child = await self._free_child(asked.begin_by_ms)
+            return self._not_begun(asked) if child is None else await self._run_in(child, asked)
+        finally:
+            share.release()
+
+    def _not_begun(self, asked: Invocation) -> Answer:
+        return not_begun(asked.role, f"all {self._size} processes of the pool were busy for half the lease")
+
+    async def _run_in(self, child: HandlerProcess, asked: Invocation) -> Answer:
         try:
             async with asyncio.timeout(max(0, asked.end_by_ms - lease_clock_ms()) / 1000):
                 answer: Answer = await child.ask(asked)
@@ -211,14 +231,22 @@ class ProcessPool:
     async def _free_child(self, begin_by_ms: int) -> HandlerProcess | None:
         """Return a free, live process. A handler sent to a process that had died would wrongly count as started."""
         while True:
+            growth = asyncio.get_running_loop().call_later(GROW_AFTER_MS / 1000, self._grow)
             try:
                 async with asyncio.timeout(max(0, begin_by_ms - lease_clock_ms()) / 1000):
                     child = await self._free.get()
             except TimeoutError:
                 return None
+            finally:
+                growth.cancel()
             if not child.has_ended:
                 return child
             await self._replace(child)
+
+    def _grow(self) -> None:
+        if self._spare and not self._replacing:
+            self._spare -= 1
+            self._add_soon()
 
     async def _add(self) -> None:
         child = await HandlerProcess.start(self._modules, self._needed)
@@ -229,10 +257,13 @@ class ProcessPool:
         self.killed += 1
         self._children.discard(child)
         code = await child.kill()
+        self._add_soon()
+        return code
+
+    def _add_soon(self) -> None:
         task = asyncio.create_task(self._add_again(), name="amends-pool-replace")
         self._replacing.add(task)
         task.add_done_callback(self._replacing.discard)
-        return code
 
     async def _add_again(self) -> None:
         while True:
@@ -244,6 +275,7 @@ class ProcessPool:
 
     async def close(self) -> None:
         """Kill all processes, including busy ones."""
+        self._spare = 0
         for task in tuple(self._replacing):
             task.cancel()
         await asyncio.gather(*self._replacing, return_exceptions=True)

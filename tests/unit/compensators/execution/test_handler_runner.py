@@ -246,6 +246,25 @@ async def test_a_pool_that_is_closed_while_a_process_is_replaced_leaves_none(tur
     assert not [each for each in psutil.process_iter(["ppid", "cmdline"]) if _is_ours(each.info, "colorsys")]
 
 
+async def test_a_service_that_hangs_does_not_hold_up_another(tools: HandlerRegistry, watchdog: LoopWatchdog) -> None:
+    pool = ProcessPool([MODULE], 1)
+    await pool.start()
+    handlers = Handlers(tools, pool, watchdog)
+    hung = [asyncio.create_task(handlers.call_undo(undo_of("odd.plain", "hang", 100_000), Source())) for _ in range(3)]
+    try:
+        while not pool._free.empty():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for _ in range(2):
+            other = undo_of("other.plain", "none", 60_000, handler="odd.plain")
+            assert isinstance(await handlers.call_undo(other, Source()), Succeeded)
+        assert (len(pool._children), any(each.done() for each in hung)) == (2, False)
+    finally:
+        for each in hung:
+            each.cancel()
+        await asyncio.wait(hung)
+        await pool.close()
+
+
 def _is_ours(process: dict[str, Any], module: str) -> bool:
     return process["ppid"] == os.getpid() and module in (process["cmdline"] or ())
 
