@@ -84,9 +84,9 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             the same but never starts a workflow, which `resume` does if the id is unknown or its run closed long ago.
         retry_within: Keep a job's calls for this long after each error or kill, so that its retry continues with their
             recorded results. Everything is undone after `fail`, or if no retry comes in time. It implies
-            `on_existing="retry"`. A workflow with a parent or a child is still undone after each try.
+            `on_existing="retry"`. A workflow that has a child, or is nested in a block, is undone after each try.
         remember_for: How long to refuse a job that has succeeded, or that an operator has ended, instead of one hour.
-            It implies `on_existing="retry"`, and has no effect on a workflow with a parent.
+            It implies `on_existing="retry"`, and has no effect on a workflow that is nested in a block.
         fail_on: With `retry_within`, the exceptions that give the job up at once, as `fail` does.
         undo_for: For how long after its end the application may `undo` the workflow, up to 14 days. Its id stays in
             use for that long. Child workflows inherit this.
@@ -101,7 +101,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             requests.
         policy: What counts as a failure and what follows from it. By default, a failed workflow is rolled back
             entirely.
-        parent: The `reference()` of the parent workflow, which may come from another process. Defaults to the enclosing
+        parent: The parent's `reference()`, or a tool's `current_reference()`. Defaults to the enclosing
             workflow, if there is one. Rolling back a parent also rolls back its children, even successful ones. A
             child's failure does not fail its parent; the parent's agent decides what to do.
         detached: Start an independent workflow, even inside another one.
@@ -130,7 +130,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         OutsideWorkflow: On entry, if suspended generators make the enclosing workflow ambiguous.
         AlreadyRunning: On the first call or on exit, if the id is in use and `on_existing` is `refuse`. On entry, if
             `retry` finds a run that is alive, is paused or needs an operator.
-        AlreadyEnded: On entry, if `retry` finds a run that has succeeded or that an operator has ended.
+        AlreadyEnded: On entry, if `retry` finds a run that has succeeded or that an operator has ended. With
+            `retry_within` or `remember_for`, also if the work that `parent` names has been rolled back.
         NotConfirmed: On exit, if `confirm` is `raise` and no confirmation arrived in time. With `retry`, also if the
             success could not be written, so that the work may be undone.
     """

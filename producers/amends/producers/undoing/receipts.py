@@ -22,9 +22,10 @@ _HEADINGS: Mapping[str, str] = {
     CallState.STAYS: "Cannot be taken back",
     CallState.FINAL: "Final",
 }
+_TRANSACTION = "a change in the database"
 _AFTER_REFUSAL = {**_HEADINGS, CallState.UNDOABLE: "Still in place"}
 _REFUSALS = {
-    "unknown": "This request was not found. It may be too old to undo.",
+    "unknown": "This request was not found. It has not begun yet, or is too old to undo.",
     "no_consent": "Undo is not available for this request.",
     "expired": "The time for undoing this has passed.",
     "too_large": "Too much was changed to undo this here.",
@@ -97,7 +98,8 @@ class Receipt:
         for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
             changes = (each for each in self.changes if each.state == state)
             # The requests and transactions of one tool call share its label.
-            named = dict.fromkeys((read_label(it._started, (labels or {}).get(it.tool)), it.call_id) for it in changes)
+            read = ((read_label(it._started, (labels or {}).get(it.tool)), it.call_id) for it in changes)
+            named = dict.fromkeys((label, "" if label == _TRANSACTION else call_id) for label, call_id in read)
             if named:
                 sentences.append(f"{heading}: {', '.join(label for label, _ in named)}.")
         return " ".join(sentences) or "Nothing was changed."
@@ -117,5 +119,5 @@ def read_label(started: StepEvent, template: str | None = None) -> str:
     with suppress(UnreadablePayload, UnreadableRecord):
         template = template or decode_as(Contract, started.contract).attributes.get(LABEL, "")
         label = fill_label(template, decode_payload(started.input_payload or b"{}"))
-    name = "a change in the database" if started.tool_name == POSTGRES_TRANSACTION else started.tool_name
+    name = _TRANSACTION if started.tool_name == POSTGRES_TRANSACTION else started.tool_name
     return label or started.attributes.get(LABEL) or name
