@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record, may_touch_the_same
 from amends.processors.model.state import Step
@@ -32,10 +33,13 @@ def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_m
     if not workflow.interrupted and not any(map(order.ready.get, down_tools)):
         return []
     passed: list[Step] = []
+    covered: list[Step] = []  # they may wait with a step that is passed
     overtaking = []
     for _, number in reversed(workflow.order):
         step = workflow.steps[number]
         if not order.is_pending(number):
+            if number in workflow.outstanding and workflow.coverage.is_used and is_covered_by_another(workflow, step):
+                covered.append(step)
             continue
         is_down = step.tool_name in down_tools
         is_failing = is_down or step.overdue_at_ms > 0
@@ -45,7 +49,8 @@ def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_m
         is_stalled = is_down or 0 < step.overdue_at_ms <= now_ms
         if (is_free and not is_stalled) or step.child is not None or workflow.halts_around(step):
             break
-        passed.append(step)
+        passed += [step, *covered]
+        covered.clear()
     return overtaking
 
 
