@@ -425,6 +425,29 @@ def test_another_order_under_a_kept_payments_key_is_not_taken_for_paid():
         assert (rig.service.held, rig.incidents("job")) == (1, [])
 
 
+@pytest.mark.parametrize("stumbles_again", [False, True])
+def test_a_rollback_to_a_savepoint_never_drops_a_call_that_a_retry_has_made_before_it(sandbox, stumbles_again):
+    bank = Bank(resources=["input.order"])
+
+    def run(*orders, fails=False):
+        with suppress(BrokenError), job() as wf:
+            for order in orders:
+                bank.charge(order)
+            wf.savepoint("paid")
+            if fails:
+                raise BrokenError
+            wf.undo_to("paid")
+
+    run(1, fails=True)
+    if stumbles_again:
+        run(1, 2, fails=True)
+    with pytest.raises(Rejected, match="before the savepoint 'paid'"):
+        run(1, 2)
+    run(1, 2, fails=True)
+    run(1, 2)
+    assert sorted(bank.statement) == [-2, -1, 1, 1, 2, 2]
+
+
 def test_a_job_with_a_child_is_undone_after_each_try(sandbox):
     bank = Bank()
     in_child = workflow.run(lambda: str(uuid.uuid4()))(lambda: bank.charge(7))

@@ -134,7 +134,7 @@ class Application:
 
     def __init__(self, pipeline: Pipeline, scripts: Sequence[Script], resume: Callable[[Script], None]) -> None:
         self.clicks: dict[str, Click] = {}  # by the `by` of their events
-        self.relied_on: list[tuple[WorkflowEcho, int]] = []  # a turn that a new message builds on, and until when
+        self.relied_on: list[tuple[WorkflowEcho, str, int]] = []  # a turn, the one that builds on it, and until when
         self._pipeline = pipeline
         self._scripts = {script.workflow_id: script for script in scripts}
         self._resume = resume
@@ -215,7 +215,7 @@ class Application:
             found = yield LookUp(task.workflow_id)
         yield AwaitRecord("", self._rng.choice((10, 500, 3_000)))
         if found and found.phase not in TURNED_PHASES and found.workflow_offset == task.workflow_offset:
-            self.relied_on.append((found, clock.wall_ms()))
+            self.relied_on.append((found, name, clock.wall_ms()))
         yield from _write(WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED))
 
     def _confirm_blindly(self, name: str, task: WorkflowEcho) -> Flow[None]:

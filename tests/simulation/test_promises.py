@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    5500277337: "an undo overtook a covered step with the same resource, whose covering undo waited for an outage",
+    5200279885: "a rollback to a savepoint undid a call that a job's retry had made before it",
+    5500279288: "checker: counted a message as relying on a turn after an operator had rolled that message back",
     5200276247: "the broker's clock stepped back between the opening and the closing of an outage's incident",
     5300271556: "a kept turn's frozen agent was told of a success, although its lease had ended and undone its call",
     4000278741: "a replaced processor opened an outage's incident, whose end its successor read in the same batch",

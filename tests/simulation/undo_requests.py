@@ -70,7 +70,9 @@ class UndoChecker:
         run = seen.header.workflow_id, seen.header.started_offset
         if click.receipt and click.receipt.refusal not in ("", "unfinished", "replaced"):
             yield f"and was told that it is refused as {click.receipt.refusal}"
-        for task, until_ms in self._application.relied_on:
+        for task, name, answered_ms in self._application.relied_on:
+            runs = self._cases[self._pipeline.partition_of(name)].runs(name)
+            until_ms = min([answered_ms, *(it.header.rollback_at_ms for it in runs if it.is_rolled_back)])
             if (task.workflow_id, task.workflow_offset) == run and seen.at_ms < until_ms - JITTER_MS:
                 yield "while a new message relied on it"
         # Older calls may get no dry check, and a call whose outcome was unknown at the click gets none.

@@ -379,7 +379,11 @@ class CallLog:
         self.replay.pass_savepoint(name, status, self.children.announced)
         if name not in self._savepoints.names(status.turns, ()):
             status = self.replay.as_replayed(status)
-        return self._savepoints.meet(name, status.turns, self._counts)
+        is_taken = self._savepoints.meet(name, status.turns, self._counts)
+        if self.kept is not None:
+            offset = self._savepoints.names(status.turns, ())[name].offset if is_taken else IN_FLIGHT
+            self.kept.pass_savepoint(name, offset, status)
+        return is_taken
 
     def replay_rollback(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
@@ -387,6 +391,8 @@ class CallLog:
         if isinstance(answer, StatusView):
             self._counts = self._savepoints.return_to(asked.name)
             self._matched_early.clear()
+        elif answer is None and self.kept is not None:
+            return self.kept.check_rollback(asked.name)
         return answer
 
     def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
