@@ -57,7 +57,7 @@ def acls(
     """Print the minimal Kafka ACLs for each component.
 
     They follow from the current settings; the command does not contact Kafka. To apply them, a cluster administrator
-    runs `amends acls | sh` with kafka-acls on the PATH.
+    runs `amends acls | sh` with kafka-acls on the PATH. The combined role `serve` needs `--part serve`.
     """
     settings = load_settings(KafkaSettings, "kafka", bootstrap_servers=kafka)
     lanes = _check_lanes(lane, settings)
@@ -70,7 +70,7 @@ def acls(
     else:
         granted = [
             (principals[each], right)
-            for each in part or list(AclRole)
+            for each in part or [role for role in AclRole if role is not AclRole.SERVE]
             for right in required_acls(each, settings, application_id=application_id, lanes=lanes, engine=chosen)
         ]
     if as_json:

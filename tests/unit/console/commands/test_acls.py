@@ -31,8 +31,9 @@ def documents(capsys: pytest.CaptureFixture[str], *arguments: str) -> Any:
 
 
 def test_every_acl_of_every_role_is_printed_once_as_a_command(capsys: pytest.CaptureFixture[str]) -> None:
-    lines = run_command(capsys).splitlines()
-    rights = [(part, right) for part in AclRole for right in required_acls(part, SETTINGS)]
+    lines = (run_command(capsys) + run_command(capsys, "--part", "serve")).splitlines()
+    parts = sorted(AclRole, key=lambda part: part is AclRole.SERVE)  # it is printed only on request
+    rights = [(part, right) for part in parts for right in required_acls(part, SETTINGS)]
     assert len(lines) == len(rights) == len(set(lines))
     for line, (part, right) in zip(lines, rights, strict=True):
         words = shlex.split(line)
