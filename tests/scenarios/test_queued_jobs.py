@@ -11,7 +11,17 @@ from amends.integrations.tool_loop import protect
 from amends.producers import current_reference, receipt, undo, workflow
 from amends.schemas.commands import Phase
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, AlreadyEnded, AlreadyRunning, OutsideWorkflow, Present, Step, compensable
+from amends.tools import (
+    KEY,
+    Absent,
+    AlreadyEnded,
+    AlreadyRunning,
+    OutsideWorkflow,
+    Present,
+    Step,
+    WorkflowTurned,
+    compensable,
+)
 
 
 class Shop:
@@ -47,6 +57,7 @@ class Shop:
         def recall(parcel: str) -> None:
             self.parcels.discard(parcel)
 
+        self.place = place
         self.ship = ship
         self.tools = protect([place], chat="keep", undo_for=undo_for)
 
@@ -213,6 +224,84 @@ def test_a_remembered_success_no_longer_counts_once_its_parent_has_undone_it(san
     shop.turn("second")
     shop.deliver()
     assert len(shop.parcels) == 1
+
+
+def test_only_the_job_of_the_call_that_was_cut_off_is_undone(sandbox):
+    shop = Shop()
+    with suppress(AgentKilled), shop.tools.task(thread="chat") as task:
+        task.call_tools([("place", {"item": "tea"}, "a")])
+        sandbox.kill_in("shop.place")
+        task.call_tools([("place", {"item": "milk"}, "b")])
+    shop.deliver(0)
+    kept = set(shop.parcels)
+    shop.deliver(1)
+    sandbox.advance("5m")
+    assert (len(shop.orders), shop.parcels) == (1, kept)
+
+
+@pytest.mark.parametrize("stage", ["waiting", "done"])
+def test_a_job_that_a_kept_call_has_queued_again_is_done_once(sandbox, stage):
+    shop = Shop("ship-7")
+    with workflow("order", undo_abandoned=True):
+        sandbox.lose_answer("shop.place")
+        with suppress(TimeoutError):
+            shop.place("tea")
+        shop.reach(stage)
+        shop.place("green tea")
+        with suppress(AlreadyRunning):
+            shop.deliver()
+            shop.queue.clear()
+    if shop.queue:
+        shop.deliver()
+    sandbox.advance("1h")
+    assert (len(shop.orders), len(shop.parcels)) == (1, 1)
+
+
+def test_a_job_is_on_the_same_side_of_a_savepoint_as_its_call(sandbox):
+    shop = Shop()
+    with workflow("order") as wf:
+        shop.place("tea")
+        wf.savepoint("one")
+        shop.place("milk")
+        shop.deliver(0)
+        kept = set(shop.parcels)
+        shop.deliver(1)
+        wf.undo_to("one")
+    shop.assert_refused(1)
+    assert (len(shop.orders), shop.parcels) == (1, kept)
+
+
+def test_a_job_that_has_queued_another_still_continues(sandbox):
+    shop = Shop()
+    with suppress(ConnectionError), workflow("order", retry_within="30m"):
+        shop.place("tea")
+        shop.deliver()
+        raise ConnectionError
+    with workflow("order", retry_within="30m"):
+        shop.place("tea")
+    assert (len(shop.queue), len(shop.parcels), shop.sent) == (1, 1, 1)
+
+
+def test_the_job_of_an_undone_run_ends_although_its_parent_has_run_again(sandbox):
+    shop = Shop()
+    with suppress(ConnectionError), workflow("order", remember_for="1d"):
+        shop.place("tea")
+        raise ConnectionError
+    with workflow("order", remember_for="1d"):
+        shop.place("tea")
+    with suppress(WorkflowTurned):
+        shop.deliver(0)
+    shop.assert_refused(0)
+    shop.deliver(1)
+    assert (len(shop.orders), len(shop.parcels)) == (1, 1)
+
+
+def test_a_receipt_lists_the_work_of_each_job(sandbox):
+    shop = Shop()
+    for message in ("first", "second"):
+        shop.turn(message)
+        shop.deliver()
+    assert undo("first", thread="chat", later=True).text().count("the parcel") == 2
 
 
 def test_there_is_no_reference_outside_a_workflow(monkeypatch):

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from amends.producers.execution.drivers import drive
+from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import ScopeRunner
-from amends.producers.flows.child_workflows import ParentReference
+from amends.producers.flows.child_workflows import ParentReference, build_reference
 from amends.producers.gating import gated_reference_flow
 from amends.schemas._record import replace
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import Effect
 from amends.schemas.facts import UNKNOWN_OFFSET
-from amends.schemas.serialization.codec import decode_as
 from amends.tools.calling.dispatch import current_runner, is_testing, outside_workflow
-from amends.tools.runner import find_step, mode
+from amends.tools.runner import RunningStep, find_step, mode
 
 _RESEND_LEASE_MS = 30_000
 
@@ -24,22 +24,32 @@ def current_reference() -> str:
 
     Raises:
         OutsideWorkflow: The code runs outside the workflow's block, or in a thread without `bind`.
-        WorkflowTurned: The workflow is being rolled back.
+        AmendsError: As for `workflow.reference`, but never inside a tool that declares an effect.
     """
     runner = current_runner("current_reference()", of_workflow=True)
     step = find_step()
     if isinstance(runner, ScopeRunner) and not runner.scope.opening.observe:
-        scope = runner.scope
-        reference = drive(gated_reference_flow(scope), scope.perform)
-        if step is None or step.workflow_id != reference.workflow_id:
-            return str(reference)
-        started = scope.heartbeats.running_steps().get(step.attempt)
-        has_no_undo = (
-            started is not None and decode_as(Contract, started.contract).effect is Effect.NONE
-        )  # so its intercepted writes stay
-        return str(reference if has_no_undo else replace(reference, step_id=step.step_id))
+        return str(_refer_to(runner.scope, step))
     if runner is None and step is not None and step.workflow_offset != UNKNOWN_OFFSET:  # a compensator's re-send
         return str(ParentReference(step.workflow_id, step.workflow_offset, 0, _RESEND_LEASE_MS, step_id=step.step_id))
     if runner is None and mode() == "enforce" and not is_testing():
         raise outside_workflow("current_reference() was called outside a workflow, where a job can have no parent.")
     return ""
+
+
+def _refer_to(scope: Scope, step: RunningStep | None) -> ParentReference:
+    """Inside a call with effects, this neither waits nor raises, because the tool may already have made its change."""
+    status = scope.latest_status
+    if status is None or step is None or not _has_effects(scope, step):
+        return drive(gated_reference_flow(scope), scope.perform)
+    scope.events.note_reference()
+    reference = build_reference(scope.terms, status, (), scope.events.deletion or scope.events.deletion_before)
+    return replace(reference, step_id=step.step_id)
+
+
+def _has_effects(scope: Scope, step: RunningStep) -> bool:
+    """Return whether a step of this scope can be undone alone. The intercepted writes of any other tool would stay."""
+    if step.workflow_id != scope.terms.workflow_id:
+        return False
+    started = scope.heartbeats.running_steps().get(step.attempt)  # None after its timeout
+    return started is None or started.side_effect_classification is not Effect.NONE

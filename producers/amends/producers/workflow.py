@@ -84,7 +84,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             the same but never starts a workflow, which `resume` does if the id is unknown or its run closed long ago.
         retry_within: Keep a job's calls for this long after each error or kill, so that its retry continues with their
             recorded results. Everything is undone after `fail`, or if no retry comes in time. It implies
-            `on_existing="retry"`. A workflow that has a child, or is nested in a block, is undone after each try.
+            `on_existing="retry"`. A workflow that starts a child, or is nested in a block, is undone after each try.
         remember_for: How long to refuse a job that has succeeded, or that an operator has ended, instead of one hour.
             It implies `on_existing="retry"`, and has no effect on a workflow that is nested in a block.
         fail_on: With `retry_within`, the exceptions that give the job up at once, as `fail` does.

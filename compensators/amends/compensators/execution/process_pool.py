@@ -207,7 +207,7 @@ class ProcessPool:
             share.release()
 
     def _not_begun(self, asked: Invocation) -> Answer:
-        return not_begun(asked.role, f"all {self._size} processes of the pool were busy for half the lease")
+        return not_begun(asked.role, f"all {self._size} processes for its service were busy for half the lease")
 
     async def _run_in(self, child: HandlerProcess, asked: Invocation) -> Answer:
         try:

@@ -44,9 +44,12 @@ def is_abandoned(step: Step) -> bool:
 
 
 def follow_its_call(workflow: Workflow, job: Step) -> Step:
-    """Return a child's step, marked for compensation if the call that queued it is undone alone."""
+    """Return a child's step, marked if the call that queued it is undone alone, and no kept call has queued it too."""
     call = workflow.find(job.queued_by)
-    return with_notes(job, undone_alone=True) if call and call.notes.undone_alone else job
+    if call is None or not call.notes.undone_alone:
+        return job
+    calls = (workflow.find(each.queued_by) for each in workflow.steps if each.tool_name == job.tool_name)
+    return with_notes(job, undone_alone=True) if all(map(workflow.is_marked_step, filter(None, calls))) else job
 
 
 def is_given_up(step: Step) -> bool:
@@ -144,8 +147,8 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
     for other in workflow.steps:
         if other.number == step.number or call_status(other) is ABSENT or workflow.is_marked_step(other):
             continue
-        if other.queued_by == step.step_id:
-            continue  # it is undone with the call
+        if other.queued_by:
+            continue  # the call that queued it stands for it
         if other.tool_name == contract.undo.agent_tool:
             continue  # `agent_undo` decides whether the agent has undone the call itself
         if _shares_undo(workflow, step, other):

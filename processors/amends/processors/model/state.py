@@ -280,7 +280,7 @@ class Step(Record, array_like=True, gc=False):
     excused: int = 0  # how many probes and re-sends in a row have failed because of that
     is_doubted: bool = False  # a refusal may have hidden an earlier try of its client (`doubted_refusals`)
     is_on_error: bool = False  # its job has made it while handling an exception (`skipped_work`)
-    queued_by: str = ""  # for a child: the step that is not undone without it
+    queued_by: str = ""  # the call that has queued this child
 
     @property
     def awaits_review(self) -> bool:

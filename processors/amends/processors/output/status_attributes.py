@@ -24,6 +24,7 @@ from amends.schemas.rules.jobs import (
     UNDONE_IDS,
     UNDONE_IDS_LENGTH_MAX,
     UNDONE_TOOLS,
+    WITH_PARENT,
     name_undone_call,
 )
 from amends.schemas.rules.late_requests import PROVISIONAL, UNCHANGED
@@ -95,6 +96,8 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
         found[TAKEOVER] = find_takeover(workflow)
     if workflow.is_stalled and (header.phase is Phase.TURNED or found.get(TAKEOVER) == LATER):
         found[STALLED] = "true"
+    if (header.retry_within_ms or header.remember_for_ms) and header.parent_link and header.parent_link.asks:
+        found[WITH_PARENT] = "true"
     if header.phase is Phase.COMPENSATED:
         undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
         undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids

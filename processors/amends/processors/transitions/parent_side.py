@@ -95,6 +95,10 @@ def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int)
     if workflow.find(step_id_of(child_id, named)) is not None:
         return None
     there = Attempt("", AttemptState.SUCCEEDED, event.epoch, offset, ended_offset=offset, ended_at_ms=at_ms)
+    call = workflow.find(event.attributes.get(QUEUED_BY, ""))
+    if sends := [each for each in (call.attempts if call else ()) if not each.repeats]:
+        # However late a job starts, it is on the same side of a savepoint as the call that queued it.
+        there = replace(there, epoch=sends[-1].epoch, started_offset=sends[-1].started_offset)
     return Step(
         len(workflow.steps),
         step_id_of(child_id, named),

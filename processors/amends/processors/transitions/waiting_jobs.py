@@ -8,6 +8,7 @@ A call may have lost its answer. If its service is idempotent, the retry sends i
 the probe has answered.
 
 A run with a child workflow is rolled back at once, because a retry could do the child's work again under another id.
+That does not apply to a job that a call has queued, because the retry replays that call.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def may_wait(workflow: Workflow) -> bool:
     header = workflow.header
     if not header.retry_within_ms or header.phase is not RUNNING or header.pause is not None:
         return False
-    return not header.is_vacant and all(step.child is None for step in workflow.steps)
+    return not header.is_vacant and all(step.child is None or step.queued_by for step in workflow.steps)
 
 
 def wait_for_retry(workflow: Workflow, cause: str, offset: int, at_ms: int) -> None:

@@ -189,9 +189,16 @@ def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = (), destroye
         raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
     if status.phase in error_messages.TURNED_PHASES or not status.known:
         raise error_messages.workflow_rolled_back(config.workflow_id, status, "it cannot start a child workflow.")
-    has_ended = status.phase is not Phase.RUNNING
-    if has_ended and not finished:
+    if status.phase is not Phase.RUNNING and not finished:
         raise error_messages.finished(config.workflow_id, status)
+    return build_reference(config, status, finished, destroyed_by)
+
+
+def build_reference(
+    config: ScopeConfig, status: StatusView, finished: tuple[int, ...], destroyed_by: str
+) -> ParentReference:
+    """Return a reference to a workflow, whatever its phase."""
+    has_ended = status.phase is not Phase.RUNNING
     tenant = "" if config.beside_older_agents else config.tenant  # 0.2.0 cannot read a reference that has one
     deletion, release = ("", "") if config.is_upgrading else (destroyed_by, config.release)  # nor can 0.3.0 read these
     return ParentReference(

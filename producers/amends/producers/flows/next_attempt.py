@@ -55,11 +55,13 @@ from amends.schemas.rules.jobs import (
     TAKEOVER,
     UNDONE_IDS,
     UNDONE_TOOLS,
+    WITH_PARENT,
     Attempt,
     Status,
     judge_attempt,
 )
 from amends.schemas.rules.ownership import ACQUIRE, ANSWER_MS, ON_EXISTING, SILENT_SINCE
+from amends.schemas.rules.parent_child import QUEUED_BY
 from amends.tools.errors import AlreadyEnded
 
 LEASES_MAX = 3
@@ -70,13 +72,28 @@ _WORTH_WAITING = (Attempt.RUNNING, Attempt.ROLLING_BACK)
 
 def require_wanted_flow(config: ScopeConfig, parent: ParentReference) -> Generator[Effect, Any, None]:
     """Raise `AlreadyEnded` if the work that queued a job is undone. Otherwise each try would act, and be undone."""
-    known: KnownJob | None = yield FindJob(parent.workflow_id)
-    status: WorkflowEcho | None = known.status if known else (yield ReadLastStatus(parent.workflow_id))
-    if status is None or status.workflow_offset != parent.workflow_offset:
-        return
-    if status.phase in error_messages.TURNED_PHASES or parent.step_id in steps_in(status.attributes, ABANDONED):
+    status = yield from _find_status(parent.workflow_id)
+    if status is not None and status.workflow_offset != parent.workflow_offset:
+        status = None
+    is_undone = status is not None and (
+        status.phase in error_messages.TURNED_PHASES or parent.step_id in steps_in(status.attributes, ABANDONED)
+    )
+    if not is_undone and (status is None or status.epoch > parent.epoch):  # only an earlier try can tell
+        own = yield from _find_status(config.workflow_id)
+        link = (parent.workflow_id, parent.workflow_offset)
+        is_undone = (
+            own is not None
+            and WITH_PARENT in own.attributes
+            and (own.parent_workflow_id, own.parent_workflow_offset) == link
+        )
+    if is_undone:
         message = f"workflow {config.workflow_id!r} was not run, because the work that queued it was rolled back."
         raise AlreadyEnded(message, has_succeeded=False)
+
+
+def _find_status(workflow_id: str) -> Generator[Effect, Any, WorkflowEcho | None]:
+    known: KnownJob | None = yield FindJob(workflow_id)
+    return known.status if known else (yield ReadLastStatus(workflow_id))
 
 
 def look_up_job_flow(config: ScopeConfig, parent: ParentReference | None) -> Generator[Effect, Any, dict[str, str]]:
@@ -206,8 +223,11 @@ def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, offset: int, 
 def _require_final(
     config: ScopeConfig, id: str | None, run: int, parent: ParentReference | None
 ) -> Generator[Effect, Any, None]:
-    """Raise if the success of a child of `id` may yet be undone with an ancestor, other than this scope's `parent`."""
-    own_parent = parent and (parent.workflow_id, parent.workflow_offset)
+    """Raise if the success of a child of `id` may yet be undone with an ancestor, other than this scope's `parent`.
+
+    For a queued job, that parent counts too: another of its calls may have queued the same id, and be undone alone.
+    """
+    own_parent = (parent.workflow_id, parent.workflow_offset) if parent and not parent.step_id else None
     while id and (id, run) != own_parent:
         ancestor: WorkflowEcho | None = yield ReadLastStatus(id)
         if ancestor is None:  # it succeeded long ago
@@ -220,4 +240,5 @@ def _require_final(
 
 def _has_agent_written(history: History, run: int) -> bool:
     events = (event for _, event in history if isinstance(event, StepEvent | WorkflowEvent))
-    return any(event.writer is Party.AGENT and event.workflow_offset == run for event in events)
+    own = (event for event in events if QUEUED_BY not in event.attributes)
+    return any(event.writer is Party.AGENT and event.workflow_offset == run for event in own)

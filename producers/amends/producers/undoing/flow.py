@@ -111,7 +111,7 @@ class Undoing:
             if task.phase is Phase.TURNED:  # its writes would look like conflicts
                 if (yield from self._follow(task)).phase is Phase.TURNED:
                     raise RefusedError("unfinished")
-                yield from work.read()
+                yield from self._read()
                 return False
         undoable = [each for each in work.calls if each.state is CallState.UNDOABLE]
         if any(is_relied_on(call, kept) for call in undoable for kept in self._request.askers_calls):
@@ -122,7 +122,7 @@ class Undoing:
         yield from self._read()
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
-            yield from work.read()
+            yield from self._read()
         if _summarise(work) != before:
             return False
         for number, call in enumerate(work.calls):

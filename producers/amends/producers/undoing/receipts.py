@@ -98,8 +98,10 @@ class Receipt:
         for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
             changes = (each for each in self.changes if each.state == state)
             # The requests and transactions of one tool call share its label.
-            read = ((read_label(it._started, (labels or {}).get(it.tool)), it.call_id) for it in changes)
-            named = dict.fromkeys((label, "" if label == _TRANSACTION else call_id) for label, call_id in read)
+            read = ((read_label(it._started, (labels or {}).get(it.tool)), it) for it in changes)
+            named = dict.fromkeys(
+                (label, None if label == _TRANSACTION else (it._started.workflow_id, it.call_id)) for label, it in read
+            )
             if named:
                 sentences.append(f"{heading}: {', '.join(label for label, _ in named)}.")
         return " ".join(sentences) or "Nothing was changed."

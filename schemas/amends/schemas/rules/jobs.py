@@ -65,6 +65,9 @@ A retry's STARTED hands the list on to its run. After a success, it has only tho
 REVOKED = "revoked"
 """Attribute of a status record: an operator or the application has rolled the run back, and it must not run again."""
 
+WITH_PARENT = "with_parent"
+"""Attribute of a job's status record: its parent has had the run rolled back."""
+
 STALLED = "stalled"
 """Attribute of a status record: the rollback waits for a reported outage, so a retry should not hold its worker.
 
