@@ -220,3 +220,10 @@ def test_an_operator_with_the_decision_acls_can_roll_back_a_finished_workflow(
             assert run(arguments) == code, capsys.readouterr().err
             assert (".ledger: Write" in capsys.readouterr().err) is (part is AclRole.CONSOLE)
         await_undone(workflow_id)
+
+
+def test_one_principal_with_the_acls_of_serve_can_roll_back_a_workflow(granted: SecuredBroker) -> None:
+    workflow_id = f"w-{uuid.uuid4().hex[:8]}"
+    with processor(settings(granted, AclRole.SERVE)), compensator(settings(granted, AclRole.SERVE)):
+        fail_a_workflow(settings(granted, AclRole.AGENTS), workflow_id)
+        await_undone(workflow_id)
