@@ -16,6 +16,7 @@ from amends.tools import (
     Absent,
     AlreadyEnded,
     AlreadyRunning,
+    InUse,
     OutsideWorkflow,
     Present,
     Step,
@@ -30,6 +31,7 @@ class Shop:
         self.queue = []
         self.parcels = set()
         self.sent = 0
+        self.is_parcel_edited = False
 
         @compensable("shop.place", label="your order", key_ttl="24h")
         def place(item: str, *, key: str = KEY) -> str:
@@ -54,8 +56,8 @@ class Shop:
             return key
 
         @ship.undo(arguments={"parcel": "output"}, idempotency="natural", commutes=True)
-        def recall(parcel: str) -> None:
-            self.parcels.discard(parcel)
+        def recall(parcel: str):
+            return InUse("its address was changed") if self.is_parcel_edited else self.parcels.discard(parcel)
 
         self.place = place
         self.ship = ship
@@ -224,6 +226,22 @@ def test_a_remembered_success_no_longer_counts_once_its_parent_has_undone_it(san
     shop.turn("second")
     shop.deliver()
     assert len(shop.parcels) == 1
+
+
+def test_a_retry_does_not_order_again_while_the_first_job_waits_for_an_operator(sandbox):
+    shop = Shop()
+    sandbox.kill_in("shop.place")
+    shop.turn()
+    shop.deliver()
+    shop.is_parcel_edited = True
+    shop.turn()
+    assert (len(shop.queue), len(shop.orders), len(shop.parcels)) == (1, 1, 1)
+    shop.is_parcel_edited = False
+    sandbox.decide(sandbox.incidents(shop.queue[0][0])[0], "retry")
+    assert (shop.orders, shop.parcels) == (set(), set())
+    shop.turn("second")
+    shop.deliver()
+    assert (len(shop.orders), len(shop.parcels)) == (1, 1)
 
 
 def test_only_the_job_of_the_call_that_was_cut_off_is_undone(sandbox):

@@ -453,6 +453,8 @@ class Workflow(Struct):
 
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""
+        if step.queued_by and step.notes.undone_alone and not self.is_rolled_back:
+            return True  # if its call were undone, a retry would queue the work again
         policy = policy_of(self.header)
         contract = self.contract_of(step)
         around = policy.before_irreversible if step.effect is Effect.IRREVERSIBLE else policy.around_waiting
