@@ -17,6 +17,7 @@ from amends.tools import (
     AlreadyEnded,
     AlreadyRunning,
     InUse,
+    LedgerUnavailable,
     OutsideWorkflow,
     Present,
     Step,
@@ -327,3 +328,9 @@ def test_there_is_no_reference_outside_a_workflow(monkeypatch):
         current_reference()
     monkeypatch.setenv("AMENDS_MODE", "off")
     assert current_reference() == ""
+
+
+def test_an_undo_that_gets_no_answer_does_not_claim_that_nothing_has_happened(sandbox):
+    Shop().turn()
+    with sandbox.ledger_down(), pytest.raises(LedgerUnavailable, match="If the undo has begun"):
+        undo("first", thread="chat")

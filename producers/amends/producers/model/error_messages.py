@@ -44,7 +44,7 @@ def no_processor(workflow_id: str, waited_ms: int) -> AmendsError:
 
 def no_answer(workflow_id: str, waited_ms: int) -> AmendsError:
     return still_waiting(
-        f"workflow {workflow_id!r}: no processor answered a lookup within {waited_ms} ms. "
+        f"workflow {workflow_id!r}: no processor answered a lookup within {waited_ms} ms. Nothing was called. "
         "Check that `amends serve` or `amends processor` keeps up, and logs no warning about status shards."
     )
 

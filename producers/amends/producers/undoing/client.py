@@ -19,6 +19,7 @@ from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Wor
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.rules.threads import name_thread
 from amends.tools.definition.durations import Duration, duration_ms
+from amends.tools.errors import LedgerUnavailable
 from amends.tools.runner import find_step
 
 
@@ -67,7 +68,11 @@ def undo(
     if (step := find_step()) is not None and step.generation is not None:
         raise RuntimeError("an undo cannot wait for another undo. Start that work as a child workflow instead")
     work = Work(Request(str(id), _name_thread(thread), later, again, run, str(by), reason, duration_ms(within)))
-    return perform(work, Undoing(work, clock.elapsed_ms()).run(), runtime)
+    try:
+        return perform(work, Undoing(work, clock.elapsed_ms()).run(), runtime)
+    except LedgerUnavailable as error:  # a lookup's own message says that nothing was called
+        message = "Kafka or the processor did not answer. If the undo has begun, it finishes by itself."
+        raise LedgerUnavailable(f"undo of {work.request.id!r}: {message}") from error
 
 
 async def receipt_async(id: object, **options: Any) -> Receipt:
