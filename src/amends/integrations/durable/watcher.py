@@ -254,7 +254,9 @@ async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
 
 
 async def _call(function: Callable[[str], T | Awaitable[T]], workflow_id: str) -> T:
-    answer = await _in_thread(function, workflow_id)
+    # A coroutine that is created in a thread would never be awaited if the watcher were cancelled meanwhile.
+    is_async = inspect.iscoroutinefunction(function)
+    answer = function(workflow_id) if is_async else await _in_thread(function, workflow_id)
     return await answer if inspect.isawaitable(answer) else answer
 
 
