@@ -49,6 +49,8 @@ RECOUNT_MS = 10_000
 """The shortest interval at which a breaker's incident is published again because its count has changed."""
 _NO_TERMS: Final = UndoTerms(handler="", lane="")
 
+QUIET_LEDGER_MS = 60_000
+
 
 class UndoPermit(Record):
     """The permit of one undo attempt, which counts against both its tool and its lane."""
@@ -147,6 +149,7 @@ class Admission:
         """Return the breaker incidents that are due, and mark them as published.
 
         An incident opens by the append time of the last record, because a replaced processor does not see outages end.
+        If no record arrives, as during a long backoff, it opens `QUIET_LEDGER_MS` later by the clock.
         """
         made: list[Incident] = []
         for limiter in list(self._watched) if self._watched else ():
@@ -154,7 +157,7 @@ class Admission:
             appended_at_ms = max(appended_at_ms, limiter.breaker.overdue_at_ms)
             self._review_outage(limiter, appended_at_ms)
             at_ms = self._incident_due_ms(limiter)
-            by_ms = now_ms if limiter.breaker.announced else appended_at_ms
+            by_ms = now_ms if limiter.breaker.announced else max(appended_at_ms, now_ms - QUIET_LEDGER_MS)
             if at_ms is None and not limiter.breaker.announced and not self.outages.runs[limiter.name]:
                 del self._watched[limiter]
             elif at_ms is not None and at_ms <= by_ms:
@@ -501,7 +504,9 @@ class Admission:
         if not self._contended and not self._watched:  # fast path
             return None
         due = [limiter.next_ms(now_ms) for limiter in self._contended]
-        due.extend(self._incident_due_ms(limiter) for limiter in self._watched if limiter.breaker.announced)
+        for limiter in self._watched:
+            if (at_ms := self._incident_due_ms(limiter)) is not None:
+                due.append(at_ms if limiter.breaker.announced else at_ms + QUIET_LEDGER_MS)
         return min((at_ms for at_ms in due if at_ms is not None), default=None)
 
     def is_stalled(self, slot: Slot, workflow: Workflow, now_ms: int) -> bool:
