@@ -252,7 +252,7 @@ async def test_a_service_that_hangs_does_not_hold_up_another(tools: HandlerRegis
     handlers = Handlers(tools, pool, watchdog)
     hung = [asyncio.create_task(handlers.call_undo(undo_of("odd.plain", "hang", 100_000), Source())) for _ in range(3)]
     try:
-        while not pool._free.empty():  # noqa: ASYNC110
+        while not pool._free.empty():  # noqa: ASYNC110 - the pool has no event for a process that is taken
             await asyncio.sleep(0.01)
         for _ in range(2):
             other = undo_of("other.plain", "none", 60_000, handler="odd.plain")
