@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -97,13 +97,8 @@ class Receipt:
         sentences = [_REFUSALS[self.refusal]] if is_explained else []
         for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
             changes = (each for each in self.changes if each.state == state)
-            # The requests and transactions of one tool call share its label.
-            read = ((read_label(it._started, (labels or {}).get(it.tool)), it) for it in changes)
-            named = dict.fromkeys(
-                (label, None if label == _TRANSACTION else (it._started.workflow_id, it.call_id)) for label, it in read
-            )
-            if named:
-                sentences.append(f"{heading}: {', '.join(label for label, _ in named)}.")
+            if named := _list_labels(changes, labels or {}):
+                sentences.append(f"{heading}: {', '.join(named)}.")
         return " ".join(sentences) or "Nothing was changed."
 
     __str__ = text
@@ -113,6 +108,16 @@ class Receipt:
         plain = {name: getattr(self, name) for name in ("id", "run", "until_ms", "refusal", "can_undo", "is_undone")}
         changes = [{name: getattr(it, name) for name in ("tool", "state", "label", "call_id")} for it in self.changes]
         return {**plain, "text": self.text(), "changes": changes}
+
+
+def _list_labels(changes: Iterable[Change], templates: Mapping[str, str]) -> list[str]:
+    """Return one label for all the writes of each tool call, and one for all transactions that have none."""
+    found = {}
+    for change in changes:
+        label = read_label(change._started, templates.get(change.tool))
+        call = None if label == _TRANSACTION else (change._started.workflow_id, change.call_id)
+        found[label, call] = label
+    return list(found.values())
 
 
 def read_label(started: StepEvent, template: str | None = None) -> str:
