@@ -50,7 +50,7 @@ class Shop:
         if has_probe:
             place.probe(find)
 
-        @compensable("warehouse.ship", label="the parcel")
+        @compensable("warehouse.ship", label="the parcel", key_ttl="24h")
         def ship(*, key: str = KEY) -> str:
             self.sent += key not in self.parcels
             self.parcels.add(key)
@@ -194,14 +194,26 @@ def test_a_job_that_is_given_up_leaves_its_turn_and_starts_afresh(sandbox):
     assert shop.parcels == set()
 
 
-def test_a_running_job_does_not_hide_the_undo_button(sandbox):
+def test_one_undo_stops_a_running_job(sandbox):
     shop = Shop()
     shop.turn()
-    with shop.job():
+    with suppress(WorkflowTurned), shop.job():
         shop.ship()
         assert receipt("first", thread="chat").can_undo
-        assert undo("first", thread="chat").refusal == "busy"
-    assert len(shop.parcels) == 1
+        assert undo("first", thread="chat").text() == "Undone: your order, the parcel."
+    shop.assert_refused()
+    assert (shop.orders, shop.parcels) == (set(), set())
+
+
+def test_one_undo_takes_back_a_job_that_has_just_been_killed(sandbox):
+    shop = Shop()
+    shop.turn()
+    sandbox.kill_in("warehouse.ship")
+    shop.deliver()
+    assert not undo("first", thread="chat").refusal
+    sandbox.advance("5m")
+    shop.assert_refused()
+    assert (shop.orders, shop.parcels) == (set(), set())
 
 
 def test_another_parent_cannot_continue_a_waiting_job(sandbox):

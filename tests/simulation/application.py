@@ -172,8 +172,10 @@ class Application:
             self._maybe(0.3, self._send_message, task, after_ms)
             self._maybe(0.4, self._confirm_blindly, task, rng.choice((after_ms, 3_000)))
             self._maybe(0.4, self._click, task, after_ms + 8_000)
-        else:
+        elif self._pipeline.mix.thread:
             self._maybe(0.1, self._click, task, 0)
+        else:  # a job can be undone while it runs
+            self._maybe(0.3, self._click, task, rng.choice((0, 50, 200, 1_900)))
 
     def _maybe(self, rate: float, flow: Callable[..., Flow[None]], task: WorkflowEcho, after_ms: int) -> None:
         if self._rng.random() < rate and len(self._clients) < CLIENTS_MAX:

@@ -54,8 +54,8 @@ class UndoChecker:
         kinds = [it.attributes.get(UNDO_REQUEST) for it in since if it.workflow_offset == run]
         if kinds[:1] != [INTEND] or WITHDRAW in kinds:
             yield "without an intent, or after a withdrawal"
-        if case.opened.get(seen.header.instance, -1) > announced:
-            yield "after an agent had resumed it"
+        if seen.header.thread and case.opened.get(seen.header.instance, -1) > announced:
+            yield "after an agent had resumed the turn"
         for at, effect in self._list_remaining(id, run, seen.at_ms):
             step_id = at.steps[effect.reference]
             is_kept = not at.was_marked(run, step_id, seen.offset)

@@ -28,6 +28,7 @@ from amends.schemas.rules.undo_requests import (
     CONTINUES,
     EDITED,
     FINDING,
+    INQUIRE,
     INTEND,
     INTENT_OFFSET,
     MESSAGE,
@@ -51,7 +52,7 @@ def apply_notes(workflow: Workflow, event: WorkflowEvent) -> None:
 
 
 def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Apply an intent, a withdrawal or a confirmation."""
+    """Apply an inquiry, an intent, a withdrawal or a confirmation."""
     if not workflow.header.undo_for_ms:
         return
     status_shards.subscribe(workflow, event)
@@ -62,7 +63,11 @@ def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
     if kind == INTEND:
         checks = json.decode(event.attributes[CHECKS], type=dict[str, str])
         intent = Intent(intent.first_offset if intent else offset, offset, at_ms, checks, {})
-    workflow.put_header(replace(workflow.header, intent=intent if kind == INTEND else None, fenced_offset=offset))
+    elif kind != INQUIRE:
+        intent = None
+    elif intent is None and _is_job(workflow.header):
+        intent = Intent(offset, offset, at_ms, {}, {})
+    workflow.put_header(replace(workflow.header, intent=intent, fenced_offset=offset))
 
 
 def apply_finding(workflow: Workflow, answer: Resolution) -> None:
@@ -80,9 +85,15 @@ def apply_finding(workflow: Workflow, answer: Resolution) -> None:
 
 
 def find_intent(header: Header) -> Intent | None:
-    """Return the intent that can be confirmed. An agent that goes on with a paused run thereby withdraws it."""
+    """Return the intent that can be confirmed. An agent that goes on with a paused turn thereby withdraws it."""
     intent = header.intent
-    return intent if intent and _is_at_rest(header) and header.armed_offset < intent.first_offset else None
+    if intent is None or header.phase not in (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED):
+        return None
+    return intent if _is_job(header) or (_is_at_rest(header) and header.armed_offset < intent.first_offset) else None
+
+
+def _is_job(header: Header) -> bool:
+    return not header.thread or header.parent_link is not None
 
 
 def _is_at_rest(header: Header) -> bool:
@@ -118,24 +129,33 @@ def accept_staying_calls(workflow: Workflow, by: str) -> None:
 
 
 def build_offer(workflow: Workflow) -> Offer | None:
-    """Return the offer of a workflow that has consented, or None while an agent is running it."""
+    """Return the offer of a workflow that has consented, or None while it is running and has no intent."""
     header = workflow.header
-    if not (_is_at_rest(header) or workflow.is_rolled_back):
+    intent = find_intent(header)
+    is_running = not (_is_at_rest(header) or workflow.is_rolled_back)
+    if is_running and intent is None:
         return None
     steps = [workflow.steps[number] for _, number in workflow.order]
     steps = [it for it in steps if it.effect is not NO_EFFECT and it.origin is not Origin.EXISTED]
     steps = [it for it in steps if call_status(it) is not ABSENT]
     ended_ms = max(header.closed_at_ms, header.rollback_at_ms)
-    if header.current_stop is not None:
+    if is_running or header.current_stop is not None:
         ended_ms = header.armed_at_ms + header.lease_ms
     windows = (closes_at_ms(it, workflow.contract_of(it)) for it in steps if it.number not in workflow.marked)
     undo_for_ms = UNDO_FOR_MAX_MS if header.parent_link else header.undo_for_ms  # that of its root counts
     until_ms = min([ended_ms + undo_for_ms, *filter(None, windows)])
     entries = _list_entries(workflow, steps) if len(steps) <= CALLS_MAX else None
     last_offset = max((max(it.first_offset, it.outcome_offset) for it in steps), default=0)
-    intent = find_intent(header)
     return Offer(
-        until_ms, entries, last_offset, header.thread, header.message, header.continues, intent, header.is_edited
+        until_ms,
+        entries,
+        last_offset,
+        header.thread,
+        header.message,
+        header.continues,
+        intent,
+        header.is_edited,
+        is_running,
     )
 
 

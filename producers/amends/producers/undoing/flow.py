@@ -24,6 +24,7 @@ from amends.schemas.rules.undo_requests import (
     CONFIRM,
     EDITED,
     FINAL,
+    INQUIRE,
     INTEND,
     INTENT_OFFSET,
     UNCHECKED,
@@ -89,10 +90,15 @@ class Undoing:
             raise RefusedError(refusal)
 
     def _read(self) -> Flow[None]:
+        inquired = set()
         while True:
             try:
                 return (yield from self._work.read())
-            except RunningJobError:
+            except RunningJobError as running:
+                if (run := (running.job.workflow_id, running.job.workflow_offset)) not in inquired:
+                    inquired.add(run)
+                    yield from self._write(running.job, INQUIRE, {})
+                    continue
                 within_ms = self._request.within_ms * 2 // 3  # the rest is for the dry checks
             except RefusedError as refused:
                 if str(refused) != "busy":
@@ -101,7 +107,10 @@ class Undoing:
             yield from self._pause(STOP_WAITS_MS // 10, within_ms)
 
     def _prepare(self) -> Flow[bool]:
-        """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click."""
+        """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click.
+
+        A running job may never stand still, so the calls that it makes during a clear check are undone without one.
+        """
         work = self._work
         before = _summarise(work)
         announced = {it.workflow_id: it for it in work.tasks if it.phase not in TURNED_PHASES}
@@ -116,6 +125,9 @@ class Undoing:
         undoable = [each for each in work.calls if each.state is CallState.UNDOABLE]
         if any(is_relied_on(call, kept) for call in undoable for kept in self._request.askers_calls):
             raise RefusedError("later")
+        jobs = {it.task.workflow_id: it.task for it in work.calls}
+        running = {id for id, job in jobs.items() if require_offer(job).is_running}
+        is_calling = any(it.outcome is None and it.task.workflow_id in running for it in work.calls)
         findings = yield from self._check(announced)
 
         # A message that joins the thread after this read finds the intents in its index.
@@ -123,7 +135,12 @@ class Undoing:
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
             yield from self._read()
-        if _summarise(work) != before:
+        changed = {id for id, *_ in _summarise(work) ^ before}
+        if changed - running or any(it.phase in TURNED_PHASES for it in work.tasks if it.workflow_id in changed):
+            return False
+        if findings and (changed or is_calling):  # a job's own next write looks like a conflict
+            yield from self._pause(LOOK_AGAIN_MS, self._request.within_ms)
+            yield from self._read()
             return False
         for number, call in enumerate(work.calls):
             if (finding := findings.get(call.started.step_id)) in (CHANGED, FINAL):
@@ -152,8 +169,8 @@ class Undoing:
         return findings
 
     def _follow(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
-        """Wait for a rollback that has begun. The intent only subscribes to its status records."""
-        offset = yield from self._write(task, INTEND, {CHECKS: "{}"})
+        """Wait for a rollback that has begun. The inquiry only subscribes to its status records."""
+        offset = yield from self._write(task, INQUIRE, {})
         return (yield from self._await(task, offset, lambda it: not it.open_undos))
 
     def _confirm(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
@@ -214,5 +231,7 @@ def _find_intent(status: WorkflowEcho) -> Intent | None:
     return offer.intent if offer else None
 
 
-def _summarise(work: Work) -> list[object]:
-    return [*((it.workflow_id, it.phase) for it in work.tasks), *((it.started.step_id, it.state) for it in work.calls)]
+def _summarise(work: Work) -> set[tuple[str, ...]]:
+    """Return the states of the tasks and their calls. Each begins with its workflow's id."""
+    calls = {(it.task.workflow_id, it.started.step_id, it.state) for it in work.calls}
+    return {*calls, *((it.workflow_id, it.phase) for it in work.tasks)}

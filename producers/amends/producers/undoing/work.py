@@ -67,10 +67,11 @@ class RefusedError(Exception):
 
 
 class RunningJobError(RefusedError):
-    """A job's try is in the way. Unlike a chat's new message, it is worth waiting for."""
+    """A job is running, and has no offer until somebody inquires."""
 
-    def __init__(self) -> None:
+    def __init__(self, job: WorkflowEcho) -> None:
         super().__init__("busy")
+        self.job = job
 
 
 class Work:
@@ -97,6 +98,7 @@ class Work:
         self.listed: dict[str, WorkflowEcho] = {}
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
+        self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
         self._reason = ""
 
     @property
@@ -171,7 +173,7 @@ class Work:
         if own.parent_workflow_id:
             raise RefusedError("no_consent")
         if _is_running(own) and not self.listed:
-            raise RunningJobError
+            raise RunningJobError(own)
         require_offer(own)
         self.own = own
         self.request = request._replace(id=own.workflow_id, run=run)
@@ -196,7 +198,8 @@ class Work:
             if entry.child:
                 calls += yield from self._list_child(task, entry)
                 continue
-            if entry.step not in self._starts:
+            has_grown = self._read_to.get(task.workflow_id, offer.last_offset) < offer.last_offset
+            if has_grown or entry.step not in self._starts:
                 yield from self._read_events(task, offer)
             if entry.step not in self._starts:
                 raise RefusedError("expired")
@@ -214,12 +217,13 @@ class Work:
             return []
         if _is_running(child):
             if self.request.within_ms:
-                raise RunningJobError
+                raise RunningJobError(child)
             return []  # so that a turn's receipt offers Undo while its job is at work
         calls = yield from self._list_calls(child)
         return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
 
     def _read_events(self, task: WorkflowEcho, offer: Offer) -> Flow[None]:
+        self._read_to[task.workflow_id] = offer.last_offset
         try:
             history = yield ReadHistory(task.workflow_offset, offer.last_offset, task.workflow_id)
         except HistoryGone:

@@ -4,7 +4,7 @@ import asyncio
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import wraps
 from typing import Annotated
 
@@ -16,11 +16,21 @@ from amends.integrations.catalog.slack.handlers import undo_schedule
 from amends.integrations.tool_loop import protect
 from amends.processors.state_machine import partition
 from amends.producers import current_run_id, receipt, undo, undo_async, workflow
-from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW, build_request
+from amends.schemas.rules.undo_requests import CONFIRM, INQUIRE, INTEND, WITHDRAW, build_request
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import AlreadyEnded, InUse, Secret, Step, StillThere, compensable, irreversible, reversible
+from amends.tools import (
+    AlreadyEnded,
+    InUse,
+    Secret,
+    Step,
+    StillThere,
+    WorkflowTurned,
+    compensable,
+    irreversible,
+    reversible,
+)
 
 THREAD = "ada"
 
@@ -172,13 +182,8 @@ def test_a_confirmation_needs_an_intent_that_stands(desk, sandbox):
 
 def test_a_message_during_the_dry_check_wins(desk):
     id = desk.say("seat 3C")
-    barrier = threading.Barrier(2, timeout=60)
-    desk.on_read = lambda: (barrier.wait(), barrier.wait())
-    with ThreadPoolExecutor() as pool:
-        click = pool.submit(undo, id)
-        barrier.wait()
+    with checking(desk, id) as click:
         desk.say("book Rome")
-        barrier.wait()
     assert (click.result().refusal, desk.record["seat"]) == ("busy", "3C")
 
 
@@ -286,6 +291,63 @@ def test_a_cancelled_order_is_undone_with_all_its_tries_and_stays_so(desk, sandb
     with pytest.raises(AlreadyEnded):
         desk.work("book Rome")
     assert (desk.books, desk.record["seat"]) == (["Rome", "-Rome"], "1A")
+
+
+def test_a_running_job_is_stopped_before_its_point_of_no_return(desk):
+    with suppress(WorkflowTurned), workflow("job", undo_for="1d"):
+        desk.tools["seat"]("3C")
+        assert undo("job").is_undone
+        desk.tools["ticket"]("Rome")
+        pytest.fail("the ticket was issued")
+    assert desk.record["seat"] == "1A"
+
+
+@pytest.mark.parametrize("refusal", ["changed", "final", "unchecked"])
+def test_a_refusal_lets_a_running_job_finish(desk, refusal):
+    with workflow("job", undo_for="1d"):
+        desk.tools["seat"]("3C")
+        if refusal == "changed":
+            desk.record["seat"] = "9F"
+        elif refusal == "final":
+            desk.tools["ticket"]("Rome")
+        else:
+            desk.on_read = lambda: 1 / 0
+        assert undo("job").refusal == refusal
+        desk.tools["book"]("Rome")
+    assert desk.books == ["Rome"]
+
+
+@contextmanager
+def checking(desk, id):
+    """Run the block while a click's first dry check is about to read the record. Yield the click's future."""
+    barrier = threading.Barrier(2, timeout=60)
+    desk.on_read = lambda: (barrier.wait(), barrier.wait())
+    with ThreadPoolExecutor() as pool:
+        click = pool.submit(undo, id)
+        barrier.wait()
+        desk.on_read = lambda: None
+        yield click
+        barrier.wait()
+
+
+@pytest.mark.parametrize(
+    ("tool", "refusal", "seat"), [("seat", "", "1A"), ("meal", "", "1A"), ("ticket", "final", "3C")]
+)
+def test_a_job_makes_another_call_during_the_dry_check(desk, tool, refusal, seat):
+    with suppress(WorkflowTurned), workflow("job", undo_for="1d"):
+        desk.tools["seat"]("3C")
+        with checking(desk, "job") as click:
+            desk.tools[tool]("4D")
+    assert (click.result().refusal, desk.record) == (refusal, {"seat": seat, "meal": "none"})
+
+
+def test_a_second_clicks_inquiry_does_not_cancel_the_dry_check(desk, sandbox):
+    desk.work("seat 3C")
+    desk.record["seat"] = "9F"
+    status = sandbox.runtime.ledger.last_status("job")
+    with checking(desk, "job") as click:
+        sandbox.runtime.ledger.write(build_request(status, INQUIRE, 0))
+    assert (click.result().refusal, desk.record["seat"]) == ("changed", "9F")
 
 
 def test_a_repeated_verdict_leaves_the_corrected_run(desk):
