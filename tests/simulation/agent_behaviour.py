@@ -88,6 +88,7 @@ class AgentKnowledge:
     ends: list[tuple[int, Outcome | AmendsError]] = field(default_factory=list)
     reports: list[ReceivedReport] = field(default_factory=list)
     duplicated_calls: list[str] = field(default_factory=list)  # calls that were planned twice and not deduplicated
+    returned_ids: set[str] = field(default_factory=set)  # of the effects whose results the agent has received
     without_result: set[str] = field(default_factory=set)  # calls whose last try raised, in an agent that abandons
     plans: bool = False
     processes: int = 0
@@ -362,6 +363,7 @@ class Agent:
             if isinstance(result, Returned):
                 calls[call_id], self._done_with[call_id] = CallOutcome.DONE, given
                 self._ids[number] = result.value["id"]
+                self._knowledge.returned_ids.add(result.value["id"])
                 if number in self._script.planned_twice:
                     yield from self._plan_again(number, tool, given)
                 return True

@@ -488,7 +488,8 @@ def _was_absent_at(case: Case, step_id: str, offset: int) -> bool:
 def _has_order_cycle(case: Case, world: World, effect: AppliedEffect, later: AppliedEffect) -> bool:
     """Whether the undo order has a cycle.
 
-    The undo window of `later` has closed, so only its covering undo can revert it, and `effect` depends on that step.
+    The undo window of `later` has closed, so only its covering undo can revert it, and `effect` must be undone before
+    that step, because it depends on it or because the undos are sequential.
     """
     contract, step_id = _contract_of(case, later), case.steps[later.reference]
     step = case.workflow_of(step_id).find(step_id)
@@ -497,7 +498,10 @@ def _has_order_cycle(case: Case, world: World, effect: AppliedEffect, later: App
     had_closed = effect.undone[0].at_ms >= step.first_at_ms + contract.undo.window_ms
     covering = (base for base in world.effects if base.number < effect.number and _covers(case, base, later))
     declared = case.declared[case.steps[effect.reference]]
-    return had_closed and any(_depends_on(effect, base) or case.steps[base.reference] in declared for base in covering)
+    is_sequential = not case.policies.get(case.workflow_of(step_id).header.started_offset, DEFAULT).parallel_undos
+    return had_closed and any(
+        is_sequential or _depends_on(effect, base) or case.steps[base.reference] in declared for base in covering
+    )
 
 
 def _covers(case: Case, base: AppliedEffect, effect: AppliedEffect) -> bool:
@@ -684,12 +688,13 @@ def _check_reported_outcomes(
         if (
             reported is CallOutcome.DONE
             and not was_done
-            and not _was_rolled_back_by_another(case, world, workflow, subject, knowledge)
+            and not _was_rolled_back_unseen(case, world, workflow, subject, knowledge)
         ):
             violations.append(Violation(7, f"{subject} was reported as done, but has no effect"))
         if reported in (CallOutcome.REFUSED, CallOutcome.NOT_CALLED) and remaining and knowledge.processes == 1:
             violations.append(Violation(7, f"{subject} has an effect, but the agent was told: {reported.value}"))
         unreported = [d for d in remaining if not _is_reported_as_abandoned(workflow, case.steps[d.reference])]
+        unreported = [d for d in unreported if d.id not in knowledge.returned_ids]  # as before an `undo_to`
         if header.interruption:  # its lease keeps a call that a webhook has confirmed while the agent was silent
             unreported = [d for d in unreported if not _was_kept_as_finished(case, workflow, case.steps[d.reference])]
         if call_id in knowledge.without_result and unreported and knowledge.processes == 1:
@@ -706,12 +711,15 @@ def _check_reported_outcomes(
     return violations
 
 
-def _was_rolled_back_by_another(
+def _was_rolled_back_unseen(
     case: Case, world: World, workflow: Workflow, subject: str, knowledge: AgentKnowledge
 ) -> bool:
-    """Whether another process of the workflow rolled the call back after it was reported as done."""
-    done = (d for d in world.effects if d.call == subject)
-    return knowledge.processes > 1 and any(case.is_marked_step(workflow, case.steps[d.reference]) for d in done)
+    """Whether a call that was reported as done was rolled back by another process, or by one that then died."""
+    done = (case.steps[d.reference] for d in world.effects if d.call == subject)
+    marked = [step_id for step_id in done if case.is_marked_step(workflow, step_id)]
+    if knowledge.processes > 1:
+        return bool(marked)
+    return not knowledge.ends and any(step_id not in case.abandoned for step_id in marked)
 
 
 def _knew_of_equal_call(case: Case, earlier: AppliedEffect, later: AppliedEffect) -> bool:

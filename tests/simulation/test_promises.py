@@ -14,6 +14,10 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    5700274257: "a replayed rollback's report left out a step that had first been tried before the savepoint",
+    5700277086: "checker: took an answered call for abandoned, because its repeat after `undo_to` got no answer",
+    5700278363: "checker: missed a cycle through the sequential order and a covered step whose window had closed",
+    5800278076: "checker: expected the effect of a call whose agent had asked for its undo, and was then killed",
     5500277337: "an undo overtook a covered step with the same resource, whose covering undo waited for an outage",
     5200279885: "a rollback to a savepoint undid a call that a job's retry had made before it",
     5500279288: "checker: counted a message as relying on a turn after an operator had rolled that message back",

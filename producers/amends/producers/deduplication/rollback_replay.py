@@ -32,6 +32,7 @@ class _Rollback:
     undone: list[KnownStep]
     unplayed: list[KnownStep]  # those with which an equal call is still to be answered
     is_followed: bool  # repeating it would undo later work
+    reported: list[KnownStep]  # also those that were first tried before the savepoint, and sent again after it
 
 
 class RollbackReplay:
@@ -56,13 +57,17 @@ class RollbackReplay:
             if request is None or request.savepoint != name:
                 continue
             before = replace(status, turns=status.turns[:number])
-            steps = [each for each in self._steps.values() if each.sent_at() > turn.offset and not each.marked(before)]
+            after = replace(status, turns=status.turns[: number + 1])
+            unmarked = [each for each in self._steps.values() if not each.marked(before)]
+            steps = [each for each in unmarked if each.sent_at() > turn.offset]
             undone = [each for each in steps if each.epoch <= turn.epoch and each.marked(status)]
             in_effect = [each for each in steps if each.may_stand() and not each.marked(status)]
             kept = {each.call_digest for each in in_effect if not each.is_irreversible}
             if any(each.offset > turn.offset and not is_rolled_back((each,), status.turns) for each in children):
                 kept.add(_CHILD)
-            self._expected.setdefault(turn.epoch, _Rollback(request, undone, _list_replayed(undone, kept), bool(kept)))
+            reported = [each for each in unmarked if each.marked(after) or each in undone]
+            rollback = _Rollback(request, undone, _list_replayed(undone, kept), bool(kept), reported)
+            self._expected.setdefault(turn.epoch, rollback)
             self._since[name] = []
 
     def as_replayed(self, status: StatusView) -> StatusView:
@@ -144,6 +149,6 @@ def _status_after(rollback: _Rollback, status: StatusView) -> StatusView:
     described = {each.step_id: each for each in status.steps}
     steps = tuple(
         described.get(each.step_id) or ToldStep(each.step_id, each.tool_name, each.call_id, _EARLIER, False)
-        for each in reversed(rollback.undone)
+        for each in reversed(rollback.reported)
     )
     return replace(status, epoch=request.epoch + 1, steps=steps, savepoint=request.savepoint or "", attributes={})
