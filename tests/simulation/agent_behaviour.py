@@ -88,6 +88,7 @@ class AgentKnowledge:
     ends: list[tuple[int, Outcome | AmendsError]] = field(default_factory=list)
     reports: list[ReceivedReport] = field(default_factory=list)
     duplicated_calls: list[str] = field(default_factory=list)  # calls that were planned twice and not deduplicated
+    is_going_back: bool = False  # it has called `undo_to`, and has no report yet
     returned_ids: set[str] = field(default_factory=set)  # of the effects whose results the agent has received
     without_result: set[str] = field(default_factory=set)  # calls whose last try raised, in an agent that abandons
     plans: bool = False
@@ -270,6 +271,7 @@ class Agent:
     def _roll_back_to(self, to: int, number: int) -> Generator[Any, Any, int]:
         """Roll back to a savepoint, and return the next call's number."""
         name = f"s{to}"
+        self._knowledge.is_going_back = True
         for _ in range(WAITS_MAX):
             try:
                 report = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
@@ -278,6 +280,7 @@ class Agent:
             except WorkflowTurned:
                 raise
             except AmendsError as error:
+                self._knowledge.is_going_back = False
                 self._log(f"undo to {name}: {type(error).__name__}")
                 return number + 1
             return self._receive_report(report, to)
@@ -286,6 +289,7 @@ class Agent:
     def _receive_report(self, report: Story, to: int) -> int:
         """Record a rollback report, forget the undone calls, and return the next call's number."""
         self._log(f"receives a rollback report: {len(report.steps)} undone, {len(report.open)} left to an operator")
+        self._knowledge.is_going_back = False
         left = frozenset(s.step_id for s in report.steps if s.fate not in GONE)
         now_ms, as_of = self._pipeline.schedule.now_ms, self._scope.status.folded_to
         self._knowledge.reports.append(ReceivedReport(now_ms, self._process.name, report.epoch, left, as_of))

@@ -719,7 +719,8 @@ def _was_rolled_back_unseen(
     marked = [step_id for step_id in done if case.is_marked_step(workflow, step_id)]
     if knowledge.processes > 1:
         return bool(marked)
-    return not knowledge.ends and any(step_id not in case.abandoned for step_id in marked)
+    awaits_report = knowledge.is_going_back and not knowledge.ends
+    return awaits_report and any(step_id not in case.abandoned for step_id in marked)
 
 
 def _knew_of_equal_call(case: Case, earlier: AppliedEffect, later: AppliedEffect) -> bool:

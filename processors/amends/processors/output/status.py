@@ -56,7 +56,7 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     )
 
 
-def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
+def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = False) -> WorkflowEcho:
     """Build the workflow's current status record."""
     header = workflow.header
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
@@ -64,7 +64,7 @@ def build_status_record(workflow: Workflow, now_ms: int) -> WorkflowEcho:
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
     is_being_refused = header.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
-    attributes = status_attributes(workflow)
+    attributes = status_attributes(workflow, is_lookup=is_lookup)
     if header.thread and header.rollbacks:
         attributes[ROLLED_BACK_AT] = str(header.rollback_at_ms)
     may_be_idle = header.phase is Phase.SUCCEEDED or (header.undo_for_ms and header.phase is Phase.COMPENSATED)

@@ -36,7 +36,7 @@ from amends.schemas.rules.undo_requests import OBJECTION, OFFER, UNDONE_BY
 _TOOLS_MAX = 10
 
 
-def status_attributes(workflow: Workflow) -> dict[str, str]:
+def status_attributes(workflow: Workflow, *, is_lookup: bool = False) -> dict[str, str]:
     """Return the attributes of the workflow's status record. Most workflows have none."""
     header = workflow.header
     found = dict[str, str]()
@@ -63,7 +63,7 @@ def status_attributes(workflow: Workflow) -> dict[str, str]:
         found[BOOKMARK] = header.bookmark
     if header.refusal:
         found[BLOCKED] = header.refusal
-    if header.undo_for_ms and (offer := build_offer(workflow)):
+    if header.undo_for_ms and (offer := build_offer(workflow, is_asked=is_lookup)):
         found[OFFER] = json.dumps(offer, separators=(",", ":"))
     if header.undone_by:
         found[UNDONE_BY] = header.undone_by

@@ -93,7 +93,7 @@ class Lookups:
             if at_ms is not None:
                 found.append((ARCHIVED_AT, b"%d" % at_ms))
             return OutputRecord(topic, lookup.answer_key, None, lookup.shard, tuple(found))
-        status = build_status_record(workflow, now_ms)
+        status = build_status_record(workflow, now_ms, is_lookup=True)
         header = workflow.header
         skips = format_skips(with_skip(header.skips, header.folded_to, folded_to + 1)).encode()
         headers = headers_of(status, source=self._config.source, event_id=lookup.name, time_ms=now_ms)

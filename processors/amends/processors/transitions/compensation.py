@@ -346,7 +346,7 @@ def _with_undo(workflow: Workflow, step: Step, contract: Contract | None, offset
         return step
     if step.loss_accepted_by and undo is None and due.undo is not None:
         accepted = replace(due.undo, pending=Decision.ACCEPT_LOSS.value, pending_by=step.loss_accepted_by)
-        return undo_attempts.close_by_operator(due, accepted, offset, at_ms)
+        return undo_attempts.close_by_operator(due, accepted, offset + 1, at_ms)  # this event may be the call's outcome
     return undo_attempts.with_undo_dead(due, kind, reason, offset, at_ms)
 
 

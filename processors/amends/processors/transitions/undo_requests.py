@@ -28,7 +28,6 @@ from amends.schemas.rules.undo_requests import (
     CONTINUES,
     EDITED,
     FINDING,
-    INQUIRE,
     INTEND,
     INTENT_OFFSET,
     MESSAGE,
@@ -52,7 +51,7 @@ def apply_notes(workflow: Workflow, event: WorkflowEvent) -> None:
 
 
 def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Apply an inquiry, an intent, a withdrawal or a confirmation."""
+    """Apply an intent, a withdrawal or a confirmation."""
     if not workflow.header.undo_for_ms:
         return
     status_shards.subscribe(workflow, event)
@@ -63,11 +62,7 @@ def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
     if kind == INTEND:
         checks = json.decode(event.attributes[CHECKS], type=dict[str, str])
         intent = Intent(intent.first_offset if intent else offset, offset, at_ms, checks, {})
-    elif kind != INQUIRE:
-        intent = None
-    elif intent is None and _is_job(workflow.header):
-        intent = Intent(offset, offset, at_ms, {}, {})
-    workflow.put_header(replace(workflow.header, intent=intent, fenced_offset=offset))
+    workflow.put_header(replace(workflow.header, intent=intent if kind == INTEND else None, fenced_offset=offset))
 
 
 def apply_finding(workflow: Workflow, answer: Resolution) -> None:
@@ -81,7 +76,8 @@ def apply_finding(workflow: Workflow, answer: Resolution) -> None:
         checks = {id: after for id, after in intent.checks.items() if id != step.step_id}
         finding = answer.attributes[FINDING]
         findings = intent.findings if finding == CLEAR else {**intent.findings, step.step_id: finding}
-        workflow.put_header(replace(workflow.header, intent=intent._replace(checks=checks, findings=findings)))
+        intent = intent._replace(checks=checks, findings=findings)
+        workflow.put_header(replace(workflow.header, intent=intent, fenced_offset=workflow.header.folded_to))
 
 
 def find_intent(header: Header) -> Intent | None:
@@ -103,7 +99,7 @@ def _is_at_rest(header: Header) -> bool:
 def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Begin the rollback. If there has been one, decide only whether the work may run again."""
     header = workflow.header
-    offer = build_offer(workflow)
+    offer = build_offer(workflow, is_asked=True)
     # A user may redo a turn, but a late verdict must not bring back a cancelled job or an operator's rollback.
     is_final = header.is_revoked and not (header.undone_by and header.thread)
     if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_final:
@@ -128,12 +124,11 @@ def accept_staying_calls(workflow: Workflow, by: str) -> None:
             workflow.put(replace(step, loss_accepted_by=workflow.header.undone_by))
 
 
-def build_offer(workflow: Workflow) -> Offer | None:
-    """Return the offer of a workflow that has consented, or None while it is running and has no intent."""
+def build_offer(workflow: Workflow, *, is_asked: bool) -> Offer | None:
+    """Return the offer of a workflow that has consented. While it runs, only a job that `is_asked` has one."""
     header = workflow.header
-    intent = find_intent(header)
     is_running = not (_is_at_rest(header) or workflow.is_rolled_back)
-    if is_running and intent is None:
+    if is_running and not (is_asked and _is_job(header)):
         return None
     steps = [workflow.steps[number] for _, number in workflow.order]
     steps = [it for it in steps if it.effect is not NO_EFFECT and it.origin is not Origin.EXISTED]
@@ -146,6 +141,7 @@ def build_offer(workflow: Workflow) -> Offer | None:
     until_ms = min([ended_ms + undo_for_ms, *filter(None, windows)])
     entries = _list_entries(workflow, steps) if len(steps) <= CALLS_MAX else None
     last_offset = max((max(it.first_offset, it.outcome_offset) for it in steps), default=0)
+    intent = find_intent(header)
     return Offer(
         until_ms,
         entries,

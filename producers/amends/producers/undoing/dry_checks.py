@@ -83,6 +83,14 @@ def is_relied_on(call: Call, kept: StepEvent) -> bool:
     return has_same_undo or Footprint(kept).may_build_on(Footprint(call.started, call.outcome))
 
 
+def may_have_disturbed(newer: list[Call], checked: Call) -> bool:
+    """Return whether the calls that a job has made during a dry check could explain what that has found."""
+    earlier = Footprint(checked.started, checked.outcome)
+    prints = (Footprint(it.started, it.outcome) for it in newer)
+    is_built_on = any(it.may_build_on(earlier) or (it.is_transaction and earlier.is_transaction) for it in prints)
+    return is_built_on or checked in newer
+
+
 def _find_ids(objects: list[Any]) -> set[str]:
     """Return the ids by which these objects name themselves, also inside an envelope."""
     for each in objects:

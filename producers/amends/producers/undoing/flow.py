@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from amends.producers.model.effects import Acknowledged, ReadClock, WriteEvent
 from amends.producers.model.error_messages import TURNED_PHASES, not_written
-from amends.producers.undoing.dry_checks import choose_checks, is_relied_on
+from amends.producers.undoing.dry_checks import choose_checks, is_relied_on, may_have_disturbed
 from amends.producers.undoing.receipts import Receipt
-from amends.producers.undoing.work import Flow, LookUp, RefusedError, RunningJobError, Work, require_offer
+from amends.producers.undoing.work import Flow, LookUp, RefusedError, Work, require_offer
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.jobs import REVOKED
@@ -24,7 +24,6 @@ from amends.schemas.rules.undo_requests import (
     CONFIRM,
     EDITED,
     FINAL,
-    INQUIRE,
     INTEND,
     INTENT_OFFSET,
     UNCHECKED,
@@ -39,6 +38,7 @@ STOP_WAITS_MS = 2_000
 LOOK_AGAIN_MS = 1_000
 """A lookup replaces a status record that was missed, and makes a new processor send the dry checks again."""
 INDEX_LAG_MS = 20
+_FROM = "from "  # marks the finding about a step and the transactions after it
 
 
 class AwaitRecord(NamedTuple):
@@ -77,7 +77,7 @@ class Undoing:
         refusal = ""
         for number, task in reversed(list(enumerate(tasks))):
             tasks[number] = ended = yield from self._confirm(task)
-            if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent
+            if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
                 refusal = "busy" if task is work.tasks[-1] else "unfinished"
                 break
             if (
@@ -85,34 +85,27 @@ class Undoing:
             ):  # an older turn's undo must not pass this one
                 refusal = "unfinished"
                 break
-        yield from work.read_calls(tasks, is_confirmed=True)
+        yield from work.read_calls(tasks, is_confirmed=refusal != "busy")
         if refusal:
             raise RefusedError(refusal)
 
     def _read(self) -> Flow[None]:
-        inquired = set()
         while True:
             try:
                 return (yield from self._work.read())
-            except RunningJobError as running:
-                if (run := (running.job.workflow_id, running.job.workflow_offset)) not in inquired:
-                    inquired.add(run)
-                    yield from self._write(running.job, INQUIRE, {})
-                    continue
-                within_ms = self._request.within_ms * 2 // 3  # the rest is for the dry checks
             except RefusedError as refused:
                 if str(refused) != "busy":
                     raise
-                within_ms = min(STOP_WAITS_MS, self._request.within_ms)
-            yield from self._pause(STOP_WAITS_MS // 10, within_ms)
+            yield from self._pause(STOP_WAITS_MS // 10, min(STOP_WAITS_MS, self._request.within_ms))
 
     def _prepare(self) -> Flow[bool]:
         """Announce and check the undo. Return False if the work has changed meanwhile, as through a second click.
 
-        A running job may never stand still, so the calls that it makes during a clear check are undone without one.
+        A running job may never stand still, so the calls that it makes meanwhile get no dry check.
         """
         work = self._work
-        before = _summarise(work)
+        phases = _list_phases(work)
+        states = _list_states(work)
         announced = {it.workflow_id: it for it in work.tasks if it.phase not in TURNED_PHASES}
         if not announced:
             return True
@@ -125,9 +118,7 @@ class Undoing:
         undoable = [each for each in work.calls if each.state is CallState.UNDOABLE]
         if any(is_relied_on(call, kept) for call in undoable for kept in self._request.askers_calls):
             raise RefusedError("later")
-        jobs = {it.task.workflow_id: it.task for it in work.calls}
-        running = {id for id, job in jobs.items() if require_offer(job).is_running}
-        is_calling = any(it.outcome is None and it.task.workflow_id in running for it in work.calls)
+        finished = {it.started.step_id for it in work.calls if it.outcome or not require_offer(it.task).is_running}
         findings = yield from self._check(announced)
 
         # A message that joins the thread after this read finds the intents in its index.
@@ -135,10 +126,11 @@ class Undoing:
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
             yield from self._read()
-        changed = {id for id, *_ in _summarise(work) ^ before}
-        if changed - running or any(it.phase in TURNED_PHASES for it in work.tasks if it.workflow_id in changed):
+        if _list_phases(work) != phases or (_list_states(work) != states and not work.has_running_job):
             return False
-        if findings and (changed or is_calling):  # a job's own next write looks like a conflict
+        newer = [it for it in work.calls if it.started.step_id not in finished]
+        suspects = [it for it in work.calls if {it.started.step_id, _FROM + it.started.step_id} & findings.keys()]
+        if suspects and all(may_have_disturbed(newer, each) for each in suspects):
             yield from self._pause(LOOK_AGAIN_MS, self._request.within_ms)
             yield from self._read()
             return False
@@ -165,12 +157,12 @@ class Undoing:
             if intent is not None:
                 for step, finding in {**dict.fromkeys(intent.checks, UNCHECKED), **intent.findings}.items():
                     is_of_several = checks.get(id, {}).get(step)  # the conflict may be that of any of the transactions
-                    findings[f"from {step}" if is_of_several else step] = finding
+                    findings[_FROM + step if is_of_several else step] = finding
         return findings
 
     def _follow(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
-        """Wait for a rollback that has begun. The inquiry only subscribes to its status records."""
-        offset = yield from self._write(task, INQUIRE, {})
+        """Wait for a rollback that has begun. The intent only subscribes to its status records."""
+        offset = yield from self._write(task, INTEND, {CHECKS: "{}"})
         return (yield from self._await(task, offset, lambda it: not it.open_undos))
 
     def _confirm(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
@@ -212,7 +204,8 @@ class Undoing:
         while left_ms > 0 and (task.folded_to < offset or not is_done(task)):
             left_ms = self._began_ms + self._request.within_ms - (yield ReadClock()).elapsed_ms
             heard = left_ms > 0 and (yield AwaitRecord(task.workflow_id, min(left_ms, LOOK_AGAIN_MS)))
-            task = heard or (yield LookUp(task.workflow_id)) or task
+            has_offer = heard and read_offer(heard)  # that of a running job needs a lookup
+            task = (has_offer and heard) or (yield LookUp(task.workflow_id)) or task
         return task
 
     def _pause(self, pause_ms: int, within_ms: int) -> Flow[None]:
@@ -231,7 +224,9 @@ def _find_intent(status: WorkflowEcho) -> Intent | None:
     return offer.intent if offer else None
 
 
-def _summarise(work: Work) -> set[tuple[str, ...]]:
-    """Return the states of the tasks and their calls. Each begins with its workflow's id."""
-    calls = {(it.task.workflow_id, it.started.step_id, it.state) for it in work.calls}
-    return {*calls, *((it.workflow_id, it.phase) for it in work.tasks)}
+def _list_phases(work: Work) -> list[tuple[str, Phase]]:
+    return [(it.workflow_id, it.phase) for it in work.tasks]
+
+
+def _list_states(work: Work) -> list[tuple[str, CallState]]:
+    return [(it.started.step_id, it.state) for it in work.calls]

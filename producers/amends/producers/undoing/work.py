@@ -66,14 +66,6 @@ class RefusedError(Exception):
     """Its argument is the `Receipt.refusal`."""
 
 
-class RunningJobError(RefusedError):
-    """A job is running, and has no offer until somebody inquires."""
-
-    def __init__(self, job: WorkflowEcho) -> None:
-        super().__init__("busy")
-        self.job = job
-
-
 class Work:
     """What one request has read. Its flows raise RefusedError.
 
@@ -86,6 +78,7 @@ class Work:
         tasks: The root workflows to roll back, oldest first.
         calls: Their calls and those of their children, in the same order.
         listed: The tasks in the thread's index, by id.
+        has_running_job: Whether any read has found a task or a child at work.
     """
 
     own: WorkflowEcho
@@ -96,6 +89,7 @@ class Work:
         self.tasks: list[WorkflowEcho] = []
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
+        self.has_running_job = False
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
@@ -172,8 +166,6 @@ class Work:
             raise RefusedError("replaced")
         if own.parent_workflow_id:
             raise RefusedError("no_consent")
-        if _is_running(own) and not self.listed:
-            raise RunningJobError(own)
         require_offer(own)
         self.own = own
         self.request = request._replace(id=own.workflow_id, run=run)
@@ -193,6 +185,7 @@ class Work:
         offer = require_offer(task)
         if offer.entries is None:
             raise RefusedError("too_large")
+        self.has_running_job |= offer.is_running
         calls = []
         for entry in {each.child or each.step: each for each in offer.entries}.values():  # a child may be resumed
             if entry.child:
@@ -215,10 +208,6 @@ class Work:
             return []
         if child.phase is Phase.COMPENSATED and UNDONE_BY not in child.attributes:  # it has failed by itself
             return []
-        if _is_running(child):
-            if self.request.within_ms:
-                raise RunningJobError(child)
-            return []  # so that a turn's receipt offers Undo while its job is at work
         calls = yield from self._list_calls(child)
         return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
 

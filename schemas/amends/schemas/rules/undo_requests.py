@@ -9,10 +9,11 @@
 Suppose that a user clicks Undo and types on. Her new task finds the intent in the thread's index, and withdraws it. If
 the withdrawal is first in the ledger, the undo is refused. Otherwise the task finds the rollback, and waits for it.
 
-A job, which is any workflow but a thread's turn, need not come to rest. It has an offer as soon as the application has
-inquired, and its further calls do not withdraw an intent. The rollback stops it, as an operator's would.
+A job, which is any workflow but a thread's turn, need not come to rest. Its calls do not withdraw an intent, and the
+rollback stops it, as an operator's would. While it runs, only the answer to a lookup has its offer, because building
+one after each call would take quadratic time.
 
-All these events are heartbeats whose writer is `Party.PARENT`, so they neither renew a lease nor end a pause.
+All three events are heartbeats whose writer is `Party.PARENT`, so they neither renew a lease nor end a pause.
 """
 
 from __future__ import annotations
@@ -37,7 +38,6 @@ NAME_LENGTH = 10
 
 UNDO_REQUEST = "undo_request"
 """Attribute of the application's events, with one of these values."""
-INQUIRE = "inquiry"  # It is an intent without checks, which leaves those of another request in place.
 INTEND = "intent"
 WITHDRAW = "withdrawal"
 CONFIRM = "confirmation"
@@ -124,7 +124,7 @@ def shorten(id: str) -> str:
 
 
 def build_request(task: WorkflowEcho, kind: str, now_ms: int, **attributes: str) -> WorkflowEvent:
-    """Return an inquiry, an intent, a withdrawal or a confirmation."""
+    """Return an intent, a withdrawal or a confirmation."""
     return WorkflowEvent(
         task.workflow_id,
         task.epoch,

@@ -4,7 +4,8 @@ import asyncio
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from contextvars import copy_context
 from functools import wraps
 from typing import Annotated
 
@@ -15,8 +16,8 @@ from amends.integrations import RolledBack, answering, undo_last_request
 from amends.integrations.catalog.slack.handlers import undo_schedule
 from amends.integrations.tool_loop import protect
 from amends.processors.state_machine import partition
-from amends.producers import current_run_id, receipt, undo, undo_async, workflow
-from amends.schemas.rules.undo_requests import CONFIRM, INQUIRE, INTEND, WITHDRAW, build_request
+from amends.producers import current_reference, current_run_id, receipt, undo, undo_async, workflow
+from amends.schemas.rules.undo_requests import CONFIRM, INTEND, OFFER, UNDO_REQUEST, WITHDRAW, build_request
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
@@ -296,6 +297,7 @@ def test_a_cancelled_order_is_undone_with_all_its_tries_and_stays_so(desk, sandb
 def test_a_running_job_is_stopped_before_its_point_of_no_return(desk):
     with suppress(WorkflowTurned), workflow("job", undo_for="1d"):
         desk.tools["seat"]("3C")
+        assert receipt("job").can_undo
         assert undo("job").is_undone
         desk.tools["ticket"]("Rome")
         pytest.fail("the ticket was issued")
@@ -303,7 +305,7 @@ def test_a_running_job_is_stopped_before_its_point_of_no_return(desk):
 
 
 @pytest.mark.parametrize("refusal", ["changed", "final", "unchecked"])
-def test_a_refusal_lets_a_running_job_finish(desk, refusal):
+def test_a_refusal_lets_a_running_job_finish(desk, sandbox, refusal):
     with workflow("job", undo_for="1d"):
         desk.tools["seat"]("3C")
         if refusal == "changed":
@@ -314,6 +316,7 @@ def test_a_refusal_lets_a_running_job_finish(desk, refusal):
             desk.on_read = lambda: 1 / 0
         assert undo("job").refusal == refusal
         desk.tools["book"]("Rome")
+        assert OFFER not in sandbox.runtime.ledger.last_status("job").attributes  # That would make each call slower.
     assert desk.books == ["Rome"]
 
 
@@ -341,13 +344,65 @@ def test_a_job_makes_another_call_during_the_dry_check(desk, tool, refusal, seat
     assert (click.result().refusal, desk.record) == (refusal, {"seat": seat, "meal": "none"})
 
 
-def test_a_second_clicks_inquiry_does_not_cancel_the_dry_check(desk, sandbox):
-    desk.work("seat 3C")
-    desk.record["seat"] = "9F"
-    status = sandbox.runtime.ledger.last_status("job")
-    with checking(desk, "job") as click:
-        sandbox.runtime.ledger.write(build_request(status, INQUIRE, 0))
-    assert (click.result().refusal, desk.record["seat"]) == ("changed", "9F")
+@pytest.fixture
+def before_each(sandbox, monkeypatch):
+    """Map a kind of the application's events to what happens just before each of them is written."""
+    actions = {}
+    write = sandbox.runtime.ledger.write
+
+    def act_and_write(event, *args, **options):
+        actions.get(event.attributes.get(UNDO_REQUEST), lambda: None)()
+        return write(event, *args, **options)
+
+    monkeypatch.setattr(sandbox.runtime.ledger, "write", act_and_write)
+    return actions
+
+
+@pytest.mark.parametrize("has_children", [False, True])
+@pytest.mark.parametrize(("seat", "expected"), [("3C", ("", "1A")), ("9F", ("changed", "9F"))])
+def test_a_job_that_never_stands_still_needs_one_dry_check(desk, before_each, has_children, seat, expected):
+    def go_on():
+        with workflow(uuid.uuid4().hex, parent=current_reference()) if has_children else nullcontext():
+            desk.tools["book"](str(len(desk.books)))
+
+    before_each[INTEND] = go_on
+    with suppress(WorkflowTurned), workflow("job", undo_for="1d"):
+        desk.tools["seat"]("3C")
+        desk.record["seat"] = seat
+        refusal = undo("job").refusal
+    assert (refusal, desk.record["seat"]) == expected
+    assert desk.books == (["0"] if refusal else ["0", "-0"])
+
+
+def test_a_point_of_no_return_just_before_the_confirmation_refuses_it(desk, before_each):
+    before_each[CONFIRM] = lambda: desk.tools["ticket"]("Rome")
+    with workflow("job", undo_for="1d"):
+        desk.tools["book"]("Rome")
+        assert undo("job").refusal == "final"
+    assert desk.books == ["Rome"]
+
+
+def test_a_text_that_is_being_sent_stays_without_an_incident(desk, sandbox):
+    send = irreversible("desk.send", pivot=False)(lambda: undo("job", within="1s").refusal)
+    with suppress(WorkflowTurned), workflow("job", undo_for="1d"):
+        desk.tools["book"]("Rome")
+        send()
+    sandbox.settle()
+    assert (desk.books, receipt("job").is_undone) == (["Rome", "-Rome"], True)
+
+
+def test_a_call_that_ends_during_the_request_no_longer_excuses_a_conflict(desk, before_each):
+    inside, released = threading.Event(), threading.Event()
+    hold = compensable("desk.hold")(lambda: inside.set() or released.wait(60))
+    hold.undo(arguments={"held": "output"})(lambda held: None)
+    hold.verify(guards=True)(lambda held: InUse("a taxi is booked"))
+    with workflow("job", undo_for="1d"), ThreadPoolExecutor() as pool:
+        desk.tools["seat"]("3C")
+        desk.record["seat"] = "9F"
+        call = pool.submit(copy_context().run, hold)
+        assert inside.wait(60)
+        before_each[INTEND] = lambda: (released.set(), call.result())
+        assert undo("job").refusal == "changed"
 
 
 def test_a_repeated_verdict_leaves_the_corrected_run(desk):
