@@ -126,8 +126,10 @@ class Undoing:
         while any(id in announced and it.folded_to < self._intents[id] for id, it in work.listed.items()):
             yield from self._pause(INDEX_LAG_MS, self._request.within_ms)
             yield from self._read()
-        if _list_phases(work) != phases or (_list_states(work) != states and not work.has_running_job):
+        if _list_phases(work) != phases or (_list_states(work) != states and not work.has_open_job):
             return False
+        if work.has_open_job:  # after a refusal it would go on, perhaps past a point of no return
+            findings = {step: finding for step, finding in findings.items() if finding != UNCHECKED}
         newer = [it for it in work.calls if it.started.step_id not in finished]
         suspects = [it for it in work.calls if {it.started.step_id, _FROM + it.started.step_id} & findings.keys()]
         if suspects and all(may_have_disturbed(newer, each) for each in suspects):

@@ -22,6 +22,7 @@ _HEADINGS: Mapping[str, str] = {
     CallState.STAYS: "Cannot be taken back",
     CallState.FINAL: "Final",
 }
+_LABELS_MAX = 20
 _TRANSACTION = "a change in the database"
 _AFTER_REFUSAL = {**_HEADINGS, CallState.UNDOABLE: "Still in place"}
 _REFUSALS = {
@@ -98,7 +99,8 @@ class Receipt:
         for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
             changes = (each for each in self.changes if each.state == state)
             if named := _list_labels(changes, labels or {}):
-                sentences.append(f"{heading}: {', '.join(named)}.")
+                rest = f" and {len(named) - _LABELS_MAX} more" if len(named) > _LABELS_MAX else ""
+                sentences.append(f"{heading}: {', '.join(named[:_LABELS_MAX])}{rest}.")
         return " ".join(sentences) or "Nothing was changed."
 
     __str__ = text

@@ -78,7 +78,7 @@ class Work:
         tasks: The root workflows to roll back, oldest first.
         calls: Their calls and those of their children, in the same order.
         listed: The tasks in the thread's index, by id.
-        has_running_job: Whether any read has found a task or a child at work.
+        has_open_job: Whether any read has found a job that runs, or waits for its next try.
     """
 
     own: WorkflowEcho
@@ -89,7 +89,7 @@ class Work:
         self.tasks: list[WorkflowEcho] = []
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
-        self.has_running_job = False
+        self.has_open_job = False
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
@@ -185,7 +185,7 @@ class Work:
         offer = require_offer(task)
         if offer.entries is None:
             raise RefusedError("too_large")
-        self.has_running_job |= offer.is_running
+        self.has_open_job |= task.phase in _OPEN and bool(task.parent_workflow_id or not offer.thread)
         calls = []
         for entry in {each.child or each.step: each for each in offer.entries}.values():  # a child may be resumed
             if entry.child:

@@ -8,6 +8,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import wraps
 from typing import Annotated
+from unittest.mock import Mock
 
 import pytest
 from tests.support.sandbox_console import read_into_console, read_page
@@ -304,20 +305,35 @@ def test_a_running_job_is_stopped_before_its_point_of_no_return(desk):
     assert desk.record["seat"] == "1A"
 
 
-@pytest.mark.parametrize("refusal", ["changed", "final", "unchecked"])
+@pytest.mark.parametrize("refusal", ["changed", "final"])
 def test_a_refusal_lets_a_running_job_finish(desk, sandbox, refusal):
     with workflow("job", undo_for="1d"):
         desk.tools["seat"]("3C")
         if refusal == "changed":
             desk.record["seat"] = "9F"
-        elif refusal == "final":
-            desk.tools["ticket"]("Rome")
         else:
-            desk.on_read = lambda: 1 / 0
+            desk.tools["ticket"]("Rome")
         assert undo("job").refusal == refusal
         desk.tools["book"]("Rome")
         assert OFFER not in sandbox.runtime.ledger.last_status("job").attributes  # That would make each call slower.
     assert desk.books == ["Rome"]
+
+
+@pytest.mark.parametrize("error", [AgentKilled, ConnectionError], ids=["running", "waiting"])
+def test_an_unfinished_job_is_stopped_during_an_outage_and_undone_after_it(desk, sandbox, error):
+    desk.work("seat 3C", error=error)
+    desk.on_read = Mock(side_effect=ConnectionRefusedError)
+    assert undo("job").text() == "Not undone yet: seat 3C."
+    desk.on_read = lambda: None
+    sandbox.advance("10m")
+    with pytest.raises(AlreadyEnded):
+        desk.work("seat 3C", "ticket Rome")
+    assert desk.record["seat"] == "1A"
+
+
+def test_a_long_receipt_is_shortened(desk):
+    desk.work(*(f"book {number}" for number in range(1, 24)))
+    assert receipt("job").text().endswith("a trip to 20 and 3 more.")
 
 
 @contextmanager

@@ -207,6 +207,8 @@ def _closed(step: Step) -> Iterator[tuple[Database, _Log]]:
     tag = _tag_of(step)
     with _connect_to(step.input["database"]) as database, database.transaction(force_rollback=is_dry_check()):
         database.execute(f"set transaction isolation level read committed, read write; {SETTINGS}")
+        if is_dry_check():  # a user waits, and other users' checks wait behind it
+            database.execute("set local lock_timeout = '5s'")
         database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
         database.execute(f"insert into amends.closed values ('{tag}') on conflict do nothing")
         rows = f"select count(*) from amends.changes where tag = '{tag}'"
