@@ -1,6 +1,6 @@
-"""On Apache Kafka, the application can undo finished work after the processor's state has been rebuilt."""
+"""On Apache Kafka, the application can undo a running job, and finished work after a rebuild of the state."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -14,9 +14,10 @@ from tests.support.kafka_helpers import settings_of
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.kafka.admin.topics import create_topics
-from amends.producers import undo, workflow
+from amends.producers import current_reference, undo, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.topics import FAUST, TRANSACTIONS
+from amends.tools import AlreadyEnded, WorkflowTurned, compensable
 
 pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 
@@ -54,3 +55,33 @@ def test_an_undo_is_refused_during_an_edit_and_then_works_once(kafka, redis_url,
                 seat.write_text("3C")  # a second restore would overwrite this
                 assert (click().is_undone, seat.read_text()) == (True, "3C")
     assert lines_of(world) == ["do job", "do turn", "undo job", "undo turn"]
+
+
+@compensable("files.order")
+def order() -> str:
+    return current_reference()
+
+
+order.undo(idempotency="natural", commutes=True)(lambda: None)
+
+
+def test_a_queued_job_continues_and_is_stopped_by_its_parents_undo(kafka, redis_url, topic_prefix, tmp_path):
+    settings = settings_of(kafka, topic_prefix, partitions=2).model_copy(update={"lanes": ("files",)})
+    create_topics(settings)
+    world, seat = str(tmp_path / "world"), tmp_path / "seat"
+    seat.write_text("1A")
+    runtime = kafka_runtime(settings, PATIENT)
+    click = partial(undo, "order", within="90s", runtime=runtime)
+    with closing(runtime), compensator(settings, redis_url, tmp_path / "log", TOOLS), processor(settings, TRANSACTIONS):
+        with workflow("order", undo_for="1h", runtime=runtime):
+            job = partial(workflow, "job", parent=order(), retry_within="30m", runtime=runtime)
+        with suppress(ConnectionError), job():
+            charge(world, "job")
+            raise ConnectionError
+        with suppress(WorkflowTurned), job():
+            charge(world, "job")
+            plain(str(seat), "3C")
+            assert click().is_undone
+        with pytest.raises(AlreadyEnded), job():
+            charge(world, "job")
+    assert (lines_of(world), seat.read_text()) == (["do job", "undo job"], "1A")

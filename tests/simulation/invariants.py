@@ -131,6 +131,8 @@ def check_processor_state(
                 violations.append(Violation(1, f"the state of {workflow_id} differs from a replay: {what}"))
     for name, limiter in case.machine._admission._tools.items() if not gone else ():
         expected_breaker, breaker = replace(limiter.breaker, announced=0), owner._admission.breaker(name)
+        if any(run.header.superseded for id in knowledge_by_id for run in case.runs(id)):
+            breaker = replace(breaker, failed=expected_breaker.failed)  # the replay of an evicted run counts nothing
         if replace(breaker, announced=0) != expected_breaker:
             violations.append(
                 Violation(6, f"the circuit breaker of {name} is {breaker}, but {expected_breaker} in a replay")
@@ -335,7 +337,13 @@ def _waits_for_later_write(case: Case, world: World, workflow: Workflow, effect:
         is_related = effect.id in each.names or (effect.account and each.account == effect.account)
         if each.register == effect.register or (is_changed and is_related):
             return True
-    return False
+    own = workflow.find(case.steps[effect.reference])
+    return any(  # nobody knows that this later write has had no effect
+        call_status(step) is CallStatus.UNKNOWN and effect.register and step.flow.touches == own.flow.touches
+        for step in workflow.steps
+        if step.step_id in undecided and find_open_incident(step.incidents, "changed_since")
+        if case.position_of(step.step_id) > position
+    )
 
 
 def gone_at_ms(case: Case, world: World, workflow: Workflow, effect: AppliedEffect) -> int | None:

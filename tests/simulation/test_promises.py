@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    5900271594: "checker: expected a rebuilt breaker to count the undo of an evicted run",
+    5900274261: "a job's retry repeated a call, because a replayed rollback had reached back past its savepoint",
+    5900277980: "checker: missed that an undo waited for the incident of a later write whose outcome was unknown",
     5700274257: "a replayed rollback's report left out a step that had first been tried before the savepoint",
     5700277086: "checker: took an answered call for abandoned, because its repeat after `undo_to` got no answer",
     5700278363: "checker: missed a cycle through the sequential order and a covered step whose window had closed",

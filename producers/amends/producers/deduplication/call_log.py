@@ -387,12 +387,12 @@ class CallLog:
 
     def replay_rollback(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
+        if self.kept is not None and (diverged := self.kept.check_rollback(asked.name)) is not None:
+            return diverged
         answer = self.replay.replay(asked)
         if isinstance(answer, StatusView):
             self._counts = self._savepoints.return_to(asked.name)
             self._matched_early.clear()
-        elif answer is None and self.kept is not None:
-            return self.kept.check_rollback(asked.name)
         return answer
 
     def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
