@@ -132,7 +132,7 @@ def check_processor_state(
     for name, limiter in case.machine._admission._tools.items() if not gone else ():
         expected_breaker, breaker = replace(limiter.breaker, announced=0), owner._admission.breaker(name)
         if any(run.header.superseded for id in knowledge_by_id for run in case.runs(id)):
-            breaker = replace(breaker, failed=expected_breaker.failed)  # the replay of an evicted run counts nothing
+            breaker = replace(breaker, failed=expected_breaker.failed)  # evicted runs are counted out of order
         if replace(breaker, announced=0) != expected_breaker:
             violations.append(
                 Violation(6, f"the circuit breaker of {name} is {breaker}, but {expected_breaker} in a replay")

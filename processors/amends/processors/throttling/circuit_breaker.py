@@ -15,7 +15,7 @@
 - Undos that always fail count again after each success. Otherwise nothing would limit their requests.
 - The breaker is derived from events and their append times, and is stored in the changelog. Half-open is not stored: it
   is an open breaker whose pause has ended.
-- The replay of an evicted run counts nothing, so the count can differ after a rebuild. The next success resets it.
+- Events that wait for an evicted run's replay are counted late, so a rebuild can change the count until a success.
 
 Permanent failures count, because wrong credentials cause them. Trials rotate among workflows, so that none uses up its
 retries. A tool's probes have a breaker of their own, which only outages open (see `reconciliation_limits`).
