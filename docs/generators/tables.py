@@ -13,6 +13,8 @@ from amends.tools.definition.options import CaptureOptions, ProbeOptions, UndoOp
 from amends.tools.overrides import from_data
 
 MARKED = re.compile(r"(<!-- table: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+STATED_ONCE = re.compile(f"(, and )?{github._NOTIFICATIONS}|(?<=the payment and its refund) on .* any receipts")
+"""What many undos of a vendor leave. The page says so above the table."""
 
 
 def list_kinds() -> str:
@@ -27,7 +29,7 @@ def list_contracts(contracts: ContractSet) -> str:
             f"[{code(name)}]({entry['docs']})",
             "not recorded" if entry["effect"] == "read_only" else entry["effect"],
             entry.get("settles_in", ""),
-            entry.get("residue") or entry.get("undo", {}).get("residue", ""),
+            STATED_ONCE.sub("", entry.get("residue") or entry.get("undo", {}).get("residue", "")),
         )
         for name, entry in contracts.tools.items()
     ]
