@@ -16,7 +16,7 @@ from tests.simulation.ledger_history import Case, Seen
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 
-from amends.schemas.rules.undo_requests import INTEND, INTENT_OFFSET, UNDO_REQUEST, WITHDRAW
+from amends.schemas.rules.undo_requests import FINDING, INTEND, INTENT_OFFSET, UNCHECKED, UNDO_REQUEST, WITHDRAW
 
 
 class UndoChecker:
@@ -80,7 +80,8 @@ class UndoChecker:
         for case, effect in self._list_remaining(*run, seen.at_ms):
             step_id = case.steps[effect.reference]
             was_known = any(case.ledger[at].appended_at_ms < click.began_ms for at in case.present[step_id])
-            if effect.number in click.overwritten and step_id in newest and was_known:
+            is_excused = click.work.has_open_job and _has_failed_check(case, step_id)
+            if effect.number in click.overwritten and step_id in newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
 
     def _list_left_behind(self, click: Click) -> Iterator[AppliedEffect]:
@@ -102,3 +103,9 @@ class UndoChecker:
                 for each in self._cases[self._pipeline.partition_of(child)].runs(child):
                     if (each.header.parent_link or ())[:2] == (id, run):
                         yield from self._list_remaining(child, each.header.started_offset, at_ms)
+
+
+def _has_failed_check(case: Case, step_id: str) -> bool:
+    key = case.workflow_of(step_id).header.workflow_id.encode()
+    events = (decoded(it.value) for it in case.ledger if it.key == key)
+    return any(it.attributes.get(FINDING) == UNCHECKED and it.step_id == step_id for it in events)

@@ -128,8 +128,6 @@ class Undoing:
             yield from self._read()
         if _list_phases(work) != phases or (_list_states(work) != states and not work.has_open_job):
             return False
-        if work.has_open_job:  # after a refusal it would go on, perhaps past a point of no return
-            findings = {step: finding for step, finding in findings.items() if finding != UNCHECKED}
         newer = [it for it in work.calls if it.started.step_id not in finished]
         suspects = [it for it in work.calls if {it.started.step_id, _FROM + it.started.step_id} & findings.keys()]
         if suspects and all(may_have_disturbed(newer, each) for each in suspects):
@@ -157,7 +155,10 @@ class Undoing:
             if status.phase not in TURNED_PHASES and (intent is None or intent.offset < self._intents[id]):
                 raise RefusedError("busy")
             if intent is not None:
-                for step, finding in {**dict.fromkeys(intent.checks, UNCHECKED), **intent.findings}.items():
+                answers = intent.findings
+                if self._work.has_open_job:  # an outage must not let it go on, perhaps past a point of no return
+                    answers = {step: finding for step, finding in answers.items() if finding != UNCHECKED}
+                for step, finding in {**dict.fromkeys(intent.checks, UNCHECKED), **answers}.items():
                     is_of_several = checks.get(id, {}).get(step)  # the conflict may be that of any of the transactions
                     findings[_FROM + step if is_of_several else step] = finding
         return findings
