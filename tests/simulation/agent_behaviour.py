@@ -193,7 +193,8 @@ class Agent:
                 number += 1
         if (kept := scope.events.call_log.kept) is not None:
             kept.finish()
-        if script.fails_at_the_end or (kept is not None and kept.divergence):
+        has_diverged = kept is not None and (kept.divergence or scope.events.call_log.replay.misleading)
+        if script.fails_at_the_end or has_diverged:
             self._ended((yield from self._stop(RuntimeError("changed its mind"))))
         elif script.pauses and self._knowledge.processes == 1 and not self._pipeline.mix.retries_jobs:
             yield from self._pause()

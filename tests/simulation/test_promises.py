@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    6100280018: "simulated agent: reported success in the middle of a replayed rollback, which `workflow` refuses",
     6000277215: "an unfinished job was undone past a conflict, because the request's time ended before its dry check",
     5900271594: "checker: expected a rebuilt breaker to count the undos of evicted runs in the ledger's order",
     5900274261: "a job's retry repeated a call, because a replayed rollback had reached back past its savepoint",
