@@ -69,7 +69,7 @@ def installation(
     try:
         parts.amends("processor", "processor")
         parts.amends("compensator", "compensator", module, "--lane", LANE)  # agents look for one
-        with Publisher(settings, deadline_ms=50_000) as publisher:  # Kafka is still creating partitions
+        with Publisher(settings, deadline_ms=50_000) as publisher:  # a new installation can be slow
             write(publisher, settings.topics.ledger, other_workflows(others, settings.wanted_shards))
         yield parts
     finally:
