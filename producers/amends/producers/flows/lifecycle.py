@@ -337,9 +337,9 @@ def succeed_flow(
         return Turned(status)
     if not status.known:
         return Turned(status)  # another party rolled back to a savepoint, so the agent's view is out of date
+    if undo_abandoned and (yield from _has_lost_call(status)):
+        return Turned(status)
     if status.phase is Phase.SUCCEEDED:
-        if undo_abandoned and (yield from _has_lost_call(status)):
-            return Turned(status)
         return Succeeded()  # resumed after it had finished; every call returned its recorded result
     now: Instant = yield ReadClock()
     claim = workflow_event(config, status, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=config.instance)
@@ -365,6 +365,9 @@ def succeed_flow(
     if why:
         return Unconfirmed(why, in_ledger=False)
     end: StatusView | None = yield AwaitEnd(status.epoch)
+    latest: StatusView = end or (yield ReadStatus())  # the undo of a lost call can keep the workflow from ending
+    if undo_abandoned and (yield from _has_lost_call(latest)):
+        return Turned(latest)
     if end is None and status.superseded:
         return Unconfirmed(SUPERSEDED)
     if end is None:
@@ -372,9 +375,7 @@ def succeed_flow(
             f"the report of success is in the ledger, but no processor confirmed it "
             f"within {config.confirm_within_ms} ms"
         )
-    if end.phase is not Phase.SUCCEEDED or (undo_abandoned and (yield from _has_lost_call(end))):
-        return Turned(end)
-    return Succeeded()
+    return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
 
 
 def _has_lost_call(status: StatusView) -> Generator[Effect, Any, bool]:

@@ -263,8 +263,12 @@ def test_notes_are_filtered_from_messages_and_from_their_parts():
     assert (shown, len(mixed["content"])) == ([{"role": "user", "content": [{"text": "Hello?"}]}, {"content": []}], 2)
 
 
-def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeeded(sandbox):
+@pytest.mark.parametrize(
+    ("failures", "notice"), [(0, "were undone: a visit."), (20, "is being undone, and some of it may remain.")]
+)
+def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeeded(sandbox, failures, notice):
     booked = set()
+    outage = [ConnectionError("the calendar is down")] * failures
 
     @compensable("visits.book", label="a visit")
     def book() -> None:
@@ -272,13 +276,19 @@ def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeede
         with sandbox.ledger_down():
             sandbox.advance("10m")
 
+    @book.undo(idempotency="natural", commutes=True)
+    def cancel() -> None:
+        if outage:
+            raise outage.pop()
+        booked.clear()
+
     book.probe(lambda: Present())
-    book.undo(idempotency="natural", commutes=True)(lambda: booked.clear())
     with pytest.raises(RolledBack), protect([book], chat="keep").task(thread="chat") as task:  # noqa: PT012
         task.call_tools([("book", {}, "1")])
         task.finish("You are booked.")
+    assert task.run.notice.endswith(notice)
+    sandbox.advance("2h")
     assert not booked
-    assert task.run.notice.endswith("were undone: a visit.")
 
 
 def test_an_undo_cannot_wait_for_another_undo(sandbox):
