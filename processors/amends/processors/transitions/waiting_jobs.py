@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop, Step, StopKind, replace
+from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop, AttemptState, Step, StopKind, replace
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.schemas.contract import Idempotency
@@ -91,12 +91,22 @@ def keep_earlier_calls(workflow: Workflow) -> None:
     """At a report of success, let the unanswered calls that only earlier tries have sent stay as they are.
 
     The last try has skipped or replayed them, or has run their SQL again, so they neither fail it nor need an operator.
+    The exception is a replaced worker's last call, if the last try has withheld an equal one because of it.
     """
+    instance = workflow.header.instance
+    withheld = {step.call_digest for step in workflow.steps if step.call_digest and _is_unsent(step, instance)}
     for step in workflow.steps:
-        is_awaited = any(each.accepted or is_attempt_of(each.name, workflow.header.instance) for each in step.attempts)
+        is_awaited = any(each.accepted or is_attempt_of(each.name, instance) for each in step.attempts)
         had_no_answer = step.handled or step.outcome_offset == NOWHERE
-        if had_no_answer and not is_awaited and step.child is None:
+        if had_no_answer and not is_awaited and step.child is None and step.call_digest not in withheld:
             workflow.put(replace(step, handled=True, optional=True))
+
+
+def _is_unsent(step: Step, instance: str) -> bool:
+    """Whether this try has recorded a call, and has then not made it."""
+    return any(
+        last.state is AttemptState.NOT_EXECUTED and is_attempt_of(last.name, instance) for last in step.attempts[-1:]
+    )
 
 
 def _list_unrepeatable(workflow: Workflow) -> list[Step]:
