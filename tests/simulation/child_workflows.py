@@ -123,7 +123,7 @@ def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violat
             known = [at for at in link.child_case.present[of_child] if reported_to is None or at <= reported_to]
             landed_late = effect.landed_at_ms > base.undone[0].at_ms - JITTER_MS
             given_up = of_child in link.child_case.given_up_at(link.child.header.started_offset, 1 << 62)
-            if not known or landed_late or given_up:
+            if not known or landed_late or given_up or is_reported_as_late(world, link.child.find(of_child), effect):
                 continue
             if any(each.undone and each.reference == effect.reference for each in world.next_payments.values()):
                 continue  # a probe by arguments has taken the user's next payment for this effect

@@ -211,7 +211,7 @@ def _check_effect(case: Case, world: World, effect: AppliedEffect, *, keeps_a1: 
     workflow = case.workflow_of(step_id)
     step = workflow.find(step_id)
     assert step is not None
-    undone = _undone_by_us(case, effect)
+    undone = _undone_by_us(case, world, effect)
     phase, count = workflow.header.phase, len(undone)
     violations: list[Violation] = []
     absent_at_ms = None if effect.attempt in world.late_senders else case.absent.get(effect.attempt)
@@ -293,11 +293,14 @@ def _is_reported_as_abandoned(workflow: Workflow, step_id: str) -> bool:
     return step is not None and any(incident.kind == ABANDONED_CALL for incident in step.incidents)
 
 
-def _undone_by_us(case: Case, effect: AppliedEffect) -> list[AppliedUndo]:
-    """Return an effect's undos. The agent's own counts only if it started before the compensator's."""
+def _undone_by_us(case: Case, world: World, effect: AppliedEffect) -> list[AppliedUndo]:
+    """Return an effect's undos.
+
+    The agent's own counts only if it started before the compensator's, and did not land after a probe had missed it.
+    """
     step_id, found = case.steps[effect.reference], [done for done in effect.undone if done.key != BY_AGENT]
     own = next((done for done in effect.undone if done.key == BY_AGENT), None)
-    if own is None or not found:
+    if own is None or not found or (own.by in world.late_senders and own.by in case.absent):
         return found
     begun_at = case.attempted[own.by][1]
     knew = any(offset > begun_at for offset, owner, _ in case.undo_started[step_id] if owner == found[0].by)

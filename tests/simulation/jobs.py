@@ -17,10 +17,13 @@ from tests.simulation.scripts import Script
 
 from amends.producers.flows.lifecycle import Succeeded
 from amends.schemas.commands import Phase
-from amends.tools.errors import AlreadyEnded
+from amends.tools.errors import AlreadyEnded, LedgerUnavailable
 
 CALM_DELIVERIES_MAX = 6
-"""How often a job is delivered after the last fault, before the queue gives up."""
+"""How often a job is delivered after the last fault, before the queue gives up.
+
+A run that demands progress does not count the deliveries that find the job's rollback still waiting.
+"""
 
 
 class JobQueue:
@@ -45,7 +48,9 @@ class JobQueue:
 
     def _deliver(self, script: Script) -> None:
         self.is_waiting = False
-        self._calm_deliveries += self._pipeline.faults_stopped and not self._pipeline.are_services_down()
+        is_calm = self._pipeline.faults_stopped and not self._pipeline.are_services_down()
+        was_told_to_wait = any(isinstance(end, LedgerUnavailable) for _, end in self._knowledge.ends[-1:])
+        self._calm_deliveries += is_calm and not (was_told_to_wait and self._pipeline.mix.demands_progress)
         script = replace(script, fails_at_the_end=self._pipeline.happens(0.3))
         for _ in range(self._pipeline.rng.choice((1, 2))):
             self._start(script)

@@ -39,6 +39,7 @@ from amends.schemas.keys import forward_key
 from amends.schemas.policy import Around, Policy, decode_policy
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.lane_reports import NEVER_ARMED
+from amends.schemas.rules.late_requests import PROVISIONAL
 from amends.schemas.rules.parent_child import AS_OF, CHILD_STARTED_OFFSET, int_attribute
 from amends.schemas.rules.undo_requests import CONFIRM, UNDO_REQUEST
 
@@ -141,6 +142,7 @@ class Case:
         self._ended: set[tuple[str, int, int]] = set()
         self._undone: set[tuple[str, int]] = set()  # step and generation
         self._named: dict[str, set[tuple[object, ...]]] = defaultdict(set)  # step -> the dependencies of its attempts
+        self._provisional: set[tuple[str, int | None]] = set()  # step and number of a probe that has found nothing yet
         self._epochs: dict[int, int] = {}
         self._reached = reached
         self._ledger = ledger
@@ -179,12 +181,7 @@ class Case:
                 del self._running_undos[ended]
                 self._ended.add(ended)
         elif isinstance(event, Resolution) and event.decision in (Decision.ABSENT, Decision.PRESENT):
-            for attempt in event.attempts:
-                self.outcome_offsets[event.step_id or ""].setdefault(attempt, record.offset)
-                if event.decision is Decision.PRESENT:
-                    self.present[event.step_id or ""].append(record.offset)
-                else:
-                    self.absent.setdefault(attempt, record.appended_at_ms)
+            self._take_evidence(event, record)
         elif isinstance(event, Resolution) and event.decision is Decision.APPROVE:
             granted = (record.offset, -1 if event.step_epoch is None else event.step_epoch, event.expires_at_ms or 0)
             self.approved[event.step_id or ""].append(granted)
@@ -199,6 +196,19 @@ class Case:
                     if workflow.header.started_offset in self.policies:
                         seen = Seen(record.offset, record.appended_at_ms, event, workflow.header)
                         self.seen[workflow.header.started_offset].append(seen)
+
+    def _take_evidence(self, event: Resolution, record: StoredRecord) -> None:
+        step_id = event.step_id or ""
+        if (step_id, event.probe_number) in self._provisional:
+            return  # a repeated command's finding is left to the recheck, which is already planned
+        if event.attempts and event.decision is Decision.ABSENT and PROVISIONAL in event.attributes:
+            self._provisional.add((step_id, event.probe_number))
+        for attempt in event.attempts:
+            self.outcome_offsets[step_id].setdefault(attempt, record.offset)
+            if event.decision is Decision.PRESENT:
+                self.present[step_id].append(record.offset)
+            else:
+                self.absent.setdefault(attempt, record.appended_at_ms)
 
     def _take_undo(self, event: UndoEvent, offset: int) -> None:
         attempt = (event.step_id, event.generation, event.attempt)

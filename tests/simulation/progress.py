@@ -19,6 +19,7 @@ from tests.simulation.pipeline import Pipeline
 
 from amends.console.views.read_model import LatestByKey
 from amends.schemas.commands import Incident, IncidentState, Phase
+from amends.schemas.keys import is_attempt_of
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 
 
@@ -27,7 +28,7 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
     violations = [
         Violation(NO_PROGRESS, f"{incident.kind} needs an operator: {incident.summary}")
         for incident in _list_open_incidents(pipeline)
-        if not _reports_skipped_rollback(incident)
+        if not _reports_skipped_rollback(incident) and not _reports_second_worker(pipeline, cases, incident)
     ]
     for case in cases:
         for effect in pipeline.world.effects:
@@ -50,6 +51,14 @@ def check_progress(pipeline: Pipeline, cases: Sequence[Case], jobs: Iterable[str
 def _reports_skipped_rollback(incident: Incident) -> bool:
     """Whether one worker has succeeded with calls that another worker of its job then wanted to roll back."""
     return incident.kind == "failed_after_success" and "changed its mind" in incident.detail
+
+
+def _reports_second_worker(pipeline: Pipeline, cases: Sequence[Case], incident: Incident) -> bool:
+    """Whether one worker has made a call after the success of another, which had resumed its workflow."""
+    if incident.kind != "effect_after_success":
+        return False
+    workflow = cases[pipeline.partition_of(incident.workflow_id)].workflow_of(incident.step_id)
+    return not is_attempt_of(workflow.find(incident.step_id).attempts[-1].name, workflow.header.instance)
 
 
 def find_reported_outages(pipeline: Pipeline) -> dict[str, int]:

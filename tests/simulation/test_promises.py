@@ -14,6 +14,14 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    5600271676: "a kept turn's frozen agent was not told of its lost call, because the undo of that had not ended",
+    6100279141: "a job succeeded over a replaced worker's unknown call, for which its last try had withheld its own",
+    6200270920: "checker: counted the finding of a repeated probe, which the processor leaves to its recheck",
+    6200272686: "checker: expected a parent's undo to wait for its child's late request, which has an incident",
+    6000273307: "checker: counted an agent's own undo that had landed after a probe had missed it",
+    6100275207: "checker: expected a dry check of an abandoned call, which was already being undone",
+    6000279262: "checker: demanded no incident for a second worker's call after the first one's success",
+    6000276010: "simulated queue: gave up while the rollback of its job waited for a re-send",
     6100280018: "simulated agent: reported success in the middle of a replayed rollback, which `workflow` refuses",
     6000277215: "an unfinished job was undone past a conflict, because the request's time ended before its dry check",
     5900271594: "checker: expected a rebuilt breaker to count the undos of evicted runs in the ledger's order",

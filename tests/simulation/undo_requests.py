@@ -75,12 +75,12 @@ class UndoChecker:
             until_ms = min([answered_ms, *(it.header.rollback_at_ms for it in runs if it.is_rolled_back)])
             if (task.workflow_id, task.workflow_offset) == run and seen.at_ms < until_ms - JITTER_MS:
                 yield "while a new message relied on it"
-        # Older calls may get no dry check, and a call whose outcome was unknown at the click gets none.
+        # Older calls may get no dry check. A call gets none if it was unknown at the click, or already being undone.
         newest = [call.started.step_id for call in click.work.calls[-1:]]
         for case, effect in self._list_remaining(*run, seen.at_ms):
             step_id = case.steps[effect.reference]
             was_known = any(case.ledger[at].appended_at_ms < click.began_ms for at in case.present[step_id])
-            is_excused = click.work.has_open_job and _has_failed_check(case, step_id)
+            is_excused = step_id in case.abandoned or (click.work.has_open_job and _has_failed_check(case, step_id))
             if effect.number in click.overwritten and step_id in newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
 
