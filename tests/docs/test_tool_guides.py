@@ -5,27 +5,35 @@ from __future__ import annotations
 import json
 import re
 import sys
+from contextlib import ExitStack
 from types import ModuleType, SimpleNamespace
+from unittest.mock import patch
 
 import httpx
 import pytest
+from celery import Celery
+from celery.signals import task_retry
 from tests.architecture.source_roots import ROOT
 from tests.docs.reader import Reader
 from tests.docs.rehearsals import as_job
 from tests.services.catalog.servers import Front
 
+from amends.integrations import answering
+from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
-from amends.testing import rehearse
+from amends.testing import Sandbox, rehearse
+from amends.tools import reversible
 
 
 @pytest.fixture
 def load(monkeypatch):
-    """A function that imports the one Python block of a page that contains a phrase."""
+    """A function that imports the one Python block of a page that contains a phrase, and gives it `names`."""
 
-    def load_block(page, phrase):
+    def load_block(page, phrase, **names):
         blocks = re.findall(r"^```python[ \w]*\n(.*?)^```$", (ROOT / page).read_text("utf-8"), re.DOTALL | re.M)
         (block,) = [each for each in blocks if phrase in each]
         module = ModuleType("manual_example")
+        vars(module).update(names)
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(block, page, "exec"), vars(module))
         return module
@@ -192,6 +200,50 @@ def test_a_guarded_trip_passes_a_rehearsal(load):
         reset=lambda: (trips.clear(), taxis.clear()),
         edit=lambda: taxis.update(trips),
     )
+
+
+@pytest.mark.parametrize("down", ["amends", "the service"])
+def test_the_queued_undo_outlasts_an_outage_without_a_second_click(load, down):
+    record = {"seat": "1A"}
+    shown = []
+
+    @reversible("desk.seat", label="seat {seat}")
+    def move(seat: str) -> None:
+        record["seat"] = seat
+
+    @move.capture(writes="input.seat")
+    def read_seat() -> str:
+        if "is_down" in record:
+            raise ConnectionRefusedError
+        return record["seat"]
+
+    move.restore(arguments={"seat": "captured"})(lambda seat: record.update(seat=seat))
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    example = load(
+        "docs/guide/undo.md", "def take_back", app=app, undo=undo, replace_receipt=lambda *it: shown.append(it)
+    )
+    with Sandbox() as sandbox, ExitStack() as outage:
+        with answering("m1"), protect([move], chat="keep", undo_for="24h").task(thread="ada") as task:
+            task.call_tools([("move", {"seat": "3C"}, "1")])
+            task.finish("Done.")
+        if down == "amends":
+            outage.enter_context(sandbox.ledger_down())
+        else:
+            outage.enter_context(patch.dict(record, is_down=True))
+        retries = []
+
+        def wait_for_retry(request, **_):
+            retries.append(record["seat"])
+            if request.retries == 2:
+                outage.close()
+            sandbox.advance("5m")
+
+        task_retry.connect(wait_for_retry, sender=example.take_back)
+        example.take_back.apply(("m1", "ada")).get()
+        assert sandbox.incidents() == []
+    assert retries == ["3C"] * 3
+    assert record == {"seat": "1A"}
+    assert shown[-1] == ("ada", "m1", "Undone: seat 3C.")
 
 
 def test_the_example_of_a_rehearsal_passes_on_the_job_guides_program(tmp_path):
