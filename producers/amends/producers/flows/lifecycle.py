@@ -445,8 +445,17 @@ def leave_flow(
     A workflow whose start was put off starts now, because nothing could resume it otherwise.
     """
     status: StatusView | None = yield AwaitStatus(is_required=is_unstarted)
-    if status is None or status.phase is not Phase.RUNNING:
+    if status is None:
         return LeftOpen(reason)
+    if status.phase is Phase.RUNNING:
+        yield from _set_lease(config, status, lease_ms, paused)
+    latest: StatusView = yield ReadStatus()
+    return Turned(latest) if (yield from _has_lost_call(latest)) else LeftOpen(reason)
+
+
+def _set_lease(
+    config: ScopeConfig, status: StatusView, lease_ms: int, paused: Mapping[str, str] | None
+) -> Generator[Effect, Any, None]:
     now: Instant = yield ReadClock()
     event = workflow_event(
         config, status, WorkflowStatus.HEARTBEAT, now.wall_ms, lease_ms=lease_ms, instance=config.instance
@@ -459,7 +468,6 @@ def leave_flow(
         yield QueueEvent(event)
     elif paused is not None and not status.superseded:
         yield AwaitProcessed(write.offset, config.confirm_within_ms)  # it says which undo windows the pause outlasts
-    return LeftOpen(reason)
 
 
 def leave_for_retry_flow(config: ScopeConfig, cause: Failure) -> EndFlow:

@@ -11,6 +11,7 @@ from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import PAUSED, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.blocks import BLOCKED
+from amends.schemas.rules.interrupted_turns import INTERRUPTION
 from amends.schemas.rules.jobs import FINAL, STALLED, TAKEOVER, Attempt
 from amends.tools.errors import (
     AlreadyDone,
@@ -218,6 +219,11 @@ def resumed_during_rollback(workflow_id: str, waited_ms: int) -> AmendsError:
 
 
 def finished(workflow_id: str, status: StatusView) -> AmendsError:
+    if INTERRUPTION in status.attributes:
+        return Rejected(
+            f"workflow {workflow_id!r} is {status.phase}: its turn was interrupted, so it accepts no new calls. "
+            "The next message can continue the work."
+        )
     return Rejected(
         f"workflow {workflow_id!r} is {status.phase}: its agent has reported success, so it accepts no new calls. "
         "After resuming a workflow, use `status()` to see whether it has finished."

@@ -266,7 +266,8 @@ def test_notes_are_filtered_from_messages_and_from_their_parts():
 @pytest.mark.parametrize(
     ("failures", "notice"), [(0, "were undone: a visit."), (20, "is being undone, and some of it may remain.")]
 )
-def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeeded(sandbox, failures, notice):
+@pytest.mark.parametrize("ending", ["answer", "pause", "further call"])
+def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeeded(sandbox, ending, failures, notice):
     booked = set()
     outage = [ConnectionError("the calendar is down")] * failures
 
@@ -285,10 +286,33 @@ def test_an_agent_that_was_cut_off_is_not_told_that_its_undone_call_has_succeede
     book.probe(lambda: Present())
     with pytest.raises(RolledBack), protect([book], chat="keep").task(thread="chat") as task:  # noqa: PT012
         task.call_tools([("book", {}, "1")])
-        task.finish("You are booked.")
+        if ending == "further call":
+            task.call_tools([("book", {}, "2")])
+        task.pause() if ending == "pause" else task.finish("You are booked.")
     assert task.run.notice.endswith(notice)
+    assert not task.run.paused
     sandbox.advance("2h")
-    assert not booked
+    assert (booked, sandbox.incidents()) == (set(), [])
+
+
+def test_an_agent_that_was_cut_off_between_two_calls_keeps_the_first_and_pages_nobody(sandbox):
+    booked = []
+
+    @compensable("visits.book")
+    def book(day: str) -> None:
+        booked.append(day)
+
+    book.undo(arguments={"day": "input.day"})(lambda day: booked.remove(day))
+    with protect([book], chat="keep").task(thread="chat") as task:
+        task.call_tools([("book", {"day": "Monday"}, "1")])
+        with sandbox.ledger_down():
+            sandbox.advance("10m")
+        [result] = task.call_tools([("book", {"day": "Tuesday"}, "2")])
+        task.finish("Only Monday is booked.")
+    sandbox.advance("2h")
+    assert "its turn was interrupted" in result.text
+    assert [item.kind for item in task.run.notice_items] == ["not_done"]
+    assert (booked, sandbox.incidents()) == (["Monday"], [])
 
 
 def test_an_undo_cannot_wait_for_another_undo(sandbox):

@@ -59,7 +59,7 @@ from amends.producers.extension.model import TURNED_PHASES, success_not_written
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.keys import CREDIT_PREFIX
-from amends.schemas.rules.interrupted_turns import UNCONTINUED
+from amends.schemas.rules.interrupted_turns import INTERRUPTION, UNCONTINUED
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 from amends.tools.definition.durations import DefaultDuration, duration_ms
 from amends.tools.errors import AlreadyRunning, AmendsError, WorkflowTurned
@@ -142,6 +142,8 @@ class _End:
             elif isinstance(workflow.outcome, Unconfirmed) and self._calls.handle is not None:
                 cause = cause or self._calls.handle.find_takeover()
         except WorkflowTurned as turned:
+            if run.is_paused:
+                run.move(State.ENDED)
             run.report = await mode.blocking(run.look_up_report) or build_bare_report(turned)
             cause = "its success was not accepted"
         except AlreadyRunning as taken:
@@ -406,7 +408,7 @@ class _End:
                 run.keep_open(reason, None if error is None else self._shorten_pause())
                 return error
         # If another run has ended the task, that is why this run's calls have failed, and its answer must not count.
-        is_chat = self._settings.is_chat and self._workflow.status() is Phase.RUNNING
+        is_chat = self._settings.is_chat and (self._workflow.status() is Phase.RUNNING or self._is_kept_by_lease())
         if error is not None:
             return error
         if run.keeps_finished and is_chat:
@@ -434,6 +436,13 @@ class _End:
             run.names.save(Note(answered=run.message))
         self._abandon_unreported()
         return None
+
+    def _is_kept_by_lease(self) -> bool:
+        """Return whether the run was silent for so long that the processor has ended its turn as interrupted."""
+        status = None if self._calls.handle is None else self._calls.handle.status
+        if status is None or status.superseded or status.phase in TURNED_PHASES:
+            return False
+        return INTERRUPTION in status.attributes
 
     def _ask_rule(self, ending: Ending) -> bool | str:
         """Ask the `succeeded` rule, and record its reason for the next attempt's model."""
