@@ -58,7 +58,8 @@ def _reports_second_worker(pipeline: Pipeline, cases: Sequence[Case], incident: 
     if incident.kind != "effect_after_success":
         return False
     workflow = cases[pipeline.partition_of(incident.workflow_id)].workflow_of(incident.step_id)
-    return not is_attempt_of(workflow.find(incident.step_id).attempts[-1].name, workflow.header.instance)
+    is_shared = bool(workflow.header.resumptions) and not workflow.header.retry_within_ms  # a job has only one owner
+    return is_shared and not is_attempt_of(workflow.find(incident.step_id).attempts[-1].name, workflow.header.instance)
 
 
 def find_reported_outages(pipeline: Pipeline) -> dict[str, int]:

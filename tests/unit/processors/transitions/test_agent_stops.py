@@ -7,8 +7,9 @@ from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model.state import STORED_TEXT_MAX
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import PAUSED, Failure, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, Failure, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy, encode_policy
+from amends.schemas.rules.jobs import RETRY_WITHIN
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
@@ -35,6 +36,19 @@ def test_a_long_reason_for_a_pause_is_truncated():
     status = ledger.of(WorkflowEcho)[-1]
     assert (status.story, len(status.story)) == (f"paused: {status.attributes[PAUSED]}", STORED_TEXT_MAX)
     assert status.story.endswith("x…")
+
+
+@pytest.mark.parametrize(("digest", "phase"), [("equal", "FINISHING"), ("other", "SUCCEEDED")])
+def test_a_jobs_success_waits_for_an_earlier_workers_unknown_call_only_if_it_has_withheld_that_call(digest, phase):
+    ledger, pay = Ledger(), contract_of("pay")
+    options = {"on_existing": "retry", RETRY_WITHIN: "60000"}
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="new", attributes=options))
+    ledger.started("first", pay, attempt="old/1", call_digest="equal")
+    ledger.ended("first", StepStatus.UNKNOWN, attempt="old/1")
+    ledger.started("second", pay, attempt="new/1", call_digest=digest)
+    ledger.ended("second", StepStatus.NOT_EXECUTED, attempt="new/1")
+    ledger.report(WorkflowStatus.SUCCEEDED)
+    assert ledger.phase == phase
 
 
 PAUSE = {"attributes": {PAUSED: "consent"}, "lease_ms": 3_600_000}
