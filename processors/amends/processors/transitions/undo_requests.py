@@ -10,7 +10,7 @@ from msgspec import json
 
 from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, NO_EFFECT, Header, Step, UndoState, replace, truncate_text
+from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, Header, Step, UndoState, replace, truncate_text
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions import rollback
@@ -163,10 +163,13 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
         after.reindex()
         rollback.start_rollback(after, "", after.header.folded_to, after.header.armed_at_ms)
         steps = [step for step in steps if step.number in after.outstanding or _is_loss(step)]  # the rest is gone
-    return [
-        Entry(shorten(it.step_id), _judge(workflow, after, it), it.child.workflow_id if it.child else "")
-        for it in steps
-    ]
+    return [_build_entry(step, _judge(workflow, after, step)) for step in steps]
+
+
+def _build_entry(step: Step, state: CallState) -> Entry:
+    if step.child is not None:
+        return Entry(shorten(step.step_id), state, step.child.workflow_id)
+    return Entry(shorten(step.step_id), state, is_unconfirmed=call_status(step) is not PRESENT)
 
 
 def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:

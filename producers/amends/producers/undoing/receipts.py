@@ -14,10 +14,14 @@ from amends.schemas.rules.labels import LABEL, fill_label
 from amends.schemas.rules.undo_requests import CallState
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
+UNCONFIRMED = "unconfirmed"
+"""The state of a `Change` that could be undone, but may not have happened."""
+
 _HEADINGS: Mapping[str, str] = {
     CallState.UNDONE: "Undone",
     CallState.PENDING: "Not undone yet",
     CallState.UNDOABLE: "Done",
+    UNCONFIRMED: "Not confirmed yet",
     CallState.CHANGED: "Changed or used since",
     CallState.STAYS: "Cannot be taken back",
     CallState.FINAL: "Final",
@@ -46,8 +50,9 @@ class Change:
 
     Attributes:
         tool: The tool's name.
-        state: `undoable`, or `stays` like an email, or `final` if it prevents the undo. After `undo`, it can also be
-            `undone`, `pending` while its undo waits, or `changed` if someone has changed or used its effect.
+        state: `undoable`, or `unconfirmed` while such a call has no answer, or `stays` like an email, or `final` if it
+            prevents the undo. After `undo`, it can also be `undone`, `pending` while its undo waits, or `changed` if
+            someone has changed or used its effect.
         label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
         call_id: The id of the model's tool call.
     """
@@ -85,7 +90,7 @@ class Receipt:
     @property
     def can_undo(self) -> bool:
         """Whether to offer an Undo button. No service has been asked, so `undo` may still refuse."""
-        return not self.refusal and any(each.state == CallState.UNDOABLE for each in self.changes)
+        return not self.refusal and any(each.state in (CallState.UNDOABLE, UNCONFIRMED) for each in self.changes)
 
     @property
     def is_undone(self) -> bool:

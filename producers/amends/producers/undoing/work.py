@@ -12,11 +12,12 @@ from typing import Any, NamedTuple, TypeVar
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.model.ledger import HistoryGone
-from amends.producers.undoing.receipts import Change, Receipt, read_label
+from amends.producers.undoing.receipts import UNCONFIRMED, Change, Receipt, read_label
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import Resolution, StepEvent
+from amends.schemas.facts import PAUSED, Resolution, StepEvent
 from amends.schemas.keys import digest
 from amends.schemas.rules.interrupted_turns import is_answered
+from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
 from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, NO_EFFECTS, name_thread
 from amends.schemas.rules.undo_requests import OBJECTION, UNDONE_BY, CallState, Entry, Offer, read_offer, shorten
 
@@ -60,6 +61,12 @@ class Call(NamedTuple):
     started: StepEvent
     state: CallState
     outcome: StepEvent | Resolution | None
+    is_unconfirmed: bool = False
+
+    def as_change(self) -> Change:
+        started = self.started
+        state = UNCONFIRMED if self.is_unconfirmed and self.state is CallState.UNDOABLE else self.state.value
+        return Change(started.tool_name, state, read_label(started), started.call_id.partition("#")[0], started)
 
 
 class RefusedError(Exception):
@@ -102,10 +109,7 @@ class Work:
         return min((offer.until_ms for offer in offers if offer), default=0)
 
     def build_receipt(self, refusal: str = "") -> Receipt:
-        changes = tuple(
-            Change(it.tool_name, state.value, read_label(it), it.call_id.partition("#")[0], it)
-            for _, it, state, _ in self.calls
-        )
+        changes = tuple(call.as_change() for call in self.calls)
         request = self.request
         return Receipt(request.id, request.run, changes, self.until_ms, self._reason, refusal, request.within_ms > 0)
 
@@ -185,7 +189,8 @@ class Work:
         offer = require_offer(task)
         if offer.entries is None:
             raise RefusedError("too_large")
-        self.has_open_job |= task.phase in _OPEN and bool(task.parent_workflow_id or not offer.thread)
+        is_job = bool(task.parent_workflow_id or not offer.thread)
+        self.has_open_job |= is_job and _may_go_on(task)
         calls = []
         for entry in {each.child or each.step: each for each in offer.entries}.values():  # a child may be resumed
             if entry.child:
@@ -196,7 +201,8 @@ class Work:
                 yield from self._read_events(task, offer)
             if entry.step not in self._starts:
                 raise RefusedError("expired")
-            calls.append(Call(task, self._starts[entry.step], entry.state, self._outcomes.get(entry.step)))
+            outcome = self._outcomes.get(entry.step)
+            calls.append(Call(task, self._starts[entry.step], entry.state, outcome, entry.is_unconfirmed))
         return calls
 
     def _list_child(self, parent: WorkflowEcho, entry: Entry) -> Flow[list[Call]]:
@@ -254,6 +260,12 @@ def _check_later_turns(later: list[WorkflowEcho], covered: list[WorkflowEcho]) -
         raise RefusedError("later")
     if sum(NO_EFFECTS not in each.attributes for each in later) >= CLOSED_TASKS_MAX - NEWEST_KEPT:
         raise RefusedError("too_large")  # the index may have lost one
+
+
+def _may_go_on(task: WorkflowEcho) -> bool:
+    """Return whether a task can make further calls without anyone's answer."""
+    is_paused = PAUSED in task.attributes and task.attributes.get(PAUSE_KIND) != PauseKind.RETRY
+    return task.phase in _OPEN and not is_paused
 
 
 def _is_running(task: WorkflowEcho) -> bool:

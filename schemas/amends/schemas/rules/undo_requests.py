@@ -88,6 +88,7 @@ class Entry(NamedTuple):
     step: str  # from `shorten`
     state: CallState
     child: str = ""
+    is_unconfirmed: bool = False  # the call is in flight, or has got no answer
 
 
 class Intent(NamedTuple):

@@ -23,6 +23,7 @@ from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import (
+    KEY,
     AlreadyEnded,
     InUse,
     Secret,
@@ -329,6 +330,35 @@ def test_an_unfinished_job_is_stopped_during_an_outage_and_undone_after_it(desk,
     with pytest.raises(AlreadyEnded):
         desk.work("seat 3C", "ticket Rome")
     assert desk.record["seat"] == "1A"
+
+
+def test_a_paused_child_cannot_go_on_so_an_outage_refuses_the_undo(desk):
+    with workflow("job", undo_for="1d") as job:
+        desk.tools["seat"]("3C")
+        with workflow("child") as child:
+            desk.tools["book"]("Rome")
+            child.pause("a question")
+        job.pause("a question")
+    desk.on_read = Mock(side_effect=ConnectionRefusedError)
+    assert undo("job").refusal == "unchecked"
+    assert desk.books == ["Rome"]
+
+
+def test_a_receipt_does_not_call_an_unanswered_call_done(desk):
+    outage = [ConnectionError()]
+
+    @compensable("desk.pay", label="the payment")
+    def pay(what: str, *, key: str = KEY) -> None:
+        if outage:
+            raise outage.pop()
+
+    pay.undo(idempotency="natural", commutes=True)(lambda: None)
+    desk.tools["pay"] = pay
+    with pytest.raises(ConnectionError):
+        desk.work("book Rome", "pay card")
+    assert receipt("job").text() == "Done: a trip to Rome. Not confirmed yet: the payment."
+    desk.work("book Rome", "pay card")
+    assert receipt("job").text() == "Done: a trip to Rome, the payment."
 
 
 def test_a_long_receipt_is_shortened(desk):
