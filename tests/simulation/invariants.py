@@ -283,9 +283,16 @@ def _check_abandoned_call(case: Case, world: World, effect: AppliedEffect) -> li
 
 
 def _was_missed(case: Case, world: World, effect: AppliedEffect) -> bool:
-    """Whether a probe found nothing, or the user's next payment, before a late effect landed. Nothing waits for it."""
+    """Whether a late effect landed after amends had settled its call, so that nothing waits for it.
+
+    A probe had found nothing or the user's next payment, or the call had been undone and now has an incident.
+    """
+    if effect.attempt not in world.late_senders:
+        return False
+    step_id = case.steps[effect.reference]
     is_mistaken = any(each.undone and each.reference == effect.reference for each in world.next_payments.values())
-    return effect.attempt in world.late_senders and (effect.attempt in case.absent or is_mistaken)
+    is_reported = is_reported_as_late(world, case.workflow_of(step_id).find(step_id), effect)
+    return effect.attempt in case.absent or is_mistaken or is_reported
 
 
 def _is_reported_as_abandoned(workflow: Workflow, step_id: str) -> bool:
