@@ -7,12 +7,12 @@ only what also differs between two runs without amends, or what the framework ne
 import itertools
 import re
 
-_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}")
+_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{4}(?:[0-9a-f]{8})?")
 
 
 def normalise(framework, request):
     text = str(_BY_FRAMEWORK.get(framework, lambda same: same)(request))
-    # Frameworks give random ids to messages, and to calls whose id is empty.
+    # Frameworks give random ids to messages, and to calls whose id is empty. CrewAI shortens such an id.
     return _UUID.sub("<random>", text)
 
 
