@@ -7,12 +7,12 @@ only what also differs between two runs without amends, or what the framework ne
 import itertools
 import re
 
-_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{4}(?:[0-9a-f]{8})?")
+_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}")
 
 
 def normalise(framework, request):
     text = str(_BY_FRAMEWORK.get(framework, lambda same: same)(request))
-    # Frameworks give random ids to messages, and to calls whose id is empty. CrewAI shortens such an id.
+    # Frameworks give random ids to messages, and to calls whose id is empty.
     return _UUID.sub("<random>", text)
 
 
@@ -24,8 +24,8 @@ def _pydantic_ai(request):
 
 
 def _crewai(messages):
-    """Hide the id that replaces an empty one, which is a memory address, and the random name of a stored result."""
-    return re.sub(r"call_\d{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
+    """Hide the id that replaces an empty one, which is random or a memory address, and a stored result's name."""
+    return re.sub(r"call_[0-9a-f]{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
 
 
 def _llama_index(messages):
