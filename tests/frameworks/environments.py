@@ -46,6 +46,7 @@ FRAMEWORKS = {
 MCP_CLIENTS = {
     "langchain": ["langchain-mcp-adapters"],
     "pydantic_ai": ["pydantic-ai-slim[mcp]"],
+    "crewai": ["mcp"],  # for the tests' server; its newest client is its own
     "agent_framework": ["mcp", "tenacity"],
     "google_adk": ["google-adk[mcp]"],
     "llama_index": ["llama-index-tools-mcp"],
