@@ -36,6 +36,7 @@ from typing import Any
 from amends.integrations._patching import patch
 from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.invocation import ToolInvocation
+from amends.integrations.agents.mcp_calls import crewai_client
 from amends.integrations.agents.mcp_calls.request import Request
 from amends.producers.extension import WorkflowHandle, find_handle, find_interceptor
 from amends.tools.calling.dispatch import current_runner
@@ -84,7 +85,8 @@ def tool_began(invocation: ToolInvocation) -> None:
     """Prepare for the MCP calls of a model's tool call. An agent that does not use MCP never imports it."""
     if not _is_installed and _SESSION in sys.modules:
         record_mcp_calls()
-    if _is_installed:
+    has_crewai_client = crewai_client.install_if_imported(_send)
+    if _is_installed or has_crewai_client:
         _running.add(invocation)
 
 

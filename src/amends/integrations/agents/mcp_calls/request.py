@@ -15,6 +15,8 @@ from amends.integrations.agents.invocation import ToolInvocation
 class Request:
     """A client's `tools/call`, which can be sent several times with different additions to its `_meta`."""
 
+    types_module = "mcp.types"
+
     def __init__(self, request: Any, send: Callable[[Any], Awaitable[Any]]) -> None:
         self._request = request
         self._send = send
@@ -53,13 +55,12 @@ class Request:
         # CrewAI cuts a long name short.
         return is_from_framework(function) and (self.has_name_of(call) or self.has_arguments_of(call))
 
-    @staticmethod
-    def build_result(value: Any, *, is_error: bool = False) -> Any:
+    def build_result(self, value: Any, *, is_error: bool = False) -> Any:
         """Return a result for a call that the server has not answered."""
         text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
         result = {"content": [{"type": "text", "text": text}], "isError": is_error}
         structured = {"structuredContent": value} if isinstance(value, dict) else {}
-        return import_module("mcp.types").CallToolResult.model_validate({**result, **structured})
+        return import_module(self.types_module).CallToolResult.model_validate({**result, **structured})
 
 
 def _letters(name: str) -> str:

@@ -1,0 +1,88 @@
+"""Wraps the MCP client that newer releases of CrewAI have in place of the `mcp` package.
+
+That client sends no `_meta` and drops the `data` of an error, and the handshake with the proxy needs both.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from importlib import import_module
+from typing import Any
+
+from amends.integrations._patching import patch
+from amends.integrations.agents.mcp_calls.request import Request
+
+_SESSION = "crewai.mcp.session"
+_TYPES = "crewai.mcp.types"
+
+_lock = threading.Lock()
+_is_installed = False
+
+
+class CrewRequest(Request):
+    """A `tools/call` of a CrewAI session. `call_tool` sends it unchanged."""
+
+    types_module = _TYPES
+
+    def __init__(self, session: Any, call_tool: Callable[[], Awaitable[Any]], name: str, arguments: Any) -> None:
+        self._session = session
+        self._call_tool = call_tool
+        self.tool = name
+        self.arguments = arguments or {}
+        self.meta = {}
+        self.is_task = False
+
+    async def send(self, added: Mapping[str, str] | None = None) -> Any:
+        if not added:
+            return await self._call_tool()
+        session = self._session
+        params = {"name": self.tool, "arguments": self.arguments, "_meta": dict(added)}
+        request_id = session._next_id
+        try:
+            result = await session._request("tools/call", params)
+        except import_module(_SESSION).MCPServerError as failure:
+            failure.error = session.amends_errors.pop(request_id, None)  # where the `mcp` package has it
+            raise
+        return import_module(_TYPES).CallToolResult.model_validate(result)
+
+
+def install_if_imported(send: Callable[[Request], Awaitable[Any]]) -> bool:
+    """Pass each tool call of that client to `send`. Return False if no CrewAI with that client has been imported."""
+    global _is_installed
+    if _is_installed or _SESSION not in sys.modules:
+        return _is_installed
+
+    async def call_tool(original: Any, self: Any, name: str, arguments: Any = None) -> Any:
+        return await send(CrewRequest(self, lambda: original(self, name, arguments), name, arguments))
+
+    session = import_module(_SESSION).MCPSession
+    with _lock:
+        if not _is_installed:
+            session.amends_errors = {}  # for a session that is already open; its calls through the proxy fail
+            patch((session, "__init__", _keep_errors), (session, "call_tool", call_tool))
+            _is_installed = True
+    return True
+
+
+def _keep_errors(original: Any, self: Any, transport: Any, *arguments: Any, **keywords: Any) -> None:
+    """Open a session that keeps each whole error of its server, by the id of the request."""
+    types = import_module(_TYPES)
+    with _lock:
+        if types.JSONRPCError.model_config.get("extra") != "allow":
+            types.JSONRPCError.model_config["extra"] = "allow"
+            types.JSONRPCError.model_rebuild(force=True)
+            types.JSONRPCMessage.model_rebuild(force=True)
+    original(self, transport, *arguments, **keywords)
+    errors: dict[object, Any] = {}
+    self.amends_errors = errors
+    receive = transport.receive
+
+    async def receive_and_keep() -> Any:
+        message = await receive()
+        if message.error is not None:
+            errors[message.id] = message.error
+        return message
+
+    transport.receive = receive_and_keep
