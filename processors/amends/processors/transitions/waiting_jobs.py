@@ -91,7 +91,7 @@ def keep_earlier_calls(workflow: Workflow) -> None:
     """At a report of success, let the unanswered calls that only earlier tries have sent stay as they are.
 
     The last try has skipped or replayed them, or has run their SQL again, so they neither fail it nor need an operator.
-    That is not so if it has withheld an equal call, as it does on finding that a replaced worker has just sent it.
+    But the last try relies on a call whose equal it has withheld, as when a replaced worker has just sent that call.
     """
     instance = workflow.header.instance
     withheld = {step.call_digest for step in workflow.steps if step.call_digest and _is_unsent(step, instance)}

@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
 from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
@@ -34,6 +36,9 @@ with needs_extra("crewai"):
 
     from amends.integrations.crewai._hooks import CrewAIAdapter, function_of, is_extended, recording
     from amends.integrations.crewai._kickoffs import watch_kickoffs
+
+with suppress(ModuleNotFoundError):  # CrewAI's own MCP client, if any, must be loaded before a tool runs.
+    import_module("crewai.mcp.session")
 
 __all__ = ["protect"]
 

@@ -31,6 +31,7 @@ import secrets
 import sys
 import threading
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from amends.integrations._patching import patch
@@ -62,6 +63,8 @@ def record_mcp_calls() -> None:
         NotProtected: Its version lacks the method that amends wraps.
     """
     global _is_installed
+    if crewai_client.install_if_imported(_send) and find_spec("mcp") is None:
+        return
     session = import_module(_SESSION).ClientSession
     with _lock:
         if _is_installed:

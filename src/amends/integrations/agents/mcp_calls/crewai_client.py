@@ -43,7 +43,8 @@ class CrewRequest(Request):
         try:
             result = await session._request("tools/call", params)
         except import_module(_SESSION).MCPServerError as failure:
-            failure.error = session.amends_errors.pop(request_id, None)  # where the `mcp` package has it
+            errors = getattr(session._transport, "amends_errors", {})  # a session may be older than the hook
+            failure.error = errors.pop(request_id, None)  # where the `mcp` package has it
             raise
         return import_module(_TYPES).CallToolResult.model_validate(result)
 
@@ -60,14 +61,13 @@ def install_if_imported(send: Callable[[Request], Awaitable[Any]]) -> bool:
     session = import_module(_SESSION).MCPSession
     with _lock:
         if not _is_installed:
-            session.amends_errors = {}  # for a session that is already open; its calls through the proxy fail
             patch((session, "__init__", _keep_errors), (session, "call_tool", call_tool))
             _is_installed = True
     return True
 
 
 def _keep_errors(original: Any, self: Any, transport: Any, *arguments: Any, **keywords: Any) -> None:
-    """Open a session that keeps each whole error of its server, by the id of the request."""
+    """Open a session whose transport keeps each whole error of the server, by the id of the request."""
     types = import_module(_TYPES)
     with _lock:
         if types.JSONRPCError.model_config.get("extra") != "allow":
@@ -75,8 +75,10 @@ def _keep_errors(original: Any, self: Any, transport: Any, *arguments: Any, **ke
             types.JSONRPCError.model_rebuild(force=True)
             types.JSONRPCMessage.model_rebuild(force=True)
     original(self, transport, *arguments, **keywords)
+    if hasattr(transport, "amends_errors"):  # a client that reconnects keeps its transport
+        return
     errors: dict[object, Any] = {}
-    self.amends_errors = errors
+    transport.amends_errors = errors
     receive = transport.receive
 
     async def receive_and_keep() -> Any:
