@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    7200278715: "checker: expected a dry check of a call that a rollback to a savepoint was already undoing",
     7000273479: "checker: expected a rollback's report to know of a request that landed after its call's undo",
     5600271676: "a kept turn's frozen agent was not told of its lost call, because the undo of that had not ended",
     6100279141: "a job succeeded over a replaced worker's unknown call, for which its last try had withheld its own",

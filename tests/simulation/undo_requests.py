@@ -80,7 +80,9 @@ class UndoChecker:
         for case, effect in self._list_remaining(*run, seen.at_ms):
             step_id = case.steps[effect.reference]
             was_known = any(case.ledger[at].appended_at_ms < click.began_ms for at in case.present[step_id])
-            is_excused = step_id in case.abandoned or (click.work.has_open_job and _has_failed_check(case, step_id))
+            is_own = case.workflow_ids[step_id] == seen.header.workflow_id
+            is_being_undone = is_own and case.was_marked(run[1], step_id, seen.offset)
+            is_excused = is_being_undone or (click.work.has_open_job and _has_failed_check(case, step_id))
             if effect.number in click.overwritten and step_id in newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
 
