@@ -735,7 +735,8 @@ def _was_rolled_back_unseen(
     """Whether a call that was reported as done was rolled back by another process, or by one that then died."""
     done = (case.steps[d.reference] for d in world.effects if d.call == subject)
     marked = [step_id for step_id in done if case.is_marked_step(workflow, step_id)]
-    if knowledge.processes > 1:
+    has_died_in_kept_turn = workflow.header.interruption and not knowledge.ends
+    if knowledge.processes > 1 or has_died_in_kept_turn:
         return bool(marked)
     awaits_report = knowledge.is_going_back and not knowledge.ends
     return awaits_report and any(step_id not in case.abandoned for step_id in marked)

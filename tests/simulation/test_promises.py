@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    7300276710: "a kept turn was rolled back at its lease's end, because a probe had found its unanswered call absent",
+    7300270634: "checker: expected the effect of a lost call whose frozen agent was killed before it could answer",
     7200278715: "checker: expected a dry check of a call that a rollback to a savepoint was already undoing",
     7000273479: "checker: expected a rollback's report to know of a request that landed after its call's undo",
     5600271676: "a kept turn's frozen agent was not told of its lost call, because the undo of that had not ended",

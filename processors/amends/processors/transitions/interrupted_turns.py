@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, replace
+from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, Step, replace
 from amends.processors.model.step_queries import call_status
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import ABANDONED
@@ -22,8 +22,7 @@ def build_success(workflow: Workflow) -> WorkflowEvent:
 
     It names no reply time, because what a probe finds after that would count as late, and would stay.
     """
-    unsure = (workflow.steps[number] for number in sorted(workflow.unsure))
-    unanswered = [step for step in unsure if step.outcome_offset == NOWHERE]
+    unanswered = [step for step in workflow.steps if _is_unanswered(workflow, step)]
     return WorkflowEvent(
         workflow.header.workflow_id,
         workflow.header.epoch,
@@ -31,3 +30,9 @@ def build_success(workflow: Workflow) -> WorkflowEvent:
         handled=tuple(step.step_id for step in unanswered if step.optional),
         attributes={ABANDONED: " ".join(step.step_id for step in unanswered if not step.optional)},
     )
+
+
+def _is_unanswered(workflow: Workflow, step: Step) -> bool:
+    """Whether a call has no result. One that a probe has found absent would otherwise contradict the success."""
+    was_found_absent = any(attempt.absent for attempt in step.attempts)
+    return step.outcome_offset == NOWHERE and (step.number in workflow.unsure or was_found_absent)

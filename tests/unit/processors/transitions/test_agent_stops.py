@@ -7,8 +7,9 @@ from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model.state import STORED_TEXT_MAX
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import PAUSED, Failure, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import PAUSED, Decision, Failure, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy, encode_policy
+from amends.schemas.rules.interrupted_turns import KEEPS_FINISHED
 from amends.schemas.rules.jobs import RETRY_WITHIN
 
 
@@ -49,6 +50,17 @@ def test_a_jobs_success_waits_for_an_earlier_workers_unknown_call_only_if_it_has
     ledger.ended("second", StepStatus.NOT_EXECUTED, attempt="new/1")
     ledger.report(WorkflowStatus.SUCCEEDED)
     assert ledger.phase == phase
+
+
+def test_a_call_that_a_probe_has_found_absent_does_not_fail_a_turn_that_its_lease_keeps():
+    ledger = Ledger()
+    ledger.start(**{KEEPS_FINISHED: "true"})
+    ledger.did("booking", contract_of("book"))
+    ledger.started("payment", contract_of("pay"))
+    ledger.ended("payment", StepStatus.UNKNOWN)
+    ledger.resolve("payment", Decision.ABSENT, "p1")
+    ledger.wait(120_000, until=lambda: ledger.phase != "RUNNING")
+    assert (ledger.phase, ledger.commanded(), ledger.incidents()) == ("SUCCEEDED", [], {})
 
 
 PAUSE = {"attributes": {PAUSED: "consent"}, "lease_ms": 3_600_000}
