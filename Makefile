@@ -142,6 +142,7 @@ chaos: $(STAMP)
 
 # Upgrades from each release and downgrades again, under load, once processors first and once compensators first.
 upgrades: $(STAMP)
+	$(BIN)/python -m tests.upgrades --previous 0.8.0 --records-of 0.8.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.7.0 --records-of 0.7.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.6.0 --records-of 0.6.0 $(ARGS)
 	$(BIN)/python -m tests.upgrades --previous 0.5.0 --records-of 0.5.0 $(ARGS)

@@ -93,7 +93,7 @@ def report(played: RollingRunner, runs: list[Run], folder: Path) -> bool:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.upgrades")
-    parser.add_argument("--previous", nargs="+", default=["0.7.0"], help="releases or commits to upgrade from")
+    parser.add_argument("--previous", nargs="+", default=["0.8.0"], help="releases or commits to upgrade from")
     parser.add_argument(
         "--engine",
         choices=(TRANSACTIONS, FAUST),

@@ -28,6 +28,7 @@ RELEASES = {
     "0.5.0": "d93330966e96e45f095736bf3839c2646e83ba62",
     "0.6.0": "f17e0e4e7dac08f422e667cf0f7d36ce6f4f227d",
     "0.7.0": "3dd15d6b9c194f464cd17e9a945a90c4a9f111c1",
+    "0.8.0": "6fe5c93613ad1996b92cdeaf7700791321888f58",
 }
 """The commit of each release. A tag such as `v0.1.0` takes precedence."""
 

@@ -23,7 +23,7 @@ def old(tmp_path_factory):
         yield turn
 
 
-@pytest.fixture(scope="module", params=last_in_ci(["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]))
+@pytest.fixture(scope="module", params=last_in_ci(["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]))
 def version(request):
     return request.param
 

@@ -33,7 +33,7 @@ TRANSACTIONS = [
 ]
 
 
-@pytest.fixture(scope="module", params=last_in_ci(["0.4.0", "0.5.0", "0.6.0", "0.7.0"]))
+@pytest.fixture(scope="module", params=last_in_ci(["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]))
 def checkout(request, tmp_path_factory):
     return release(request.param, tmp_path_factory.mktemp("releases"))
 

@@ -14,7 +14,7 @@ REQUESTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=last_in_ci(["0.5.0", "0.6.0", "0.7.0"]))
+@pytest.fixture(scope="module", params=last_in_ci(["0.5.0", "0.6.0", "0.7.0", "0.8.0"]))
 def turn(request, tmp_path_factory):
     with turns_of(release(request.param, tmp_path_factory.mktemp("releases"))) as turn:
         yield turn

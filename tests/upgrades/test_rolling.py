@@ -22,6 +22,7 @@ from amends.local.servers.redis import RedisServer
 from amends.schemas.serialization.released_schemas import released_versions
 
 ROLLBACK_ARGUMENTS = {"0.1.0": (REFOLD,), "0.2.0": (), "0.3.0": (), "0.4.0": (), "0.5.0": (), "0.6.0": (), "0.7.0": ()}
+ROLLBACK_ARGUMENTS |= {"0.8.0": ()}
 """What a release's processors need in order to take over from this version."""
 
 

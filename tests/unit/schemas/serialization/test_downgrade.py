@@ -162,7 +162,7 @@ def test_where_there_is_a_schema_registry_the_older_release_is_still_written_for
 
 
 @pytest.mark.parametrize("record", RECORDS)
-@pytest.mark.parametrize("version", ["0.4.0", "0.5.0", "0.6.0", "0.7.0"])
+@pytest.mark.parametrize("version", ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
 def test_a_release_with_the_same_schema_loses_no_field_and_keeps_the_registrys_framing(version, record) -> None:
     framing = Framing({7: schema_of(record)}.get)
     framing.frames = {record: frame(7)}
