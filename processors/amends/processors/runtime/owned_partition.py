@@ -6,6 +6,10 @@ goes through three stages while events continue to be applied:
 1. `cut` takes the state changes and the offset together, right after the output has been sent.
 2. `may_keep` becomes true once all earlier output is acknowledged.
 3. The engine commits it and calls `kept`. After an abort it calls `not_kept`, and the changes join the next checkpoint.
+
+An engine with transactions commits incident records with the checkpoint instead of sending them. An incident then
+becomes visible exactly when the state that records it is durable. Otherwise a replaced owner could open an incident of
+which its successor knows nothing, or write an old record that compaction keeps in place of the current one.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ class PendingCheckpoint:
     changes: dict[bytes, bytes | None]
     next_offset: int
     emissions_before: int  # output records with a lower number must be acknowledged before the commit
+    incidents: Sequence[OutputRecord]  # to commit with it
 
 
 class OwnedPartition:
@@ -54,6 +59,8 @@ class OwnedPartition:
         state_machine: The partition's state machine, restored up to just before `next_offset`.
         next_offset: The next ledger offset to apply.
         drop: Keys of a discarded state. The first checkpoint deletes those that are not written again.
+        incidents_topic: The records for this topic are committed with the next checkpoint. With None, they are sent
+            like all other output.
     """
 
     __slots__ = (
@@ -64,23 +71,34 @@ class OwnedPartition:
         "_due_is_known",
         "_emitted",
         "_held",
+        "_incidents_topic",
         "_kept_to",
         "_released",
         "_unconfirmed",
         "_unkept",
         "folded_time_ms",
+        "incidents",
         "next_offset",
         "partition",
         "state_machine",
     )
 
     def __init__(
-        self, partition: int, state_machine: PartitionStateMachine, next_offset: int, *, drop: Iterable[bytes] = ()
+        self,
+        partition: int,
+        state_machine: PartitionStateMachine,
+        next_offset: int,
+        *,
+        drop: Iterable[bytes] = (),
+        incidents_topic: str | None = None,
     ) -> None:
         self.partition = partition
         self.state_machine = state_machine
         self.next_offset = next_offset
         self.folded_time_ms = -1
+        self.incidents: list[OutputRecord] = []
+        """The incident records that wait for the next checkpoint, in order."""
+        self._incidents_topic = incidents_topic
         self._appended_at_ms = -1
         self._kept_to = next_offset
         self._changed = False  # set when a replay changes the state without a new event
@@ -160,7 +178,13 @@ class OwnedPartition:
         released, self._released = self._released, []
         if not found:  # true after most events
             return released
-        return released + self._number(self._held.sift(found, now_ms))
+        to_send: list[OutputRecord] = []
+        for record in found:
+            if record.topic == self._incidents_topic:
+                self.incidents.append(record)
+            else:
+                to_send.append(record)
+        return released + self._number(self._held.sift(to_send, now_ms))
 
     def release(self) -> None:
         """Have the next `emissions` return the records that are being held back."""
@@ -188,8 +212,8 @@ class OwnedPartition:
 
     @property
     def dirty(self) -> bool:
-        """Whether there are events or state changes that no checkpoint covers."""
-        return self._changed or self._kept_to < self.next_offset or bool(self._unkept)
+        """Whether there are events, state changes or incident records that no checkpoint covers."""
+        return self._changed or self._kept_to < self.next_offset or bool(self._unkept or self.incidents)
 
     @property
     def kept_to(self) -> int:
@@ -202,8 +226,9 @@ class OwnedPartition:
             self.release()  # the checkpoint waits for these records too
             self._unkept.update(self.state_machine.changes())
             self._changed = False
-            self._cut = PendingCheckpoint(self._unkept, self.next_offset, self._emitted)
+            self._cut = PendingCheckpoint(self._unkept, self.next_offset, self._emitted, self.incidents)
             self._unkept = {}
+            self.incidents = []
         return self._cut
 
     def may_keep(self, cut: PendingCheckpoint) -> bool:
@@ -218,9 +243,10 @@ class OwnedPartition:
         self._cut = None
 
     def not_kept(self, cut: PendingCheckpoint) -> None:
-        """Record that the checkpoint was aborted. Its changes join the next one."""
+        """Record that the checkpoint was aborted. Its changes and incident records join the next one."""
         assert cut is self._cut, "this is not the pending checkpoint"
         self._unkept = {**cut.changes, **self._unkept}
+        self.incidents = [*cut.incidents, *self.incidents]
         self._cut = None
 
 

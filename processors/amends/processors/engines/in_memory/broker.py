@@ -148,7 +148,9 @@ class MemoryBroker:
         if self._epochs.get(transactional_id) != epoch:
             raise CheckpointRefusedError(f"{transactional_id} has a later owner")
         for record in records:
-            self.append(record.topic, key=record.key, value=record.value, partition=record.partition)
+            self.append(
+                record.topic, key=record.key, value=record.value, partition=record.partition, headers=record.headers
+            )
         for (topic, partition), offset in offsets.items():
             self._committed[group, topic, partition] = offset
 

@@ -97,7 +97,7 @@ class MemoryEngine:
             state_machine.recall(record)
         state_machine.restored(next_offset - 1)
         held = _Held(
-            OwnedPartition(partition, state_machine, next_offset),
+            OwnedPartition(partition, state_machine, next_offset, incidents_topic=self._topics.incidents),
             self._broker.log(self._topics.ledger, partition),
             epoch,
         )
@@ -186,7 +186,7 @@ class MemoryEngine:
         return stored
 
     def checkpoint(self, partition: int) -> bool:
-        """Commit the state and offset, and return whether that succeeded.
+        """Commit the state, the offset and the incident records, and return whether that succeeded.
 
         It fails if output is still unsent, or if there is a later owner. In the second case the partition is dropped.
         """
@@ -240,6 +240,7 @@ class MemoryEngine:
     def _commit(self, partition: int, epoch: int, cut: PendingCheckpoint) -> None:
         changelog = self._topics.changelog()
         records = [OutputRecord(changelog, key, value, partition) for key, value in cut.changes.items()]
+        records += cut.incidents
         offsets = {(self._topics.ledger, partition): cut.next_offset}
         self._broker.commit(self._transactional_id(partition), epoch, records, self._group, offsets)
 
