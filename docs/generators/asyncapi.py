@@ -80,7 +80,12 @@ CHANNELS = {
         COMMANDS,
         "The commands for one lane. They repeat until the ledger shows a result.",
     ),
-    "incidents": (TOPICS.incidents, ["Incident"], "The state of each incident. The key is the incident id."),
+    "incidents": (
+        TOPICS.incidents,
+        ["Incident"],
+        "The state of each incident, written in transactions. The key is the incident id. A key that begins with a NUL "
+        "byte holds one partition's copy of a tool's or a lane's incident.",
+    ),
     "undoDeadLetters": (
         TOPICS.undo_dead_letters("{lane}"),
         ["DeadLetter", "Unreadable"],

@@ -75,3 +75,29 @@ def test_ledger_time_never_goes_back() -> None:
     owned.saw_time(5_000)
     owned.take(fact(0))
     assert owned.folded_time_ms == 5_000
+
+
+def tenure_with_incidents() -> OwnedPartition:
+    """Return a partition that treats the output of its `Tally` as incident records."""
+    return OwnedPartition(0, Tally(0, Topics()), 0, incidents_topic=Topics().workflows)
+
+
+def test_the_incidents_of_an_aborted_checkpoint_precede_the_later_ones_in_the_next() -> None:
+    owned = tenure_with_incidents()
+    owned.take(fact(0, b"a"))
+    assert owned.emissions(0, timers=False) == []
+    aborted = owned.cut()
+    owned.take(fact(1, b"b"))
+    owned.emissions(0, timers=False)
+    assert [record.key for record in aborted.incidents] == [b"a"]
+    owned.not_kept(aborted)
+    assert [record.key for record in owned.cut().incidents] == [b"a", b"b"]
+
+
+def test_an_incident_without_a_new_event_needs_a_checkpoint() -> None:
+    owned = tenure_with_incidents()
+    owned.take(fact(0))
+    owned.kept(owned.cut())
+    assert not owned.dirty
+    owned.emissions(0, timers=False)
+    assert owned.dirty

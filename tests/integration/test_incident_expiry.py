@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 
 import pytest
+from confluent_kafka import Producer
 from tests.support.kafka_helpers import with_topics
 from tests.support.pager import closed, opened
 
@@ -94,3 +95,30 @@ def test_a_restored_record_does_not_replace_one_that_arrives_just_before_it(kafk
     values = {key: each.value for key, each in latest.items()}
     assert values == {b"raced": b"changed", b"other": None, UNUSED_KEY: None}
     assert latest[b"raced"].header("kept") == b"too"
+
+
+def test_a_pass_waits_for_the_open_transaction_that_its_tombstone_has_overtaken(kafka, topic_prefix):
+    settings = with_topics(kafka, topic_prefix, partitions=1)
+    topic, written = settings.topics.incidents, []
+    processor = Producer({"bootstrap.servers": settings.bootstrap_servers, "transactional.id": topic_prefix})
+    processor.init_transactions()
+
+    class Recorded(Publisher):
+        def publish_sync(self, topic, *, key, value, **options):
+            written.append((key, value))
+            return super().publish_sync(topic, key=key, value=value, **options)
+
+    class Committing(PartitionReader):
+        def read(self, starts, ends):
+            if written == [(b"raced", None)]:  # the end of the partition was asked for before this commit
+                processor.commit_transaction()
+                written.append("commit")
+            return super().read(starts, ends)
+
+    with Recorded(settings) as publisher, Committing(settings) as reader:
+        Publisher.publish_sync(publisher, topic, key=b"raced", value=b"closed")
+        processor.begin_transaction()
+        processor.produce(topic, b"reopened", b"raced")
+        processor.flush()
+        list(expire_keys(reader, publisher, TopicPartition(topic, 0), lambda record: record.value == b"closed"))
+    assert written == [(b"raced", None), "commit", (b"raced", b"reopened"), (UNUSED_KEY, None)]

@@ -54,7 +54,7 @@ class ProcessorSettings(Section):
     """The shortest interval between a partition's checkpoints. It grows to at most one second if commits would
     otherwise take more than 5% of the time. While events keep arriving, the default engine waits up to five times as
     long, but at most five seconds, for 2,000 of them. A longer interval means less broker load but more events to
-    reapply after a crash.
+    reapply after a crash. The default engine publishes incidents with a checkpoint, and never defers that one.
     """
 
     command_repeat_ms: int = Field(default=5_000, ge=100)

@@ -56,6 +56,19 @@ def archive_key(workflow_id: str) -> bytes:
     return ARCHIVE_KEY_PREFIX + record_key(workflow_id)
 
 
+def partition_copy_key(incident_id: str, partition: int) -> bytes:
+    """Return the key in `amends.incidents` for one partition's copy of an incident that all partitions share.
+
+    It has the prefix of an archived record, so that the readers of 0.8.0 that group records by key skip it.
+    """
+    return archive_key(f"{partition}\x00{incident_id}")
+
+
+def incident_id_of(key: bytes) -> bytes:
+    """Return the incident id in a key of `amends.incidents`, which may be that of a partition's copy."""
+    return key.rpartition(b"\x00")[2]
+
+
 def is_archive_key(key: bytes | None) -> bool:
     """Whether a status record is an archived copy, which readers that list current workflows must skip."""
     return key is not None and key.startswith(ARCHIVE_KEY_PREFIX)

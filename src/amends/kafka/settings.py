@@ -162,6 +162,11 @@ class KafkaSettings(Section):
         return self.is_beside_0_6 or self.records_of == "0.7.0"
 
     @property
+    def is_beside_0_8(self) -> bool:
+        """Whether `records_of` names release 0.8.0 or an older one, whose processes lack the features of 0.9.0."""
+        return self.is_beside_0_7 or self.records_of == "0.8.0"
+
+    @property
     def wanted_shards(self) -> int:
         """The partition count of a new status topic, or 0 if that topic is not used."""
         return (

@@ -59,6 +59,7 @@ class PartitionConfig:
     is_beside_0_5: bool = False  # 0.5.0 or older may take over
     is_beside_0_6: bool = False  # 0.6.0 or older may take over
     is_beside_0_7: bool = False  # 0.7.0 or older may take over
+    is_beside_0_8: bool = False  # 0.8.0 or older may take over
 
     def timeout_again_ms(self, lease_ms: int) -> int:
         """Return how long to wait before repeating a Timeout that was not accepted: a quarter of the lease."""

@@ -34,7 +34,7 @@ class Item(StrEnum):
 
 
 class Group(NamedTuple):
-    """The items that are counted together. Only incidents have a kind and a tool."""
+    """The items that are counted together. Only incidents have a kind."""
 
     item: Item
     lane: str
@@ -85,11 +85,19 @@ class BacklogCounter:
 
     def totals(self, others: Iterable[tuple[Group, int]]) -> dict[Group, Total]:
         """Return the totals of the runs, together with `others`, the items that are stored outside any run."""
+        self._count_changed()
+        self._count(None, others)
+        return {group: Total(sum(began.values()), min(began, default=0)) for group, began in self._began.items()}
+
+    def has_undos_of(self, tool: str) -> bool:
+        """Return whether any undo of a tool waits for its turn or, having been abandoned, for an operator."""
+        self._count_changed()
+        return any(self._began[group] for group in self._began if group.tool == tool and not group.kind)
+
+    def _count_changed(self) -> None:
         changed, self._changed = self._changed, {}
         for run, workflow in changed.items():
             self._count(run, _list_items(workflow))
-        self._count(None, others)
-        return {group: Total(sum(began.values()), min(began, default=0)) for group, began in self._began.items()}
 
     def _count(self, run: Hashable, items: Iterable[tuple[Group, int]]) -> None:
         self.drop(run)
@@ -123,7 +131,7 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
         yield Group(Item.INCIDENT, lane, incident.kind, tool), at_ms
         is_dead = step is not None and step.undo is not None and step.undo.state is UNDO_DEAD
         if is_dead and contract is not None and incident.kind in ABANDONED_KINDS:
-            yield Group(Item.DEAD_LETTER, lane), at_ms
+            yield Group(Item.DEAD_LETTER, lane, tool=tool), at_ms
     for _ in header.unread:
         yield Group(Item.DEAD_LETTER, LEDGER_LANE), header.started_at_ms
     for number in () if header.observe else workflow.outstanding:
@@ -132,4 +140,4 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
         awaits_operator = (step.undo is not None and step.undo.state is UNDO_DEAD) or find_awaited_step(workflow, step)
         if contract is not None and step.child is None and not awaits_operator:
             marked_at_ms = next((r.at_ms for r in header.rollbacks if r.at_ms >= step.first_at_ms), step.first_at_ms)
-            yield Group(Item.UNDO, lane_of(contract)), marked_at_ms
+            yield Group(Item.UNDO, lane_of(contract), tool=step.tool_name), marked_at_ms

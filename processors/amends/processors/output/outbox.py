@@ -44,7 +44,7 @@ from amends.schemas.commands import (
 )
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Carry, Resolution, Timeout, WorkflowEvent
-from amends.schemas.keys import archive_key, digest, incident_id
+from amends.schemas.keys import archive_key, digest, incident_id, partition_copy_key
 from amends.schemas.rules.amounts import TENANT
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import OUTSTANDING_UNDO
@@ -331,6 +331,18 @@ class Outbox:
     def tell(self, incident: Incident, now_ms: int) -> None:
         """Publish an incident that belongs to no workflow."""
         self._send(self.config.topics.incidents, incident, incident.incident_id, now_ms, None)
+
+    def tell_shared(self, incident: Incident, now_ms: int) -> None:
+        """Publish this partition's record of an incident that all partitions share, and a copy under its own key.
+
+        Under the incident's id, compaction keeps only the last record of any partition. One partition's closing would
+        then hide another's open incident. Beside 0.8.0 only closings are copied, because it cannot close a copy.
+        """
+        self.tell(incident, now_ms)
+        is_closed = incident.state is IncidentState.CLOSED
+        if self.config.partitions > 1 and (is_closed or not self.config.is_beside_0_8):
+            key = partition_copy_key(incident.incident_id, self.partition)
+            self._send(self.config.topics.incidents, incident, key.decode(), now_ms, None)
 
     # --- commands ---------------------------------------------------------------------------------------------------
 

@@ -203,6 +203,7 @@ def state_machine_factory(
         is_beside_0_5=kafka.is_beside_0_5,
         is_beside_0_6=kafka.is_beside_0_6,
         is_beside_0_7=kafka.is_beside_0_7,
+        is_beside_0_8=kafka.is_beside_0_8,
     )
 
     def config() -> PartitionConfig:

@@ -260,10 +260,12 @@ class EventApplier:
         resolution = read_breaker_retry(record)
         if resolution is None:
             return False
+        tool = resolution.attributes.get(BREAKER_RESET_TOOL, "")
+        by = truncate_text(resolution.by)
         if self._admission is not None:
-            self._admission.repaired(
-                resolution.attributes.get(BREAKER_RESET_TOOL, ""), truncate_text(resolution.by), record.appended_at_ms
-            )
+            self._admission.repaired(tool, by, record.appended_at_ms)
+        if self._lanes is not None and resolution.version:  # the reset that follows a bulk retry names no incident
+            self._lanes.close_unknown_outage(tool, by, record.appended_at_ms)
         return True
 
     def _handle_reducer_error(self, before: Header, workflow: Workflow, record: LedgerRecord, reason: str) -> None:

@@ -14,6 +14,7 @@ from amends.processors.output.outbox import Outbox, open_incident_keys
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.throttling.admission import Admission
+from amends.processors.throttling.circuit_breaker import build_breaker_incident, is_failing
 from amends.processors.throttling.failed_checks import FailedChecks
 from amends.processors.throttling.pauses import Pauses, withdrawals
 from amends.processors.throttling.unreadable_commands import UnreadableCommands
@@ -65,7 +66,8 @@ class LaneControl:
         self._lanes = config.lanes
         self._slots = slots
         self._outbox = outbox
-        self._outages = admission.outages
+        self._partition = partition
+        self._admission = admission
         self.incidents = SharedIncidents()
         self.pauses = Pauses(config, partition, self.incidents)
         self.unserved = UnservedLanes(
@@ -82,6 +84,7 @@ class LaneControl:
             self.pauses.recall(found)
 
     def restored(self, folded_to: int) -> None:
+        self.incidents.unsent += self.incidents.list_open()  # compaction may have removed a record that had no copy
         self.pauses.restored(folded_to)
         self.unserved.restored(self._runs())
         self._unreadable.restored()
@@ -166,7 +169,7 @@ class LaneControl:
         if step is None or contract is None or is_callback:
             return
         if UNAVAILABLE in event.attributes and event.error is not None:
-            self._outages.errors[step.tool_name] = truncate_text(f"{event.error.type}: {event.error.message}")
+            self._admission.outages.errors[step.tool_name] = truncate_text(f"{event.error.type}: {event.error.message}")
         lane = lane_of(contract)
         at_ms = record.appended_at_ms
         self.unserved.served(lane, record.offset, at_ms)
@@ -191,6 +194,17 @@ class LaneControl:
         amount = self._at_stake(incident.lane, incident.tool_name) if incident.closed_at_ms is None else {}
         self.incidents.put(replace(incident, attributes={**incident.attributes, **amount}))
 
+    def close_unknown_outage(self, tool: str, by: str, at_ms: int) -> None:
+        """Close a `breaker_open` incident that this partition does not know, because an operator has retried it.
+
+        A replaced processor of the Faust engine or of 0.8.0 may have published it, and nothing else would close it.
+        """
+        breaker = self._admission.breaker(tool)
+        if not breaker.announced and not is_failing(breaker):
+            closed_at_ms = at_ms - 1  # it must not end an outage that becomes overdue with this very record
+            mended = replace(breaker, mended_by=by)
+            self.incidents.put(build_breaker_incident(tool, "", mended, 0, self._partition, closed_at_ms))
+
     def _at_stake(self, lane: str, tool: str = "") -> dict[str, str]:
         """Return the attributes for the total of the outstanding steps of a tool or lane, if it has one currency."""
         amounts: list[Money] = []
@@ -212,7 +226,7 @@ class LaneControl:
         """Queue the shared incidents that have changed."""
         self.unserved.update(now_ms)
         for incident in self.incidents.unsent:
-            self._outbox.tell(incident, now_ms)
+            self._outbox.tell_shared(incident, now_ms)
         self.incidents.unsent.clear()
 
     def timeouts(self, folded_to: int, now_ms: int) -> Iterator[OutputRecord]:

@@ -76,7 +76,8 @@ class Partition:
         self._contracts = PartitionContracts()
         self._slots = WorkflowStore(self._contracts, self._outbox.as_sent, storage)
         self._idle_gaps = IdleGaps()
-        self._admission = Admission(config, partition)
+        self._backlog = BacklogCounter()
+        self._admission = Admission(config, partition, self._backlog.has_undos_of)
         self._lanes = LaneControl(config, partition, self._slots, self._outbox, self._admission)
         self._applier = EventApplier(
             self._slots, self._contracts, self._idle_gaps, config, self._admission, self._lanes
@@ -91,7 +92,6 @@ class Partition:
         self._snapshot_timers = TimerQueue()  # when to write a snapshot
         self._is_evicting = False  # more runs may be due than the last outputs() call evicted
         self._archive = StatusArchive(archive_period_ms(config))
-        self._backlog = BacklogCounter()
         self._threads = ThreadIndex(archive_period_ms(config), config.share(ROOM_BYTES))
         self._ended = EndedJobs(config.share(IDS_MAX))
         self._lookups = Lookups(config, self._slots, self._archive, self._threads, self._ended)

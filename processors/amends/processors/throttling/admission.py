@@ -12,7 +12,7 @@ commanded but had not started is commanded again and takes its permit then.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
@@ -63,9 +63,14 @@ class UndoPermit(Record):
 
 
 class Admission:
-    """Admission control for one partition."""
+    """Admission control for one partition.
 
-    def __init__(self, terms: PartitionConfig, partition: int) -> None:
+    Args:
+        has_undos_of: Returns whether any undo of a tool still waits, including those that an operator must decide.
+    """
+
+    def __init__(self, terms: PartitionConfig, partition: int, has_undos_of: Callable[[str], bool]) -> None:
+        self._has_undos_of = has_undos_of
         self._terms = terms
         self._partition = partition
         self._tools: dict[str, Limiter] = {}
@@ -122,7 +127,10 @@ class Admission:
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
 
     def _assume_announced(self, limiter: Limiter, step: Step, at_ms: int) -> None:
-        """Have an incident closed that was due before `at_ms`, because a replaced processor may have published it."""
+        """Have an incident closed that was due before `at_ms`, because a replaced processor may have published it.
+
+        That happens under Faust and beside older releases, which send incidents ahead of their checkpoints.
+        """
         due = (step.overdue_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
         if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):
             self._set_breaker(limiter, dataclasses.replace(limiter.breaker, announced=1))
@@ -166,11 +174,13 @@ class Admission:
         return made
 
     def _review_outage(self, limiter: Limiter, now_ms: int) -> None:
-        """Tell a tool's breaker whether any of its steps is overdue."""
+        """Tell a tool's breaker whether anything still waits for it, and whether any of its steps is overdue."""
         breaker = limiter.breaker
         has_no_trial_left = not self._sum_queues(limiter) and not limiter.taken
         if breaker.overdue_at_ms and has_no_trial_left:  # operators have repaired the calls, or a day has passed
             breaker = circuit_breaker.after_success(breaker, now_ms)
+        elif has_no_trial_left and circuit_breaker.is_failing(breaker) and not self._has_undos_of(limiter.name):
+            breaker = circuit_breaker.after_last_undo_ended(breaker)
         # A probe that a breaker holds back has not failed itself, so it never becomes overdue.
         holding = (each.breaker for each in self.inquiries.of_tool(limiter.name) if each.breaker.is_open and each.queue)
         due = [each.opened_at_ms + self._terms.breaker.incident_ms for each in holding]
@@ -194,9 +204,9 @@ class Admission:
         waiting = len(self._list_waiting(limiter))
         self._counted[limiter] = (self._sum_queues(limiter), now_ms)
         breaker = dataclasses.replace(breaker, error=breaker.error or self.outages.errors.get(limiter.name, ""))
-        at_ms = max(now_ms, appended_at_ms)  # a slow clock must not close the incident before it has opened
+        # Readers let a closing end any outage that had begun by its time. The clock's time could include the next one.
         return circuit_breaker.build_breaker_incident(
-            limiter.name, limiter.lane, breaker, waiting, self._partition, at_ms
+            limiter.name, limiter.lane, breaker, waiting, self._partition, appended_at_ms
         )
 
     def _list_queues(self, limiter: Limiter) -> list[WaitQueue | TimerQueue]:

@@ -22,7 +22,8 @@ retries. A tool's probes have a breaker of their own, which only outages open (s
 
 All partitions share one `breaker_open` incident per tool. It opens when the breaker has been open for a while, or when
 one of the tool's steps is overdue because of an outage (see `tool_outages`). It then stays open while any step finds
-the service unavailable.
+the service unavailable. It also closes when no undo of the tool is left, as when operators have refunded every call by
+hand. Nothing has shown that the service works then, so the breaker stays open, and the next undo is a trial.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Breaker:
     since_ms: int = 0  # attempts that began before this time are ignored
     error: str = ""  # message of the last failure, kept only for an incident to quote
     announced: int = 0  # value of `pauses` when the incident was last published; 0 if no incident is open
-    mended_by: str = ""  # the operator who requested a retry; cleared by the next failure
+    mended_by: str = ""  # who closed the incident while the breaker stayed open; cleared by the next failure
     overdue_at_ms: int = 0  # when the incident opened, if overdue steps keep it open; 0 otherwise
 
     @property
@@ -89,6 +90,11 @@ def after_operator_retry(breaker: Breaker, by: str, at_ms: int) -> Breaker:
         return breaker
     retry_at_ms = min(breaker.retry_at_ms, at_ms)
     return dataclasses.replace(breaker, retry_at_ms=retry_at_ms, since_ms=at_ms, error="", mended_by=by)
+
+
+def after_last_undo_ended(breaker: Breaker) -> Breaker:
+    """Return an open breaker for which no undo waits any more. It needs no incident until another undo fails."""
+    return dataclasses.replace(breaker, error="", mended_by="the processor")
 
 
 def without_quotes(breaker: Breaker) -> Breaker:
@@ -171,7 +177,7 @@ def build_breaker_incident(
         f"To do: {what_to_do(BREAKER_OPEN)}\n"
         f"amends incidents resolve {name[:8]} --decision retry --reason TEXT"
         if is_open
-        else f"An undo of {tool} succeeded, or an operator requested a retry. The waiting undos are resuming.",
+        else f"An undo of {tool} succeeded, an operator requested a retry, or no undo waits any more.",
         tool_name=tool,
         lane=lane,
         partition=partition,

@@ -36,6 +36,7 @@ from amends.console.views.causes import WAITING_PARENTS, Cause
 from amends.console.views.incident_versions import is_open, is_stale_tombstone
 from amends.console.views.read_model import ConsumedRecord
 from amends.schemas.commands import Incident
+from amends.schemas.keys import incident_id_of
 from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND, SHARED_KINDS
 from amends.schemas.rules.operator_actions import is_unattributed_record
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
@@ -90,8 +91,8 @@ class PageBacklog:
         incident = page.incident
         self.incidents.forget(incident.incident_id)
         self._store(page)
-        # An open incident of a tool or lane is not restored. Compaction may have replaced that partition's closing
-        # record with another partition's record, and the incident would then stay open forever.
+        # An open incident of a tool or lane is not restored. If 0.8.0 wrote its closing record, compaction may have
+        # replaced that with another partition's record, and the incident would then stay open forever.
         if not (incident.kind in SHARED_KINDS and is_open(incident)):
             self.incidents.apply(incident)
         if page.triggers and incident.opened_at_ms > page.opened_at_ms:  # it outlasted the opening that started it
@@ -113,7 +114,7 @@ class PageBacklog:
 
         Those pages preserve what compaction would lose: an acknowledgement, or the state before a stale record.
         """
-        name = (record.key or b"").decode(errors="replace")
+        name = incident_id_of(record.key or b"").decode(errors="replace")
         if record.value is None and is_stale_tombstone(record.headers, self.incidents.current(name)):
             return []
         self.unreadable.pop(name, None)

@@ -8,7 +8,8 @@ record after a newer one.
   restart with each outage, so the records of one partition are ordered by the time that the breaker opened.
 - On a tie, the closed record wins.
 - The tombstone of an expired incident does not delete a record with a higher `folded_to` than the one that expired.
-- An incident is open while any partition's latest record is open. Only `SHARED_KINDS` involve several partitions.
+- An incident is open while any partition's latest record is open. Only `SHARED_KINDS` involve several partitions. Each
+  of their records also has a copy (`partition_copy_key`), which may be read before or after other records.
 """
 
 from __future__ import annotations
@@ -32,13 +33,9 @@ def is_open(incident: Incident) -> bool:
 
 def newer_incident_record(incident: Incident, before: Incident) -> Incident | None:
     """Return a partition's current record after `incident` follows `before`, or None if `incident` is stale."""
-    if (
-        incident.kind == BREAKER_OPEN
-        and not incident.opened_at_ms
-        and (incident.closed_at_ms or 0) >= before.opened_at_ms
-    ):
-        # A breaker that a successful undo has closed no longer records when it opened. The record ends whichever outage
-        # had started by then.
+    is_undated = incident.kind == BREAKER_OPEN and not incident.opened_at_ms
+    if is_undated and is_open(before) and (incident.closed_at_ms or 0) >= before.opened_at_ms:
+        # A closed breaker no longer records when it opened. Its record ends whichever outage had started by then.
         incident = replace(incident, opened_at_ms=before.opened_at_ms, version=_LAST_VERSION)
     return incident if _order_key(incident) >= _order_key(before) else None
 
@@ -52,7 +49,8 @@ def is_stale_tombstone(headers: Iterable[tuple[str, bytes]], current: Incident |
 def combine_partition_records(records: Iterable[Incident]) -> Incident:
     """Return an incident's overall status, given each partition's latest record (at least one)."""
     records = list(records)
-    current = max(records, key=lambda record: (is_open(record), record.closed_at_ms or 0))
+    # Every partition answers an operator's retry of a breaker, but one that had no outage knows no time and no lane.
+    current = max(records, key=lambda record: (is_open(record), record.opened_at_ms > 0, record.closed_at_ms or 0))
     counts = [count for record in records if is_open(record) and (count := _waiting(record)) is not None]
     if not counts:
         return current

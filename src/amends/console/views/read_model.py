@@ -14,7 +14,7 @@ from typing import Generic, Protocol, TypeVar
 
 from amends.console.views.incident_versions import combine_partition_records, is_stale_tombstone, newer_incident_record
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
-from amends.schemas.keys import is_archive_key
+from amends.schemas.keys import incident_id_of, is_archive_key
 from amends.schemas.rules.interrupted_turns import is_uncontinued
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
 
@@ -67,7 +67,9 @@ class LatestByKey(Generic[Row]):
     def apply_record(self, record: ConsumedRecord) -> None:
         """Apply the next record of the topic."""
         key = record.key or b""
-        if is_archive_key(key):
+        if self.kind is Incident:
+            key = incident_id_of(key)
+        elif is_archive_key(key):
             return
         if record.value is None:
             if isinstance(current := self._rows.get(key), Incident) and is_stale_tombstone(record.headers, current):

@@ -45,13 +45,17 @@ def expire_keys(
     overtaken: set[bytes] = set()
     position = HEAD
     has_written = False
+    written_to = 0
 
     def write(key: bytes, value: bytes | None, headers: Headers) -> None:
+        nonlocal written_to
         headers = [*(each for each in headers if each[0] != REPLACES), (REPLACES, b"%d" % latest[key])]
-        publisher.publish_sync(tp.topic, key=key, value=value, headers=headers, partition=tp.partition)
+        ack = publisher.publish_sync(tp.topic, key=key, value=value, headers=headers, partition=tp.partition)
+        written_to = ack.offset + 1
 
     while True:
-        end = reader.ends(tp.topic, [tp.partition])[tp]
+        # The reported end stops at an open transaction, which can hide this pass's writes and what they overtook.
+        end = max(written_to, reader.ends(tp.topic, [tp.partition])[tp])
         for batch in reader.read({tp: position}, {tp: end}):
             for record in batch:
                 key = record.key or b""

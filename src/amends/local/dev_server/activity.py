@@ -9,6 +9,7 @@ from amends.console.views.read_model import LatestByKey
 from amends.kafka.records import Record
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import UndoEvent, UndoStatus
+from amends.schemas.keys import incident_id_of
 from amends.schemas.later_updates import read_warnings
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.text import escape_line, format_count, shell_command
@@ -39,6 +40,7 @@ class Activity:
             self._workflows.apply_record(record)
             return escape_line(_describe_rollback(status, self._workflows.get(key)))
         if record.topic == self._topics.incidents:
+            key = incident_id_of(key.encode()).decode()
             incident = self._incidents.get(key)
             self._incidents.apply_record(record)
             return escape_line(_describe_incident(incident, self._incidents.get(key)))

@@ -2,9 +2,12 @@
 
 from types import SimpleNamespace
 
+from tests.support.pager import opened
+
 from amends.local.dev_server.activity import Activity
 from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
 from amends.schemas.facts import Failure, UndoEvent, UndoStatus
+from amends.schemas.keys import partition_copy_key
 from amends.schemas.later_updates import describe_later_update, describe_recount
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import Topics
@@ -50,3 +53,11 @@ def test_each_rollback_is_printed_once():
     ]
     lines = [activity.apply(record(TOPICS.workflows, status)) for status in statuses]
     assert lines == ["", "rollback  w: to the savepoint paid", "", "rollback  w", ""]
+
+
+def test_an_incident_is_one_line_even_if_its_partitions_copy_arrives_first():
+    activity, value = Activity(TOPICS), encode(opened("a"))
+    records = (
+        SimpleNamespace(topic=TOPICS.incidents, key=key, value=value) for key in (partition_copy_key("a", 0), b"a")
+    )
+    assert [activity.apply(each).partition(" ")[0] for each in records] == ["incident", ""]

@@ -12,7 +12,7 @@ from tests.support.record_samples import any_record, full, least
 
 from amends.kafka.produce.publisher import NEWER, NotWritten, Publisher
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.commands import DeadLetter, UndoCommand, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, UndoCommand, WorkflowEcho
 from amends.schemas.contract import Contract, Effect, UndoTerms
 from amends.schemas.facts import (
     Decision,
@@ -174,10 +174,16 @@ def test_a_release_with_the_same_schema_loses_no_field_and_keeps_the_registrys_f
         use_framing(before)
 
 
+@pytest.mark.parametrize("version", [v for v in released_versions() if not KafkaSettings(records_of=v).is_beside_0_7])
+def test_an_incident_needs_no_conversion_where_checkpoints_write_it_without_the_publisher(version: str) -> None:
+    data = encode(full(Incident))
+    assert downgrader(version)(data) == data
+
+
 @pytest.mark.parametrize("version", [*released_versions(), None])
 def test_records_of_switches_off_only_what_its_release_lacks(version: str | None) -> None:
     settings = KafkaSettings(records_of=version)
-    for minor in (2, 3, 4, 5):
+    for minor in range(2, 9):
         assert getattr(settings, f"is_beside_0_{minor}") == (version is not None and version <= f"0.{minor}.0")
 
 

@@ -160,7 +160,8 @@ class CheckpointWriter:
                 return False
             self._schedule = CheckpointSchedule(now_ms)
         delay_ms = pace_ms(self._checkpoint_ms, self._took_ms, partitions)
-        self._due_at_ms = self._schedule.due_at_ms(now_ms, self.owned.next_offset - self.owned.kept_to, delay_ms)
+        events = self.owned.next_offset - self.owned.kept_to
+        self._due_at_ms = self._schedule.due_at_ms(now_ms, events, delay_ms, has_incidents=bool(self.owned.incidents))
         return self._due_at_ms <= now_ms
 
     def _begin(self, cut: PendingCheckpoint, group_metadata: Callable[[], object]) -> Future[None]:
@@ -173,6 +174,7 @@ class CheckpointWriter:
             OutputRecord(self._changelog, key, value, self.topic_partition.partition)
             for key, value in cut.changes.items()
         ]
+        records += cut.incidents
         self._faults(BEFORE_CHECKPOINT)
         began_at = time.monotonic()
         self._checkpointer.commit(records, {self.topic_partition: cut.next_offset}, group_metadata)

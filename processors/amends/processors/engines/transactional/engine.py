@@ -1,4 +1,4 @@
-"""The default engine: a consumer group with non-transactional output and transactional checkpoints.
+"""The default engine: a consumer group with transactional checkpoints. Of its output, only incidents are in them.
 
 One thread runs the loop. Each iteration polls for events, applies them and sends their output. At most once per
 `HOUSEKEEPING_MS`, it also visits every partition to serve replays, check the timers, start checkpoints and collect

@@ -21,8 +21,8 @@ GATHER_MAX_MS = 10
 class CheckpointSchedule:
     """Schedules one partition's next checkpoint.
 
-    A transaction costs the broker the same whatever its size, and no output waits for it. A checkpoint is therefore due
-    once the partition has been quiet for the delay, or has enough events, or has been deferred for too long.
+    A transaction costs the broker the same whatever its size, and only incidents wait for it. A checkpoint without them
+    is therefore due once the partition has been quiet for the delay, has enough events, or has waited for too long.
     """
 
     __slots__ = ("_changed_at_ms", "_events", "_since_ms")
@@ -31,12 +31,12 @@ class CheckpointSchedule:
         self._since_ms = self._changed_at_ms = now_ms
         self._events = 0
 
-    def due_at_ms(self, now_ms: int, events: int, delay_ms: int) -> int:
+    def due_at_ms(self, now_ms: int, events: int, delay_ms: int, *, has_incidents: bool = False) -> int:
         """Return when the checkpoint is due, given the number of events that it would cover now."""
         if events != self._events:
             self._events = events
             self._changed_at_ms = now_ms
-        if events >= DEFERRED_EVENTS_MAX:
+        if has_incidents or events >= DEFERRED_EVENTS_MAX:
             return self._since_ms + delay_ms
         longest_ms = max(delay_ms, min(DEFERRAL_FACTOR * delay_ms, DEFERRAL_MAX_MS))
         return min(self._changed_at_ms + delay_ms, self._since_ms + longest_ms)

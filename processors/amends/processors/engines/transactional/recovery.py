@@ -107,8 +107,13 @@ class TransactionalRecovery:
                     self.progressed(0)
             for partition in without_offset & with_state:
                 raise StateWithoutOffsetError(self._no_offset_message(partition))
+            # A checkpoint's records bypass the publisher, which converts records to the format of an older release.
+            topic = None if self.kafka.is_beside_0_7 else self.kafka.topics.incidents
             return [
-                RecoveredPartition(OwnedPartition(p, state_machines[p], starts[p], drop=leftovers[p]), checkpointers[p])
+                RecoveredPartition(
+                    OwnedPartition(p, state_machines[p], starts[p], drop=leftovers[p], incidents_topic=topic),
+                    checkpointers[p],
+                )
                 for p in partitions
             ]
         except BaseException:

@@ -35,6 +35,12 @@ def test_enough_events_end_the_deferral():
     assert taken_at_ms(1_000, lambda now_ms: now_ms) == DEFERRED_EVENTS_MAX
 
 
+def test_an_incident_ends_the_deferral():
+    schedule = CheckpointSchedule(0)
+    assert schedule.due_at_ms(900, 5, 1_000) == 1_900
+    assert schedule.due_at_ms(900, 5, 1_000, has_incidents=True) == 1_000
+
+
 def test_no_number_of_events_shortens_the_delay():
     assert taken_at_ms(1_000, lambda now_ms: 1_000 * now_ms) == 1_000
 
