@@ -213,7 +213,8 @@ class OwnedPartition:
     @property
     def dirty(self) -> bool:
         """Whether there are events, state changes or incident records that no checkpoint covers."""
-        return self._changed or self._kept_to < self.next_offset or bool(self._unkept or self.incidents)
+        has_records = bool(self._unkept or self.incidents)
+        return has_records or self._changed or self._kept_to < self.next_offset
 
     @property
     def kept_to(self) -> int:
