@@ -1,5 +1,7 @@
 """An agent goes back to a savepoint and pauses. Its resume runs the code from the top."""
 
+from contextlib import suppress
+from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -224,3 +226,68 @@ def test_an_agent_that_went_back_to_ask_for_approval_can_then_keep_its_booking(a
 
     agency.run(lambda trip, book: (book("flight"), trip.undo_to("start"), ask()), pauses=True)
     assert [agency.run(lambda _, book: book("flight"))] == agency.held
+
+
+def test_a_rollback_that_leaves_a_replayed_call_undoes_the_whole_workflow(agency, sandbox):
+    def books_after_a_new_savepoint(trip, book):
+        trip.savepoint("later")
+        book("flight")
+        with pytest.raises(Rejected, match="still in effect"):
+            trip.undo_to("later")
+        book("train")
+
+    agency.run(lambda _, book: book("flight"), pauses=True)
+    with pytest.raises(Rejected, match="mistaken"):
+        agency.run(books_after_a_new_savepoint)
+    sandbox.settle()
+    assert agency.log == ["flight-0", "cancel flight-0"]
+
+
+def test_an_agent_can_go_further_back_after_a_rollback_that_fell_short(agency):
+    def plan(trip, book):
+        trip.savepoint("later")
+        book("flight")
+        with pytest.raises(Rejected, match="still in effect"):
+            trip.undo_to("later")
+        trip.undo_to("start")
+        book("train")
+
+    agency.run(lambda _, book: book("flight"), pauses=True)
+    agency.run(plan)
+    assert agency.held == ["train-2"]
+
+
+def test_a_call_that_the_agent_knew_before_its_savepoint_may_stay(agency):
+    def plan(trip, book):
+        book.options(call_id="outward")("flight")
+        trip.savepoint("later")
+        book.options(call_id="outward")("flight")
+        book("meal")
+        trip.undo_to("later")
+
+    agency.run(lambda _, book: book.options(call_id="outward")("flight"), pauses=True)
+    agency.run(plan)
+    assert agency.held == ["flight-0"]
+
+
+def test_a_second_resume_does_not_succeed_with_the_booking_of_the_first(agency, sandbox):
+    def plan(trip, book, stops_at=""):
+        for number in (1, 2):
+            trip.savepoint(f"try {number}")
+            book("flight")
+            if stops_at == "booked":
+                return
+            with suppress(SoldOutError, TimeoutError, OutcomeUnknown):
+                book("ferry")
+            agency.errors["ferry"] = SoldOutError
+            trip.undo_to(f"try {number}")
+            if stops_at == "gone back":
+                return
+        book("train")
+
+    for stops_at in ("gone back", "booked"):
+        agency.run(partial(plan, stops_at=stops_at), pauses=True)
+    with pytest.raises(Rejected, match="still in effect"):
+        agency.run(plan)
+    sandbox.settle()
+    assert agency.held == []

@@ -68,7 +68,7 @@ def _is_resolved_soon(workflow: Workflow, step: Step) -> bool:
     contract = workflow.contract_of(step)
     if step.number in workflow.live:
         return True
-    if settles_at_ms(step, contract) + PROMPT_MS > step.reply_at_ms:
+    if settles_at_ms(step, contract) + PROMPT_MS > step.reply_at_ms or workflow.is_behind_operator(step):
         return False
     if step.undo is not None:
         return step.undo.state is not UNDO_DEAD and step.undo.attempt == 0
@@ -92,6 +92,7 @@ def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     """Return an abandoned step after an event about it. Its output may only now show that a later call uses it."""
     if step.notes.undone_alone and step.undo is None and (why := why_left_in_place(workflow, step, at_ms)):
         step = with_notes(step, undone_alone=False, left_in_place=truncate_text(why))
+        step = without_incident(step, undo_window.CLOSING, at_ms, "the call is left in place")
     if step.notes.left_in_place is None or workflow.is_marked_step(step):
         return step
     status = call_status(step)

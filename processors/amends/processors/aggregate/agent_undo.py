@@ -2,7 +2,8 @@
 
 An undo can name the tool with which an agent does the same thing (`agent_tool`). A later call of that tool, the
 *canceller*, has undone a step if it took effect and its input names the undo's whole target. Both steps are then
-closed. While the canceller's outcome is unknown the step waits, even if the canceller has become an incident.
+closed. While the canceller's outcome is unknown the step waits, even if the canceller has become an incident. An undo
+that is not safe to repeat also waits while an unanswered canceller may still land (`covered_steps.may_be_undone_late`).
 
 If an operator keeps the canceller (`accept_loss`), the step that it undid stays undone. If its outcome is still unknown
 at that point, both steps close as a loss, as do the steps that they cover.
@@ -62,17 +63,21 @@ def is_being_reconciled(workflow: WorkflowView, call: Step, step: Step) -> bool:
     return (reconciles and call.first_offset > step.first_offset) or call_status(call) is CallStatus.OPEN
 
 
+def list_agent_undos(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> Iterator[Step]:
+    """Yield the calls of a step's `agent_tool` that name its target, whatever has become of them."""
+    contract = workflow.contract_of(step)
+    if contract is not None and contract.undo is not None and contract.undo.agent_tool:
+        numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
+        yield from (workflow.steps[number] for number in sorted(numbers))
+
+
 def cancellers(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> list[Step]:
     """Return the calls with which the agent has undone a step, or may have.
 
     Args:
         vaguely: Return instead the calls that might refer to this step but do not name its whole target.
     """
-    contract = workflow.contract_of(step)
-    if contract is None or contract.undo is None or not contract.undo.agent_tool:
-        return []
-    numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
-    calls = (workflow.steps[number] for number in sorted(numbers))
+    calls = list_agent_undos(workflow, step, vaguely=vaguely)
     made_at = first_sent(step)
     if vaguely:
         calls = (call for call in calls if workflow.coverage.may_mean(call, step.number))

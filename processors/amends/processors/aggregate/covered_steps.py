@@ -39,12 +39,13 @@ from amends.processors.aggregate.agent_undo import (
     close_step,
     effective_attempts,
     is_being_reconciled,
+    list_agent_undos,
     undone_span,
 )
 from amends.processors.aggregate.safeguards.relative_undos import find_doubts
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, ClosedBy, Step, Undo, UndoState, replace
-from amends.processors.model.step_queries import call_status, is_covered, settles_at_ms
+from amends.processors.model.step_queries import call_status, is_covered, may_still_land, settles_at_ms
 from amends.processors.steps import undo_attempts
 from amends.schemas.contract import Contract, Effect, Idempotency, does_calls_later
 
@@ -223,6 +224,20 @@ def waits_for_agents_undo(workflow: WorkflowView, step: Step) -> bool:
     return any(
         is_being_reconciled(workflow, call, step) for _, call in _kept_and_cancelled(workflow, step, surely=False)
     )
+
+
+def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract) -> bool:
+    """Whether the agent's own undo of a step, or of one that covers it, may still land and so make this one a second.
+
+    Suppose that an agent's refund times out, and its probe finds nothing. If amends refunded now, and the service then
+    carried out the first request, the customer would be paid twice. Neither a key nor `verify` prevents that.
+    """
+    if step.undo is None or contract.undo is None or contract.undo.idempotency is Idempotency.NATURAL:
+        return False
+    for target in (step, *may_cover(workflow, step)):
+        if any(map(may_still_land, list_agent_undos(workflow, target))):
+            return True
+    return False
 
 
 def _was_made_before(step: Step, contract: Contract | None, span: UndoneSpan) -> bool:

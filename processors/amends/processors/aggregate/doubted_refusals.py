@@ -9,7 +9,8 @@ finds an effect that shows the call's key.
 
 Such a finding is never undone automatically, because a retry may have found the booking and relied on it. Its origin
 counts as unclear, which opens `undo_withheld` after a rollback, and `contradiction` after a success. Until the workflow
-ends, the agent may still repeat the call under its key, and then nothing is wrong.
+ends, the agent may still repeat the call under its key, and then nothing is wrong. A job's next try gets the finding as
+the call's result, so from then on it is undone like any other call.
 """
 
 from __future__ import annotations

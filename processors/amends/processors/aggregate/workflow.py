@@ -451,6 +451,11 @@ class Workflow(Struct):
             return number in self.outstanding
         return self.halts_around(step) or (has_coverage and number in self.outstanding and may_have_undone(self, step))
 
+    def is_behind_operator(self, step: Step) -> bool:
+        """Whether a step's undo may have to wait for an operator's decision on a later step."""
+        later = (self.steps[number] for number in self.abandoned if number > step.number)
+        return step.number in self.waiting() or any(map(self._holds, later))
+
     def halts_around(self, step: Step) -> bool:
         """Whether the step's dependencies must wait while its undo waits for an operator."""
         if step.queued_by and step.notes.undone_alone and not self.is_rolled_back:

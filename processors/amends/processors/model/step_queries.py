@@ -66,6 +66,11 @@ def is_doubted_refusal(step: Step) -> bool:
     return step.is_doubted and all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
 
 
+def may_still_land(step: Step) -> bool:
+    """Whether a call got no answer and was not found, but its probe has yet to look for the last time."""
+    return is_provisional(step) and not is_doubted_refusal(step)
+
+
 def find_recheck_after_undo_ms(step: Step) -> int:
     """Return when to look for a request that has landed after the step's undo, or 0 if that is not needed."""
     undo = step.undo

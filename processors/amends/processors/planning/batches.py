@@ -16,7 +16,11 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
 
-from amends.processors.aggregate.covered_steps import may_be_going_with_another, waits_for_agents_undo
+from amends.processors.aggregate.covered_steps import (
+    may_be_going_with_another,
+    may_be_undone_late,
+    waits_for_agents_undo,
+)
 from amends.processors.aggregate.dependency_graph import DependencyGraph, Rank
 from amends.processors.aggregate.linear_order import LinearOrder
 from amends.processors.aggregate.workflow import Workflow
@@ -107,7 +111,7 @@ def _of_tool(
             elif len(found) >= bounds.of_tool:  # it cannot start before one of those does
                 continue
         contract = workflow.contract_of(step)
-        if contract is None or _waits_for_an_end(workflow, step):
+        if contract is None or _waits_for_an_end(workflow, step, contract):
             continue
         if step.undo is not None and step.undo.state is UNDO_OPEN:
             free -= 1
@@ -125,10 +129,12 @@ def _of_tool(
     return found[: max(0, free)]
 
 
-def _waits_for_an_end(workflow: Workflow, step: Step) -> bool:
+def _waits_for_an_end(workflow: Workflow, step: Step, contract: Contract) -> bool:
     """Whether the step must wait for the outcome of a call or of another undo, which decides what is left to undo."""
     if workflow.coverage.is_used and (
-        waits_for_agents_undo(workflow, step) or may_be_going_with_another(workflow, step)
+        waits_for_agents_undo(workflow, step)
+        or may_be_undone_late(workflow, step, contract)
+        or may_be_going_with_another(workflow, step)
     ):
         return True
     return has_open_attempt(step)
@@ -184,7 +190,7 @@ def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[St
         contract is None
         or lane_of(contract) != lane
         or number in workflow.kept_back()
-        or _waits_for_an_end(workflow, step)
+        or _waits_for_an_end(workflow, step, contract)
     ):
         return None
     due_ms = _due_at_ms(step, contract, now_ms)

@@ -35,6 +35,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.incident_decisions import KIND
 from amends.schemas.rules.jobs import AFTER_RUN
 from amends.schemas.rules.shared_work import UNDECIDED
 
@@ -102,6 +103,8 @@ def route_event(
         blocked = _with_unread(slots, held, event.unread_offset)
         if blocked is not None:
             return blocked
+    if named == UNKNOWN_OFFSET and event.attributes.get(KIND) == "stray":  # the id may have had a run since
+        return Unrouted.NOBODY
     if starts and _follows_undone_run(slots, key, event, offset):
         return Unrouted.WAITING if has_pending_replay(held) else Unrouted.NEW
     if named == UNKNOWN_OFFSET or starts:

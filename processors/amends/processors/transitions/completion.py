@@ -8,13 +8,22 @@ from amends.processors.aggregate import abandoned_steps, doubted_refusals, handl
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
-from amends.processors.model.state import ABSENT, TURNED_PHASES, AttemptState, CallStatus, Step, UndoState, replace
+from amends.processors.model.state import (
+    ABSENT,
+    NO_EFFECT,
+    TURNED_PHASES,
+    AttemptState,
+    CallStatus,
+    Step,
+    UndoState,
+    replace,
+)
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Origin
-from amends.schemas.keys import retried_step
+from amends.schemas.keys import is_attempt_of, retried_step
 from amends.schemas.rules.jobs import describe_skipped_work
 
 _FINISHING: Final = Phase.FINISHING
@@ -105,6 +114,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         if step.is_doubted and step.number not in workflow.marked:
             workflow.put(doubted_refusals.report_finding(step, offset, at_ms))
     _report_duplicates(workflow, offset, at_ms)
+    if header.resumptions:
+        _report_races(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
     if reason:
         workflow.with_incident("failed_after_success", f"{reason}; the chat's other calls are kept", offset, at_ms)
@@ -130,6 +141,24 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
         if earlier is not step and all(each.kind != DUPLICATE_EFFECT for each in step.incidents):
             reason = f"{step.tool_name} was retried after an unknown outcome, and both calls took effect"
             reason += f" (the earlier one is step {earlier.step_id})"
+            workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
+
+
+def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Open an incident for each call that the workflow's owner and an agent that it has replaced have both made.
+
+    An agent learns of the calls that precede its resumption, so a repeat of one of those is meant.
+    """
+    header = workflow.header
+    resumed_at_ms = max(at_ms for _, at_ms in header.resumptions)
+    first_steps: dict[tuple[str, str], Step] = {}
+    for step in workflow.steps:
+        if step.first_at_ms < resumed_at_ms or step.effect is NO_EFFECT or not _is_kept(step, workflow):
+            continue
+        first = first_steps.setdefault((step.call_id, step.call_digest), step)
+        by_owner = {is_attempt_of(each.attempts[0].name, header.instance) for each in (first, step)}
+        if len(by_owner) > 1 and not named_records(step):
+            reason = f"two agents ran the workflow at once, and both made this call (the other is step {first.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
 
 

@@ -211,7 +211,7 @@ class CallLog:
         if step is not None and known is not None:
             self._own_keys.record(call, step)
             self.replay.note(step)
-            self.replay.misleading.discard(step.step_id)
+            self.replay.learn(call, step)
             step.is_unanswered &= not isinstance(known, Recorded)
             if isinstance(known, Recorded) and retried is not None and (known.payload is not None or resent is None):
                 self._retries.take(retried, call)
@@ -245,6 +245,8 @@ class CallLog:
         self._own_keys.record(call, step)
         if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
+        if self.replay.learnt_before:
+            self.replay.learn(call, step)
         if self.kept is not None:
             self.kept.made.append(step)
         self._newest[identity] = step.step_id
@@ -325,6 +327,7 @@ class CallLog:
             if not statuses or (once and (fetches_result or not step.present)):
                 continue
             self._matched_as[admitted.call_id] = step.step_id
+            self.replay.learn(call, step)
             if step.present:
                 self._retries.answered(admitted.attempt)
                 refused = call.contract.duplicates == REFUSE and step.call_id != admitted.call_id
@@ -552,10 +555,11 @@ class CallLog:
         return identity, self._find_step(identity, call.status)
 
     def _equal(self, call: Admit) -> KnownStep | None:
-        """Return the newest equal call whose effect remains, or failing that, the newest that may have an effect.
+        """Return the newest equal call whose effect remains, or failing that, the oldest that may have an effect.
 
         Of two calls started in parallel, one may have succeeded while the other is unknown. Retrying the unknown one
-        could cause a second effect, so the successful one is preferred.
+        could cause a second effect, so the successful one is preferred. Of two processes that start equal calls, only
+        the first sends its own.
         """
         maybe: KnownStep | None = None
         for step in reversed(self._steps.values()):
@@ -567,7 +571,7 @@ class CallLog:
                 continue
             if step.present:
                 return step
-            maybe = maybe or step
+            maybe = step
         return maybe
 
     def _find_unsent_request(self, call: Admit) -> KnownStep | None:

@@ -9,6 +9,10 @@ can neither make a new call nor succeed.
 
 A failure may not recur. So if the agent went back only to make equal calls again, it gets the results of its last try
 at once. If nothing that can be undone has followed the rollback, nothing is replayed: the resume is the next try.
+
+A new rollback can mislead too. After a savepoint, the agent may get the result of a call that was recorded before it,
+or a replaced agent may move that savepoint by taking it again. If the rollback then leaves a call that the agent takes
+to be undone, `undo_to` raises.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ from amends.producers.model.effects import Admit, Diverged, ReplayRollback, Stat
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase, ToldStep
+from amends.schemas.contract import Effect
 from amends.schemas.facts import WorkflowEvent
 
 _EARLIER = "dealt with before the resume"
@@ -41,17 +46,22 @@ class RollbackReplay:
     Attributes:
         requests: By epoch, an earlier scope's request for a rollback, or None if an operator asked first.
         misleading: The steps that the agent takes to be in effect although they are undone, or the reverse.
+        learnt_before: For each savepoint that the agent has passed, how many writes it knew of then.
     """
 
     def __init__(self, steps: dict[str, KnownStep]) -> None:
         self.requests: dict[int, WorkflowEvent | None] = {}
         self.misleading: set[str] = set()
+        self.learnt_before: dict[str, int] = {}
         self._steps = steps
         self._expected: dict[int, _Rollback] = {}  # by epoch
         self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; None is a child
+        self._known: set[str] = set()  # the steps with which it has made or answered a call
+        self._learnt: list[KnownStep] = []  # the writes since the first savepoint, as the agent came to know of them
 
     def pass_savepoint(self, name: str, status: StatusView, children: list[LedgerPosition]) -> None:
         """Expect the agent's earlier rollbacks to this savepoint. `children` are the workflow's announcements."""
+        self.learnt_before[name] = len(self._learnt)
         for number, turn in enumerate(status.turns):
             request = self.requests.get(turn.epoch)
             if request is None or request.savepoint != name:
@@ -92,6 +102,24 @@ class RollbackReplay:
         """Note the step of a call, or None for a child workflow."""
         for steps in self._since.values():
             steps.append(step)
+
+    def learn(self, call: Admit, step: KnownStep) -> None:
+        """Note that a call is about to be sent as this step, or is answered with it."""
+        is_known = (step.own_attempt or step.step_id in self._known) and step.step_id not in self.misleading
+        if self.learnt_before and not is_known and call.contract.effect is not Effect.NONE:
+            self._learnt.append(step)
+        self._known.add(step.step_id)
+        self.misleading.discard(step.step_id)
+
+    def has_left_a_call(self, name: str, status: StatusView) -> bool:
+        """Return whether a finished rollback has left a write that the agent places after its savepoint."""
+        if not status.turns:  # the status records of older releases list no rollbacks
+            return False
+        since = self._learnt[self.learnt_before.get(name, len(self._learnt)) :]
+        left = {each.step_id: each for each in since if each.may_stand() and not each.marked(status)}
+        self._steps.update(left)  # the call log may have dropped them
+        self.misleading.update(left)
+        return bool(left)
 
     def replay(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Answer an `undo_to`, as `ReplayRollback` describes."""

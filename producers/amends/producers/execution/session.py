@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Literal
 
@@ -558,7 +558,9 @@ class Session:
             self.live.runtime.run_outside_collection(self._withdraw_start)
             self.live.runtime.run_outside_collection(functools.partial(self.live.runtime.left, scope))
             return None
-        awaits_retry = error is not None and scope.terms.retry_within_ms > 0 and self._awaits_retry(error)
+        awaits_retry = False
+        if error is not None and scope.terms.retry_within_ms:
+            awaits_retry = keeps_calls_for_retry(scope, error, self._options.fail_on)
         scope.heartbeats.is_pausing = awaits_retry or self.pause_reason is not None
         if error is not None and not isinstance(error, Exception):
             self._interrupted(error)
@@ -592,17 +594,6 @@ class Session:
                 replies_within_ms = scope.terms.confirm_within_ms if scope.may_need_undo() else 0
             ending = fail_flow(scope.terms, error, scope.secrets, replies_within_ms=replies_within_ms)
         return self._with_rollback(scope, ending)
-
-    def _awaits_retry(self, error: BaseException) -> bool:
-        """Return whether a job that has raised `error` keeps its calls for its next try."""
-        scope = self.scope
-        if not scope.terms.retry_within_ms or scope.has_referred:
-            return False
-        calls = scope.events.call_log
-        has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
-        final: tuple[type[Exception], ...] = (GateRejected, WorkflowTurned, *self._options.fail_on)
-        is_final = BaseExceptionGroup("", [error]).subgroup(final) is not None
-        return not (has_diverged or is_final)
 
     def _find_status_of_idle_task(self) -> StatusView | None:
         """Return the status of a protected agent's task that this scope has begun, if it has recorded no work."""
@@ -657,7 +648,7 @@ class Session:
         cause = failure(error, scope.secrets)
         if (
             unplanned
-            and not (live.observe or self.keeps_finished or self._awaits_retry(error))
+            and not (live.observe or self.keeps_finished or keeps_calls_for_retry(scope, error, self._options.fail_on))
             and (scope.latest_status is None or scope.latest_status.phase is Phase.RUNNING)
         ):
             logger.warning(
@@ -736,6 +727,17 @@ class Session:
             raise NotConfirmed(f"workflow {self.id!r}: {outcome.reason}.")
         elif self.around_late_start is None or self.scope.late_start is None:  # or else its start has warned
             logger.warning("workflow %s: its success is not confirmed yet: %s", self.id, outcome.reason)
+
+
+def keeps_calls_for_retry(scope: Scope, error: BaseException, fail_on: Iterable[type[Exception]]) -> bool:
+    """Return whether a job that has raised `error` keeps its calls for its next try."""
+    if not scope.terms.retry_within_ms or scope.has_referred:
+        return False
+    calls = scope.events.call_log
+    has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
+    final = (GateRejected, WorkflowTurned, *fail_on)
+    is_final = BaseExceptionGroup("", [error]).subgroup(final) is not None
+    return not (has_diverged or is_final)
 
 
 def recording_runtime(chosen: Runtime | None) -> Runtime | None:

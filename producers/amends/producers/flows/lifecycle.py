@@ -379,8 +379,9 @@ def succeed_flow(
 
 
 def _has_lost_call(status: StatusView) -> Generator[Effect, Any, bool]:
-    """Return whether a kept turn was ended while its agent was silent, without a call that has since returned."""
-    if not status.abandoned or INTERRUPTION not in status.attributes:
+    """Return whether a lease or another agent has ended the workflow without a call whose result this agent has."""
+    was_ended_by_another = INTERRUPTION in status.attributes or status.superseded
+    if not status.abandoned or not was_ended_by_another:
         return False
     results = yield ListResults(replace(status, abandoned=frozenset()))
     return any(each.answered and each.step_id in status.abandoned for each in results)

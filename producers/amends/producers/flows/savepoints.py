@@ -101,7 +101,8 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     """Request a rollback to a savepoint and wait for it.
 
     Raises:
-        Rejected: The savepoint is unknown or ambiguous, or a resumed agent cannot replay this rollback.
+        Rejected: The savepoint is unknown or ambiguous, a resumed agent cannot replay this rollback, or the
+            rollback has left a call.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
         NotConfirmed: The rollback was requested but has not finished.
@@ -131,7 +132,9 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     while not _reaches(end, before.epoch, name, known[name].offset):
         end = yield from _roll_back(config, end, name, reason, within_ms)
         ends.append(end)
-    yield ContinueInEpoch(end)
+    has_left_a_call: bool = yield ContinueInEpoch(end, name)
+    if has_left_a_call:
+        raise error_messages.rollback_fell_short(config.workflow_id, name)
     return build_rollback_report(name, *ends)
 
 

@@ -268,9 +268,13 @@ class ReplayRollback(Record):
 
 
 class ContinueInEpoch(Record):
-    """Note that the agent has received the rollback report and continues in the new epoch. Result: None."""
+    """Note that the agent has received the rollback report and continues in the new epoch.
+
+    Result: whether the rollback has left a call that the agent made after its savepoint.
+    """
 
     status: StatusView
+    savepoint: str
 
 
 class AwaitPendingWrites(Record):

@@ -129,7 +129,7 @@ def preflight_failed(subject: str, why: str) -> AmendsError:
 
 def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> AmendsError:
     """Return the error for a full or partial rollback. `what` says what did not happen as a result."""
-    if status.phase is Phase.RUNNING:
+    if status.phase not in TURNED_PHASES:
         return epoch_ended(workflow_id, status, what)
     if BLOCKED in status.attributes:
         return _blocked(workflow_id, status)
@@ -182,11 +182,21 @@ def unclear_savepoint(workflow_id: str, name: str) -> AmendsError:
 
 def diverged(workflow_id: str) -> AmendsError:
     error = Rejected(
-        f"workflow {workflow_id!r} went back to a savepoint before it was resumed, and that rollback cannot be "
-        "replayed: this run has taken another path since the savepoint, or has started a child workflow there.",
+        f"workflow {workflow_id!r} went back to a savepoint, and this run is mistaken about what that has undone: it "
+        "has taken another path since its resume, has started a child workflow there, or its `undo_to` has raised.",
         which="savepoint",
     )
     error.what_to_do = "Nothing further was called. When you resume, take the same path or skip that savepoint."
+    return error
+
+
+def rollback_fell_short(workflow_id: str, name: str) -> AmendsError:
+    error = Rejected(
+        f"workflow {workflow_id!r} went back to savepoint {name!r}, but a call since then is still in effect. The "
+        "ledger has that call before the savepoint, because another run of the agent made it or moved the savepoint.",
+        which="savepoint",
+    )
+    error.what_to_do = "Go back to an earlier savepoint, or let this error end the workflow, which undoes everything."
     return error
 
 

@@ -229,3 +229,12 @@ def test_the_first_of_two_reported_outcomes_in_the_ledger_counts(ledger: Ledger)
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
     ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
     assert ledger.phase == "TURNED"
+
+
+def test_an_orphan_event_can_be_acknowledged_after_its_id_has_begun_a_run() -> None:
+    ledger = Ledger()
+    ledger.report(WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON)
+    ledger.start()
+    assert ledger.incidents() == {"stray": "OPEN"}
+    acknowledge(ledger, "stray")
+    assert ledger.incidents() == {"stray": "CLOSED"}

@@ -43,7 +43,7 @@ from amends.processors.model.state import (
     replace,
     truncate_text,
 )
-from amends.processors.model.step_queries import call_status, has_open_attempt
+from amends.processors.model.step_queries import call_status, has_open_attempt, may_still_land
 from amends.schemas.contract import Effect
 from amends.schemas.facts import RelativeCall
 from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, bounded, newly_made, target_of
@@ -100,7 +100,8 @@ def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     undos = (workflow.steps[number] for number in workflow.coverage.undone_by(step))
     undone = [s for s in undos if s.undo and s.undo.by_agent_at_ms and s.undo.covered_before == step.first_offset]
     is_left = bool(undone) or (step.undo is not None and step.undo.state is UndoState.LOSS)
-    is_gone = status is ABSENT or (is_marked and step.number not in workflow.outstanding and not is_left)
+    is_undone = is_marked and step.number not in workflow.outstanding and not is_left
+    is_gone = (status is ABSENT or is_undone) and not may_still_land(step)
     stays = is_left or step.effect is Effect.IRREVERSIBLE or contract is None or contract.undo is None
     is_known = status is PRESENT and not has_open_attempt(step) and step.flow is not None and not step.flow.varied
     spent_on = {

@@ -283,7 +283,8 @@ class EventTracker:
         if isinstance(effect, ReplayRollback):
             return self.call_log.replay_rollback(effect)
         if isinstance(effect, ContinueInEpoch):
-            return self._continue_in_epoch(effect.status)
+            self._continue_in_epoch(effect.status)
+            return self.call_log.replay.has_left_a_call(effect.savepoint, effect.status)
         if isinstance(effect, ListAbandoned) and self._results is not None:
             return self._results.abandoned(effect.status)
         if isinstance(effect, ListUnknown) and self._results is not None:
