@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from enum import Enum
+from itertools import count
 from typing import Any, Protocol
 
+from tests.simulation.diary import Ending, Report, Worker
 from tests.simulation.external_services import BY_AGENT, Declined, Tool
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Child, Independence, Script
 
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
+from amends.producers.execution.session import keeps_calls_for_retry
 from amends.producers.flows.child_workflows import Announced, ParentReference, announce_flow
 from amends.producers.flows.lifecycle import (
+    Failed,
     LeftOpen,
     Outcome,
+    Succeeded,
+    Turned,
     fail_flow,
     heartbeat,
     leave_for_retry_flow,
@@ -37,11 +43,13 @@ from amends.producers.model.effects import (
     Returned,
     WriteEvent,
 )
+from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.model.outcome import Call, failure
 from amends.producers.model.rollback_report import Story
 from amends.schemas.facts import PAUSED, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET
 from amends.tools.errors import (
+    AlreadyEnded,
     AmendsError,
     EpochEnded,
     LedgerUnavailable,
@@ -60,38 +68,12 @@ ROLLBACKS_MAX = 3
 """How many times one agent process rolls back to a savepoint after a failure."""
 
 
-class CallOutcome(Enum):
-    """The last outcome that an agent received for one of its calls."""
-
-    DONE = "it was done"
-    REFUSED = "the service rejected it"
-    NOT_CALLED = "the tool was not called"
-    UNKNOWN = "the outcome is unknown"
-
-
-@dataclass(frozen=True, slots=True)
-class ReceivedReport:
-    """A rollback report that an agent received: what was undone since a savepoint, and which steps may remain."""
-
-    at_ms: int
-    who: str
-    epoch: int  # the epoch in which the agent continues
-    left: frozenset[str]
-    as_of: int  # the last ledger offset that the report covers
-
-
 @dataclass(slots=True)
 class AgentKnowledge:
     """Everything that was reported to the agent of one workflow, across all its processes."""
 
-    calls: dict[str, CallOutcome] = field(default_factory=dict)
     ends: list[tuple[int, Outcome | AmendsError]] = field(default_factory=list)
-    reports: list[ReceivedReport] = field(default_factory=list)
     duplicated_calls: list[str] = field(default_factory=list)  # calls that were planned twice and not deduplicated
-    is_going_back: bool = False  # it has called `undo_to`, and has no report yet
-    returned_ids: set[str] = field(default_factory=set)  # of the effects whose results the agent has received
-    without_result: set[str] = field(default_factory=set)  # calls whose last try raised, in an agent that abandons
-    plans: bool = False
     processes: int = 0
     disturbed: bool = False  # one of the processes was killed or paused
 
@@ -111,10 +93,18 @@ class Begin:
     parent: ParentReference
 
 
+@dataclass(frozen=True, slots=True)
+class Together:
+    """A request to run several flows at once, as `asyncio.gather` does. Each comes with the agent that runs it."""
+
+    branches: tuple[tuple[Agent, Generator[Any, Any, Any]], ...]
+
+
 class Counts(Protocol):
     """What an `Agent` needs from its process."""
 
     name: str
+    worker: Worker
 
     def attempts_made(self) -> int: ...
 
@@ -141,14 +131,16 @@ class Agent:
         self._scope = scope
         self._process = process
         self._ids: dict[int, str] = {}  # the id that each call returned
-        self._done_with: dict[str, dict[str, Any]] = {}  # the arguments of each successful call
+        self._worker = process.worker
+        self._saved_ms: dict[int, int] = {}  # when it last took each savepoint
+        self._errors: list[Exception] = []  # those of its tools
         self._requested_rollbacks: set[int] = set()  # indexes of the planned rollbacks that were requested
         self._failure_rollbacks = 0
         self._parent = parent
         self._may_reuse_id = bool(pipeline.mix.may_reuse_ids or parent)  # a child can restart at any time
         self._begun: list[Child] = []
         self._independence = independence
-        self._plans = 0
+        self._plans = count(1)
         self.calling: tuple[Tool, dict[str, Any]] = (script.tools[0], {})
 
     def play(self) -> AgentFlow:
@@ -179,7 +171,11 @@ class Agent:
             if script.thinks_ms:
                 yield Think(self._pipeline.rng.randint(0, script.thinks_ms))
             try:
-                good = yield from self._try(number)
+                if number in script.parallel and number + 1 < len(script.tools):
+                    good = yield from self._try_together(number, number + 1)
+                    number += 1
+                else:
+                    good = yield from self._try(number)
             except EpochEnded:  # another party started a partial rollback
                 number = yield from self._go_on(number)
                 continue
@@ -187,13 +183,13 @@ class Agent:
             if to is not None:
                 number = yield from self._roll_back_to(to, number)
             elif not good and script.on_failure != "skip":
-                self._ended((yield from self._stop(RuntimeError("a call failed"))))
+                self._ended((yield from self._stop(self._describe_failure())))
                 return
             else:
                 number += 1
         if (kept := scope.events.call_log.kept) is not None:
             kept.finish()
-        has_diverged = kept is not None and (kept.divergence or scope.events.call_log.replay.misleading)
+        has_diverged = scope.events.call_log.replay.misleading or (kept is not None and kept.divergence)
         if script.fails_at_the_end or has_diverged:
             self._ended((yield from self._stop(RuntimeError("changed its mind"))))
         elif script.pauses and self._knowledge.processes == 1 and not self._pipeline.mix.retries_jobs:
@@ -202,6 +198,8 @@ class Agent:
             if script.resolves:
                 with suppress(LedgerUnavailable, LedgerUncertain):
                     yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
+            self._worker.reported_success_ms = self._pipeline.schedule.now_ms
+            self._note_run()
             claim = succeed_flow(scope.terms, undo_abandoned=script.abandons, is_prompt=True)
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
 
@@ -212,12 +210,18 @@ class Agent:
             yield WriteEvent(replace(event, lease_ms=PAUSE_MS, attributes={**event.attributes, PAUSED: "a question"}))
         self._ended(LeftOpen("paused"))
 
+    def _describe_failure(self) -> Exception:
+        """Return the error with which the agent stops. It passes a refusal on if its job lists that in `fail_on`."""
+        listed = (error for error in self._errors[-1:] if isinstance(error, self._pipeline.mix.fail_on))
+        return next(listed, RuntimeError("a call failed"))
+
     def _stop(self, error: Exception) -> Generator[Any, Any, Outcome]:
         """Leave a job to its retry, as a session would, or give the work up."""
-        scope, calls = self._scope, self._scope.events.call_log
-        has_diverged = calls.replay.misleading or (calls.kept is not None and calls.kept.divergence)
-        if not scope.terms.retry_within_ms or scope.has_referred or has_diverged or self._pipeline.happens(0.2):
+        scope, pipeline = self._scope, self._pipeline
+        if not keeps_calls_for_retry(scope, error, pipeline.mix.fail_on) or pipeline.happens(0.2):
             return fail_flow(scope.terms, error)
+        if isinstance(error, pipeline.mix.fail_on):
+            self._worker.has_given_up = True
         scope.heartbeats.is_pausing = True
         return leave_for_retry_flow(scope.terms, failure(error, ()))
 
@@ -244,6 +248,7 @@ class Agent:
     def _save(self, number: int) -> AgentFlow:
         try:
             yield from savepoint_flow(self._scope.terms, f"s{number}")
+            self._saved_ms[number] = self._pipeline.schedule.now_ms
         except WorkflowTurned:
             return  # the next call raises it again
         except AmendsError as error:
@@ -272,7 +277,6 @@ class Agent:
     def _roll_back_to(self, to: int, number: int) -> Generator[Any, Any, int]:
         """Roll back to a savepoint, and return the next call's number."""
         name = f"s{to}"
-        self._knowledge.is_going_back = True
         for _ in range(WAITS_MAX):
             try:
                 report = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
@@ -281,7 +285,6 @@ class Agent:
             except WorkflowTurned:
                 raise
             except AmendsError as error:
-                self._knowledge.is_going_back = False
                 self._log(f"undo to {name}: {type(error).__name__}")
                 return number + 1
             return self._receive_report(report, to)
@@ -290,12 +293,21 @@ class Agent:
     def _receive_report(self, report: Story, to: int) -> int:
         """Record a rollback report, forget the undone calls, and return the next call's number."""
         self._log(f"receives a rollback report: {len(report.steps)} undone, {len(report.open)} left to an operator")
-        self._knowledge.is_going_back = False
-        left = frozenset(s.step_id for s in report.steps if s.fate not in GONE)
-        now_ms, as_of = self._pipeline.schedule.now_ms, self._scope.status.folded_to
-        self._knowledge.reports.append(ReceivedReport(now_ms, self._process.name, report.epoch, left, as_of))
+        self._note_report(report, to)
         over = [number for number in range(len(self._script.tools)) if self._forget_if_undone(number, report)]
         return min([to, *over]) if self._script.is_careful else to
+
+    def _note_report(self, report: Story, to: int) -> None:
+        """Note what a program would now believe: the calls since the savepoint are gone, and so may be those listed."""
+        worker, now_ms = self._worker, self._pipeline.schedule.now_ms
+        left = frozenset(each.step_id for each in report.steps if each.fate not in GONE)
+        self._pipeline.diary.reports.append(Report(worker, self._saved_ms.get(to, now_ms), now_ms, left))
+        listed = {each.tool_name for each in report.steps}
+        for number, tool in enumerate(self._script.tools):
+            if number >= to and tool.name in worker.results:
+                worker.dropped.add(worker.results.pop(tool.name))
+            elif tool.name in listed and worker.results.pop(tool.name, None):
+                worker.unsure.add(tool.name)
 
     def _forget_if_undone(self, number: int, report: Story | None = None) -> bool:
         """Whether a call's last step is marked for compensation. If so, forget the call's outcome.
@@ -310,7 +322,6 @@ class Agent:
         )
         if not (is_reported if step is None else step.marked(status)):
             return False
-        self._knowledge.calls.pop(f"call-{number}", None)
         self._ids.pop(number, None)
         return True
 
@@ -332,6 +343,15 @@ class Agent:
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
+    def _try_together(self, *numbers: int) -> Generator[Any, Any, bool]:
+        """Make calls at once, and raise the first error when all have ended."""
+        branches = [copy.copy(self) for _ in numbers]  # they share everything but `calling`
+        ends = yield Together(tuple((each, _caught(each._try(n))) for each, n in zip(branches, numbers, strict=True)))
+        for end in ends:
+            if isinstance(end, AmendsError):
+                raise end
+        return all(ends)
+
     def _try(self, number: int) -> Generator[Any, Any, bool]:
         tool = self._script.tools[number]
         call_id = f"call-{number}"
@@ -339,53 +359,37 @@ class Agent:
         after = tuple(f"call-{base}" for base in declared)
         if self._script.plans:
             after = tuple(step.step_id for step in map(self._step_of, declared) if step is not None)
-        calls = self._knowledge.calls
         for _ in range(self._script.tries_max):
             if self._may_reuse_id and (yield AwaitStatus()) is None:
                 continue  # the call's subject depends on the workflow run, which is not known yet
             given = self._given(number, tool)
             call = self._call(tool, given, call_id, after)
             self.calling = (tool, given)
-            before = self._process.attempts_made()
             try:
                 result = yield from call_flow(call, self._scope.terms)
             except WorkflowTurned:
                 raise
             except AmendsError as error:
                 self._log(f"{call_id}: {type(error).__name__}")
-                # A rejection says nothing about an earlier attempt that is still open or unknown.
-                attempted = self._process.attempts_made() > before
-                if attempted and calls.get(call_id) in (None, CallOutcome.NOT_CALLED, CallOutcome.REFUSED):
-                    calls[call_id] = CallOutcome.NOT_CALLED
                 continue
-            if isinstance(result, Returned):
-                self._knowledge.without_result.discard(call_id)
-            elif self._script.abandons:
-                self._knowledge.without_result.add(call_id)
-            if isinstance(result, Returned) and result.value.get("status") == "pending":
-                calls[call_id] = CallOutcome.UNKNOWN
+            if isinstance(result, Raised):
+                self._errors.append(result.error)
+                if not isinstance(result.error, Declined) and not self._script.abandons:
+                    self._worker.unsure.add(tool.name)
+            elif result.value.get("status") == "pending":
+                self._worker.unsure.add(tool.name)
                 return True
-            if isinstance(result, Returned):
-                calls[call_id], self._done_with[call_id] = CallOutcome.DONE, given
-                self._ids[number] = result.value["id"]
-                self._knowledge.returned_ids.add(result.value["id"])
+            else:
+                self._ids[number] = self._worker.results[tool.name] = result.value["id"]
                 if number in self._script.planned_twice:
                     yield from self._plan_again(number, tool, given)
                 return True
-            refused = isinstance(result, Raised) and isinstance(result.error, Declined)
-            known_before = calls.get(call_id)
-            is_another = known_before is CallOutcome.DONE and self._done_with.get(call_id, given) != given
-            if not refused:
-                calls[call_id] = CallOutcome.UNKNOWN
-            elif known_before is not CallOutcome.UNKNOWN and not is_another:
-                calls[call_id] = CallOutcome.REFUSED
         return False
 
     def _call(self, tool: Tool, given: dict[str, Any], call_id: str, after: tuple[str, ...]) -> Call:
         if not self._script.plans:
             return Call(tool.contract, tool.contract_bytes, given, call_id=call_id, after=after, capture=tool.capture)
-        self._plans += 1
-        planned = f"{self._process.name}:{self._plans}"
+        planned = f"{self._process.name}:{next(self._plans)}"
         return Call(tool.contract, tool.contract_bytes, given, tool_call_id=planned, after=after, capture=tool.capture)
 
     def _plan_again(self, number: int, tool: Tool, given: dict[str, Any]) -> AgentFlow:
@@ -450,10 +454,40 @@ class Agent:
 
     def _ended(self, how: Outcome | AmendsError) -> None:
         self._log(f"ends: {type(how).__name__}")
-        self._knowledge.ends.append((self._pipeline.schedule.now_ms, how))
+        worker, now_ms = self._worker, self._pipeline.schedule.now_ms
+        self._knowledge.ends.append((now_ms, how))
+        worker.ending, worker.ended_ms = _read_ending(how), now_ms
+        if isinstance(how, Succeeded | Turned | WorkflowTurned):
+            self._note_run()
+        if isinstance(how, Failed) and self._script.policy is None:
+            worker.has_given_up = True
+
+    def _note_run(self) -> None:
+        if (status := self._scope.latest_status) is not None:
+            self._worker.run = self._script.workflow_id, status.workflow_offset
 
     def _log(self, what: str) -> None:
         self._pipeline.schedule.log(self._process.name, what)
+
+
+def _read_ending(how: Outcome | AmendsError) -> Ending | None:
+    match how:
+        case Succeeded():
+            return Ending.SUCCEEDED
+        case AlreadyEnded(has_succeeded=True):
+            return Ending.SUCCEEDED_BEFORE
+        case Turned(standing=status):
+            return Ending.ROLLED_BACK if status.phase in TURNED_PHASES else Ending.LOST_WORK
+        case WorkflowTurned():
+            return Ending.ROLLED_BACK
+    return None
+
+
+def _caught(flow: Generator[Any, Any, bool]) -> Generator[Any, Any, bool | AmendsError]:
+    try:
+        return (yield from flow)
+    except AmendsError as error:
+        return error
 
 
 def _without_notifying_parent(flow: Generator[Any, Any, Outcome]) -> Generator[Any, Any, Outcome]:

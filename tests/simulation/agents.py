@@ -6,14 +6,17 @@ and heartbeats are the production code.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
-from tests.simulation.agent_behaviour import Agent, AgentFlow, AgentKnowledge, Begin, Think
-from tests.simulation.decoding import decoded
-from tests.simulation.external_services import AlreadyExists, Declined, Tool, register_of
+from tests.simulation.agent_behaviour import Agent, AgentFlow, AgentKnowledge, Begin, Think, Together
+from tests.simulation.decoding import decoded, encoded
+from tests.simulation.diary import Parent, Sent, Worker
+from tests.simulation.external_services import AlreadyExists, AppliedEffect, Declined, Tool, register_of
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process, Task
 from tests.simulation.scripts import Child, Independence, Script
@@ -21,16 +24,21 @@ from tests.simulation.status_shards import ShardReader
 
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.producers.execution.scope import Scope
+from amends.producers.execution.task_lookup import TaskLookup
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.lifecycle import Exclusive, OnExisting, Opening
 from amends.producers.model import effects
 from amends.producers.model.effects import Acknowledged, Raised, Returned, Uncertain, Unwritten, Write
-from amends.producers.model.ledger import History, Listener, OnWritten
+from amends.producers.model.ledger import History, KnownJob, Listener, OnWritten
+from amends.producers.reference import _refer_to
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import StepEvent, WorkflowEvent
+from amends.schemas.facts import UNKNOWN_OFFSET, StepEvent, WorkflowEvent
+from amends.schemas.keys import archive_key, forward_key
 from amends.schemas.policy import encode_policy
+from amends.schemas.rules.lookups import LOOKUP_KEY, Lookup
+from amends.schemas.rules.threads import partition_of_thread
 from amends.schemas.serialization.codec import UnreadableRecord
 from amends.tools.errors import AmendsError, LedgerUnavailable
 
@@ -39,6 +47,9 @@ WITHIN_MS = 9_000
 BEATS_PER_LEASE = 6
 CHILD_POLL_MS = 50
 CHILD_POLLS_MAX = 200
+QUEUED_RETRY_WITHIN_MS = 30_000
+REMEMBER_FOR_MS = 3_600_000
+"""This is longer than a run."""
 
 
 _BLOCKING_REQUESTS = frozenset(
@@ -60,6 +71,7 @@ _BLOCKING_REQUESTS = frozenset(
         effects.ReadImage,
         Begin,
         Think,
+        Together,
     }
 )
 
@@ -71,12 +83,80 @@ class _Waiting:
     end_ms: int
 
 
+@dataclass(slots=True, eq=False)
+class _Strand:
+    """A task of an agent's process. There are several while it makes calls in parallel."""
+
+    agent: Agent
+    task: Task = None
+    waiting: _Waiting | None = None
+
+
 class LedgerReader(Process):
-    """A process that reads workflows' events and status records."""
+    """A process that reads workflows' events and status records, and asks the processors about them.
+
+    Its flows yield functions that each start one operation, and call back with its result.
+    """
 
     def __init__(self, pipeline: Pipeline, name: str) -> None:
         super().__init__("agent", name)
+        self.over = False
         self._pipeline = pipeline
+        self._heard: dict[bytes, deque[StoredRecord]] = defaultdict(deque)
+        self._wake: Callable[[], None] = lambda: None
+
+    def _listen(self) -> None:
+        for topic in (self._pipeline.topics.status, self._pipeline.topics.workflows):
+            self._pipeline.broker.listeners.setdefault(topic, []).append(self._hear)
+
+    def _run(self, flow: Generator[Any, Any, Any], ended: Callable[[Any], None] = lambda value: None) -> None:
+        Task(self._pipeline.schedule, self, flow, lambda start, answer: start(answer), ended).start()
+
+    def _ask(self, id: str, thread: str) -> Generator[Any, Any, StoredRecord]:
+        pipeline, schedule = self._pipeline, self._pipeline.schedule
+        lookup = Lookup(id, 0, f"{self.name}/{self.points}", thread)
+        number = partition_of_thread(thread, pipeline.mix.partitions) if thread else pipeline.partition_of(id)
+
+        def append() -> None:
+            if schedule.now_ms >= pipeline.outage_until_ms:
+                value = encoded(lookup.as_event(schedule.now_ms))
+                pipeline.broker.append(pipeline.topics.ledger, key=LOOKUP_KEY, value=value, partition=number)
+
+        self._heard[lookup.answer_key] = deque()
+        schedule.after(pipeline.delay_ms(), append)
+        if (answer := (yield partial(self._await, lookup.answer_key, WITHIN_MS))) is None:
+            raise LedgerUnavailable("no processor answers")
+        return answer
+
+    def _hear(self, record: StoredRecord) -> None:
+        if record.key in self._heard and not self.over:
+            self._heard[record.key].append(record)
+            self._pipeline.schedule.after(self._pipeline.delay_ms(), lambda: self._wake(), self)
+
+    def _await(self, key: bytes, within_ms: int, answer: Callable[[StoredRecord | None], None]) -> None:
+        schedule = self._pipeline.schedule
+        heard, end_ms = self._heard[key], schedule.now_ms + within_ms
+
+        def look() -> None:
+            if self._wake is look and (heard or schedule.now_ms >= end_ms):
+                self._wake = lambda: None
+                answer(heard.popleft() if heard else None)
+
+        self._wake = look
+        schedule.after(0 if heard else within_ms, look, self)
+
+    def _find_job(self, workflow_id: str) -> Generator[Any, Any, KnownJob | LedgerUnavailable | None]:
+        """Ask the processor about a job, and let the production code read its answer."""
+        try:
+            answer = yield from self._ask(workflow_id, "")
+        except LedgerUnavailable as error:
+            return error
+        asked = SimpleNamespace(
+            has_thread_index=True,
+            ask=lambda questions, within_ms: [answer],
+            read_archived=lambda id, at_ms: self._read_last(id, archive_key(id)),
+        )
+        return TaskLookup(asked, WITHIN_MS).find_job(workflow_id)
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         pipeline = self._pipeline
@@ -97,9 +177,12 @@ class LedgerReader(Process):
         return tuple(found)
 
     def last_status(self, workflow_id: str) -> WorkflowEcho | None:
+        return self._read_last(workflow_id, workflow_id.encode())
+
+    def _read_last(self, workflow_id: str, key: bytes) -> WorkflowEcho | None:
         pipeline = self._pipeline
         records = pipeline.broker.read(pipeline.topics.workflows, pipeline.partition_of(workflow_id))
-        value = next((each.value for each in reversed(records) if each.key == workflow_id.encode()), None)
+        value = next((each.value for each in reversed(records) if each.key == key), None)
         return value and decoded(value)
 
 
@@ -121,15 +204,22 @@ class AgentProcess(LedgerReader):
         self.parent = parent
         self.independence = independence
         self.begin_child: Callable[[Child, ParentReference], AgentProcess]
+        self.queue_job: Callable[[Script, ParentReference, str], None]
         self.on_over: Callable[[AgentProcess], None]
         self.script = script
+        self.worker = Worker(name, script.workflow_id, pipeline.schedule.now_ms)
+        if parent is not None and independence is None:
+            key = parent.step_id and forward_key(parent.step_id)
+            self.worker.parent = Parent((parent.workflow_id, parent.workflow_offset), key)
+        pipeline.diary.workers.append(self.worker)
         self._attempts = 0
         self._heard_at_ms = 0
         self._leaving = False
         self._unanswered: dict[str, Tool] = {}  # by idempotency key
         self._shard = ShardReader(pipeline, self) if pipeline.mix.status_shards else None
         self._append = partial(pipeline.write, self) if self._shard is None else self._shard.write
-        resumes = resumes and not pipeline.mix.retries_jobs
+        is_job = pipeline.mix.retries_jobs or script.is_queued
+        resumes = resumes and not is_job
         existing = OnExisting.RESUME if resumes else OnExisting.REFUSE
         terms = ScopeConfig(
             script.workflow_id,
@@ -140,10 +230,15 @@ class AgentProcess(LedgerReader):
             WITHIN_MS,
             approval_within_ms=WITHIN_MS,
             instance=name,
-            is_beside_0_5=not pipeline.mix.lands_late,
+            is_beside_0_5=pipeline.mix.is_beside_0_5,
             retry_within_ms=pipeline.mix.retry_within_ms if parent is None else 0,
+            remember_for_ms=pipeline.mix.remember_for_ms if parent is None else 0,
             undo_for_ms=(parent or script).undo_for_ms,
         )
+        if script.is_queued:
+            terms = replace(terms, retry_within_ms=QUEUED_RETRY_WITHIN_MS, remember_for_ms=REMEMBER_FOR_MS)
+        if terms.remember_for_ms:
+            self._listen()
         policy = None if script.policy is None else encode_policy(script.policy)
         opening = Opening(
             terms, name, existing, deadline_ms=script.deadline_ms, policy=policy, undo_abandoned=script.abandons
@@ -154,13 +249,12 @@ class AgentProcess(LedgerReader):
             opening = replace(opening, thread=pipeline.mix.thread)
         if pipeline.mix.keeps_turns and parent is None:
             opening = replace(opening, keeps_finished=True)
-        if pipeline.mix.retries_jobs:
+        if is_job:
             opening = replace(opening, retries=True, mark=name)
         self._scope = Scope(opening, self)
-        self._waiting: _Waiting | None = None
+        self._strands: list[_Strand] = []
         self._agent = Agent(pipeline, script, knowledge, self._scope, self, parent, independence)
         self._scope.status.changed._wakers.add(lambda: pipeline.schedule.after(0, self._look, self))
-        self.over = False
 
     # --- the process and ledger interfaces of a scope -----------------------------------------------------------------
 
@@ -215,10 +309,25 @@ class AgentProcess(LedgerReader):
     # --- the agent --------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        schedule = self._pipeline.schedule
-        self._task = Task(schedule, self, self._play(), self._perform)
-        schedule.after(0, self._task.start, self)
+        self._start_strand(self._agent, self._play(), lambda value: None)
         self._beat()
+
+    def _start_strand(self, agent: Agent, flow: Generator[Any, Any, Any], ended: Callable[[Any], None]) -> None:
+        strand, schedule = _Strand(agent), self._pipeline.schedule
+        strand.task = Task(schedule, self, flow, partial(self._perform, strand), ended)
+        self._strands.append(strand)
+        schedule.after(0, strand.task.start, self)
+
+    def _run_together(self, together: Together, answer: Callable[[Any], None]) -> None:
+        ends: dict[int, object] = {}
+
+        def ended(number: int, end: object) -> None:
+            ends[number] = end
+            if len(ends) == len(together.branches):
+                answer([end for _, end in sorted(ends.items())])
+
+        for number, (agent, flow) in enumerate(together.branches):
+            self._start_strand(agent, flow, partial(ended, number))
 
     def _play(self) -> AgentFlow:
         """Run the agent, and then close its scope."""
@@ -244,7 +353,7 @@ class AgentProcess(LedgerReader):
 
     # --- I/O requests -------------------------------------------------------------------------------------------------
 
-    def _perform(self, effect: Any, answer: Callable[[Any], None]) -> None:
+    def _perform(self, strand: _Strand, effect: Any, answer: Callable[[Any], None]) -> None:
         scope, pipeline = self._scope, self._pipeline
         if type(effect) not in _BLOCKING_REQUESTS:  # most requests are answered immediately
             answer(scope.at_once_or_later(effect))
@@ -252,6 +361,10 @@ class AgentProcess(LedgerReader):
         match effect:
             case effects.WriteEvent(fact=event):
                 noted = scope.events.outgoing(event)
+                if noted.workflow_id == self.script.workflow_id and noted.workflow_offset != UNKNOWN_OFFSET:
+                    self.worker.run = noted.workflow_id, noted.workflow_offset
+                if isinstance(noted, StepEvent):
+                    self._note_call(pipeline.diary.announced, noted.step_id, noted.workflow_offset)
                 self._append(noted, lambda result: answer(scope.events.written(event, as_write(result))))
             case (
                 effects.AwaitStatus()
@@ -263,9 +376,11 @@ class AgentProcess(LedgerReader):
                 | effects.AwaitReport()
             ):
                 look, within_ms = scope._looked_for(effect)
-                self._waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
+                strand.waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
                 pipeline.schedule.after(within_ms, self._look, self)
                 self._look()
+            case effects.FindJob(id) if scope.terms.remember_for_ms:
+                self._run(self._find_job(id or self.script.workflow_id), partial(_answer_or_raise, strand.task))
             case (
                 effects.FindJob()
                 | effects.Follow()
@@ -276,7 +391,7 @@ class AgentProcess(LedgerReader):
                 try:
                     found = scope.perform(effect)
                 except LedgerUnavailable as error:
-                    self._task.throw(error)
+                    strand.task.throw(error)
                 else:
                     answer(found)
             case Begin(child=child, parent=parent):
@@ -284,11 +399,15 @@ class AgentProcess(LedgerReader):
                 self._await_child(process if child.waits else None, answer)
             case Think(duration_ms=ms):
                 pipeline.schedule.after(ms, lambda: answer(None), self)
+            case Together():
+                self._run_together(effect, answer)
             case effects.Invoke():
-                self._invoke(effect, answer)
+                self._note_call(pipeline.diary.sent, effect.step_id, effect.workflow_offset)
+                self._invoke(effect, *strand.agent.calling, answer)
             case effects.ReadImage():
                 fails = pipeline.happens(pipeline.mix.query_fails / 3)
-                pipeline.schedule.after(pipeline.delay_ms(), lambda: answer(self._image(fails=fails)), self)
+                _, given = strand.agent.calling
+                pipeline.schedule.after(pipeline.delay_ms(), lambda: answer(self._image(given, fails=fails)), self)
             case _:
                 raise AssertionError(effect)
 
@@ -301,24 +420,38 @@ class AgentProcess(LedgerReader):
         self._pipeline.schedule.after(CHILD_POLL_MS, again, self)
 
     def _look(self) -> None:
-        """Resume the waiting task if its condition holds or its wait has timed out."""
-        waiting = self._waiting
-        if waiting is None:
-            return
+        """Resume each waiting task whose condition holds, or whose wait has timed out."""
+        for strand in tuple(self._strands):
+            if strand.waiting is not None and self.alive and self.frozen_until_ms <= self._pipeline.schedule.now_ms:
+                self._resume(strand, strand.waiting)
+            elif strand.waiting is not None:  # another of its tasks has just met a fault
+                self._pipeline.schedule.after(0, self._look, self)
+
+    def _resume(self, strand: _Strand, waiting: _Waiting) -> None:
         found = waiting.look()
         if found is None and self._pipeline.schedule.now_ms < waiting.end_ms:
             return
-        self._waiting = None
+        strand.waiting = None
         try:
             answer = self._scope._wait_result(waiting.effect, found)
         except AmendsError as error:
-            self._task.throw(error)
+            strand.task.throw(error)
         else:
-            self._task.answer(answer)
+            strand.task.answer(answer)
 
-    def _invoke(self, effect: effects.Invoke, answer: Callable[[Any], None]) -> None:
+    def _note_call(self, calls: dict[str, Sent], step_id: str, run_offset: int) -> None:
+        run = self.script.workflow_id, run_offset
+        calls.setdefault(forward_key(step_id), Sent(self._pipeline.schedule.now_ms, self.worker, run, step_id))
+
+    def _queue_jobs(self, call: effects.Invoke, tool: Tool, made: AppliedEffect) -> None:
+        """Do the second half of a tool that queues a job for what it has stored, with `current_reference()`."""
+        for number, job in self.script.queued:
+            if self.alive and self.script.tools[number] is tool:
+                step = SimpleNamespace(workflow_id=self.script.workflow_id, step_id=call.step_id, attempt=call.attempt)
+                self.queue_job(job, _refer_to(self._scope, step), made.id)
+
+    def _invoke(self, effect: effects.Invoke, tool: Tool, given: dict[str, Any], answer: Callable[[Any], None]) -> None:
         pipeline, mix, schedule = self._pipeline, self._pipeline.mix, self._pipeline.schedule
-        tool, given = self._agent.calling
         kind = tool.kind
         is_found_by_key = kind.probe and not (kind.probes_by_arguments or kind.from_input or kind.later)
         lands_unseen = is_found_by_key and "takes_back" not in given and pipeline.happens(mix.first_try_lands)
@@ -352,16 +485,24 @@ class AgentProcess(LedgerReader):
             what = "is rejected" if applied is None else f"made effect {applied.number}"
             schedule.log("service", f"{tool.name} {given['subject']} {what} ({effect.attempt})")
             result = Raised(Declined("no")) if applied is None else Returned(applied.output)
+            if applied is not None and not uncertain:
+                self._queue_jobs(effect, tool, applied)
             if not uncertain:
                 schedule.after(pipeline.delay_ms(), lambda: answer(result), self)
 
         schedule.after(lands_ms, land)
 
-    def _image(self, *, fails: bool) -> effects.Result:
+    def _image(self, given: dict[str, Any], *, fails: bool) -> effects.Result:
         if fails:
             return Raised(ConnectionError("reset"))
-        _, given = self._agent.calling
         return Returned({"value": self._pipeline.world.read(register_of(given))})
+
+
+def _answer_or_raise(task: Task, found: object) -> None:
+    if isinstance(found, Exception):
+        task.throw(found)
+    else:
+        task.answer(found)
 
 
 def as_write(result: StoredRecord | bool) -> Write:

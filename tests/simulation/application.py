@@ -6,7 +6,7 @@ Its lookups go through the ledger to the simulated processors. `undo_requests.py
 from __future__ import annotations
 
 import json
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,10 +14,10 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from tests.simulation.agents import WITHIN_MS, LedgerReader, as_write
-from tests.simulation.decoding import decoded, encoded
+from tests.simulation import diary
+from tests.simulation.agents import LedgerReader, as_write
+from tests.simulation.decoding import decoded
 from tests.simulation.pipeline import Pipeline
-from tests.simulation.schedule import Task
 from tests.simulation.scripts import Script
 
 from amends.processors.engines.in_memory.engine import StoredRecord
@@ -33,8 +33,8 @@ from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 from amends.schemas.rules import undo_requests as rules
 from amends.schemas.rules.abandoned_calls import UNDO_ABANDONED
-from amends.schemas.rules.lookups import LOOKUP_KEY, Lookup
-from amends.schemas.rules.threads import THREAD, partition_of_thread
+from amends.schemas.rules.lookups import Lookup
+from amends.schemas.rules.threads import THREAD
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
 CLIENTS_MAX = 12
@@ -48,7 +48,6 @@ class Click:
     began_ms: int
     overwritten: set[int]  # the effects that another writer had overwritten before the click
     receipt: Receipt | None = None
-    ended_ms: int = 0
 
 
 class Client(LedgerReader):
@@ -56,14 +55,10 @@ class Client(LedgerReader):
 
     def __init__(self, pipeline: Pipeline, name: str) -> None:
         super().__init__(pipeline, name)
-        self.over = False
-        self._heard: dict[bytes, deque[StoredRecord]] = defaultdict(deque)
-        self._wake: Callable[[], None] = lambda: None
-        for topic in (pipeline.topics.status, pipeline.topics.workflows):
-            pipeline.broker.listeners.setdefault(topic, []).append(self._hear)
+        self._listen()
 
     def run(self, flow: Flow[None]) -> None:
-        Task(self._pipeline.schedule, self, self._drive(flow), lambda start, answer: start(answer)).start()
+        self._run(self._drive(flow))
 
     def _drive(self, flow: Flow[None]) -> Flow[None]:
         result = None
@@ -73,7 +68,6 @@ class Client(LedgerReader):
         self.over = True
 
     def _perform(self, effect: object) -> Flow[Any]:
-        """Yield functions that each start one operation, and call back with its result."""
         match effect:
             case LookUp(id):
                 answer = yield from self._ask(id, "")
@@ -95,38 +89,6 @@ class Client(LedgerReader):
                 return record and record.value and decoded(record.value)
         assert isinstance(effect, ReadClock), effect
         return clock.now()
-
-    def _ask(self, id: str, thread: str) -> Flow[StoredRecord]:
-        pipeline = self._pipeline
-        lookup = Lookup(id, 0, f"{self.name}/{self.points}", thread)
-        number = partition_of_thread(thread, pipeline.mix.partitions) if thread else pipeline.partition_of(id)
-
-        def append() -> None:
-            if clock.wall_ms() >= pipeline.outage_until_ms:
-                value = encoded(lookup.as_event(clock.wall_ms()))
-                pipeline.broker.append(pipeline.topics.ledger, key=LOOKUP_KEY, value=value, partition=number)
-
-        self._heard[lookup.answer_key] = deque()
-        pipeline.schedule.after(pipeline.delay_ms(), append)
-        if (answer := (yield partial(self._await, lookup.answer_key, WITHIN_MS))) is None:
-            raise LedgerUnavailable("no processor answers")
-        return answer
-
-    def _hear(self, record: StoredRecord) -> None:
-        if record.key in self._heard and not self.over:
-            self._heard[record.key].append(record)
-            self._pipeline.schedule.after(self._pipeline.delay_ms(), lambda: self._wake(), self)
-
-    def _await(self, key: bytes, within_ms: int, answer: Callable[[StoredRecord | None], None]) -> None:
-        heard, end_ms = self._heard[key], clock.wall_ms() + within_ms
-
-        def look() -> None:
-            if self._wake is look and (heard or clock.wall_ms() >= end_ms):
-                self._wake = lambda: None
-                answer(heard.popleft() if heard else None)
-
-        self._wake = look
-        self._pipeline.schedule.after(0 if heard else within_ms, look, self)
 
 
 class Application:
@@ -199,8 +161,13 @@ class Application:
         overwritten = {it.number for it in world.effects if world.read(it.register).startswith("theirs")}
         click = self.clicks[f"application:{name}"] = Click(work, clock.wall_ms(), overwritten)
         pipeline.schedule.log(name, f"asks to undo {task.workflow_id}")
+        pipeline.diary.asked_to_undo.update(
+            self._scripts if request.later and pipeline.mix.thread else [task.workflow_id]
+        )
         click.receipt = yield from receipt_flow(work, Undoing(work, clock.elapsed_ms()).run())
-        click.ended_ms = clock.wall_ms()
+        if click.receipt.is_undone:
+            runs = frozenset((each.workflow_id, each.workflow_offset) for each in (work.own, *work.tasks))
+            pipeline.diary.receipts.append(diary.Receipt(runs, click.began_ms, clock.wall_ms()))
         pipeline.schedule.log(name, f"is told: {click.receipt}")
 
     def _send_message(self, name: str, task: WorkflowEcho) -> Flow[None]:
@@ -224,6 +191,7 @@ class Application:
         """Act as a faulty client, which has every call checked and then confirms, whatever the offer says."""
         history = yield ReadHistory(task.workflow_offset, task.folded_to, task.workflow_id)
         checks = json.dumps({event.step_id: "" for _, event in history if isinstance(event, StepEvent)})
+        self._pipeline.diary.asked_to_undo.add(task.workflow_id)
         request = partial(rules.build_request, task, now_ms=clock.wall_ms())
         offset = yield from _write(request(rules.INTEND, checks=checks))
         yield AwaitRecord("", self._rng.choice((1, 200, 2_500)))

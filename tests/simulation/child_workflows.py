@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.simulation.external_services import BY_HAND, AppliedEffect, World
-from tests.simulation.invariants import JITTER_MS, Violation, is_reported_as_late
+from tests.simulation.invariants import JITTER_MS, is_reported_as_late
 from tests.simulation.ledger_history import Case
+from tests.simulation.violation import Violation
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step, UndoState
+from amends.processors.model.state import Step, StoredRollback, UndoState
 from amends.processors.transitions.parent_side import step_id_of
-from amends.schemas.commands import Phase
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,20 +34,13 @@ class ParentLink:
         )
 
 
-def check_child_workflows(
-    world: World, cases: Sequence[Case], partition_of: Callable[[str], int], *, keeps_a1: bool
-) -> list[Violation]:
+def check_child_workflows(world: World, cases: Sequence[Case], partition_of: Callable[[str], int]) -> list[Violation]:
     """Return the violations that involve a parent and its child."""
     violations: list[Violation] = []
     for case in cases:
         for link in _parent_links(case, cases, partition_of):
-            if any(
-                _rolls_back_child(rollback.epoch, rollback.offset, link, final=rollback.final)
-                for rollback in link.parent.header.rollbacks
-            ):
+            if any(_rolls_back_child(case, rollback, link) for rollback in link.parent.header.rollbacks):
                 violations.extend(_check_child_rolled_back(case, link))
-                if keeps_a1:
-                    violations.extend(_check_remaining_effects(world, link))
                 violations.extend(_check_undo_order(case, world, link))
     return violations
 
@@ -63,9 +56,11 @@ def _parent_links(case: Case, cases: Sequence[Case], partition_of: Callable[[str
                     yield ParentLink(offset, parent, record, child, child_case)
 
 
-def _rolls_back_child(epoch: int, offset: int, link: ParentLink, *, final: bool) -> bool:
-    """Whether a rollback includes the child, by the rule of `Case.is_in_rollback`."""
-    return link.offset > offset and (final or link.record.epoch <= epoch)
+def _rolls_back_child(case: Case, rollback: StoredRollback, link: ParentLink) -> bool:
+    """Whether a rollback includes the child. A queued job goes with the call that has queued it."""
+    if link.record.queued_by:
+        return case.is_in_rollback(rollback, link.record.queued_by)
+    return link.offset > rollback.offset and (rollback.final or link.record.epoch <= rollback.epoch)
 
 
 def _check_child_rolled_back(case: Case, link: ParentLink) -> list[Violation]:
@@ -85,18 +80,6 @@ def _child_effects(world: World, link: ParentLink) -> Iterator[tuple[AppliedEffe
             yield effect, step_id
 
 
-def _check_remaining_effects(world: World, link: ParentLink) -> list[Violation]:
-    """Check that no parent is COMPENSATED while an effect of its child remains."""
-    if link.parent.header.phase is not Phase.COMPENSATED:
-        return []
-    return [
-        Violation(1, f"{link.parent.header.workflow_id} is COMPENSATED, but its child's effect {effect.number} remains")
-        for effect, step_id in _child_effects(world, link)
-        if effect.remains and not world.is_hidden(effect)
-        if not is_reported_as_late(world, link.child.find(step_id), effect)
-    ]
-
-
 def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violation]:
     """Check that a child's effects are undone before its parent's earlier ones.
 
@@ -114,9 +97,7 @@ def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violat
         if link.record.step_id in case.given_up_at(run_offset, starts[-1]):
             continue
         rollbacks = (rollback for rollback, at in case.rollbacks[run_offset] if at < starts[-1])
-        if not any(
-            _rolls_back_child(rollback.epoch, rollback.offset, link, final=rollback.final) for rollback in rollbacks
-        ):
+        if not any(_rolls_back_child(case, rollback, link) for rollback in rollbacks):
             continue  # an operator retried an undo of an earlier rollback, which excludes this child
         reported_to = max((as_of for at, as_of in case.answers[link.offset] if at < starts[-1]), default=None)
         for effect, of_child in _child_effects(world, link):

@@ -159,7 +159,8 @@ class CompensatorProcess(Process):
             return
         command = decoded(record.value)
         assert isinstance(command, UndoCommand | ProbeCommand | ResendCommand)
-        if PROVISIONAL in command.attributes and not self.pipeline.mix.lands_late:  # release 0.5.0 ignores it
+        # Release 0.5.0 asks for no recheck, and a simulated retention would end before it.
+        if PROVISIONAL in command.attributes and (self.pipeline.mix.is_beside_0_5 or self.pipeline.mix.retention_ms):
             command = dataclasses.replace(command, attributes={})
         owner = self.next_owner()
         if self.pipeline.schedule.is_tracing:
@@ -423,11 +424,13 @@ class CompensatorProcess(Process):
             applied = applied or pipeline.world.first_tries.get(command.key)
         pipeline.schedule.log("service", f"probe of {command.tool_name}: {applied and applied.number}")
         if applied is None:
-            return probe_answer(Absent()) if pipeline.mix.lands_late else ProbeAnswer(Decision.ABSENT)
+            if pipeline.mix.is_beside_0_5:
+                return ProbeAnswer(Decision.ABSENT)
+            return probe_answer(Absent(final=pipeline.mix.retention_ms > 0))  # the ledger would not outlast a recheck
         started = self._started(command.started_offset)
         output = applied.output
         arguments = self._arguments(tool, started, output)
-        if pipeline.mix.lands_late:
+        if not pipeline.mix.is_beside_0_5:
             evidence = "found by its arguments" if tool.kind.probes_by_arguments else f"found under {command.key}"
             return replace(probe_answer(Present(output, evidence=evidence), command.key), undo_arguments=arguments)
         return ProbeAnswer(Decision.PRESENT, output_payload=encode_payload(output), undo_arguments=arguments)

@@ -1,6 +1,6 @@
 """Simulated external services of every kind, and the record of what was done to them.
 
-This module knows nothing of amends. The invariant checker reads `World.effects`, which no component can see.
+This module knows nothing of amends' state. The oracle reads `World.effects`, which no component can see.
 """
 
 from __future__ import annotations
@@ -288,6 +288,10 @@ class AppliedEffect:
     undone: list[AppliedUndo] = field(default_factory=list)
     replaced_at_ms: int | None = None  # when a late repeat of an older effect wrote its value over this one's
     has_short_id: bool = False
+    can_be_undone_twice: bool = False
+
+    def __str__(self) -> str:
+        return f"effect {self.number} of {self.tool}"
 
     @property
     def id(self) -> str:
@@ -377,6 +381,7 @@ class World:
             len(self.effects), tool.name, subject, key, attempt, now_ms, str(given.get("account", "")), names
         )
         effect.has_short_id = tool.extras.has_short_ids
+        effect.can_be_undone_twice = kind.undo is not NATURAL
         if "takes_back" in given and not self._apply_agent_undo(effect, given["takes_back"], tool.extras.covers):
             return None
         self.effects.append(effect)
@@ -421,18 +426,26 @@ class World:
                 other.undone.append(replace(done, of=effect.number))
 
     def _apply_agent_undo(self, effect: AppliedEffect, taken_id: str, covers: tuple[str, ...]) -> bool:
-        """Apply an agent's own undo, including the effects that it covers. Return False if nothing was left to undo."""
-        taken = next((other for other in self.effects if other.id == taken_id and other.remains), None)
-        if taken is None:
+        """Apply an agent's own undo, including the effects that it covers. Return False if it is refused.
+
+        As a payment service would, this carries out a late refund although amends has made its own meanwhile.
+        """
+        taken = next((other for other in self.effects if other.id == taken_id), None)
+        if taken is None or not (taken.remains or self._was_overtaken(effect, taken)):
             return False
         taken.undone.append(AppliedUndo(effect.landed_at_ms, BY_AGENT, effect.attempt))
         self._undo_covered(covers, taken, taken.undone[-1])
         effect.undid = taken.number
         return True
 
-    def undo_by_hand(self, effect: AppliedEffect, by: str, now_ms: int) -> None:
-        """Record that an operator undid an effect manually."""
+    def _was_overtaken(self, refund: AppliedEffect, taken: AppliedEffect) -> bool:
+        is_by_amends = all(done.key not in (BY_AGENT, BY_HAND) for done in taken.undone)
+        return refund.attempt in self.late_senders and taken.can_be_undone_twice and is_by_amends
+
+    def undo_by_hand(self, tool: Tool, effect: AppliedEffect, by: str, now_ms: int) -> None:
+        """Record that an operator undid an effect manually, with the effects that its undo covers."""
         effect.undone.append(AppliedUndo(now_ms, BY_HAND, by))
+        self._undo_covered(tool.extras.covers, effect, effect.undone[-1])
 
     def target(self, tool: Tool, arguments: dict[str, object]) -> AppliedEffect | None:
         """Return the effect that an undo with these arguments refers to."""

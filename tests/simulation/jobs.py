@@ -1,8 +1,7 @@
-"""A queue that retries jobs under their ids, and the checks that no retry overlaps or repeats earlier effects."""
+"""A queue that retries jobs under their ids, and the check that no retry overlaps earlier effects."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -10,13 +9,13 @@ from itertools import pairwise
 
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.external_services import World
-from tests.simulation.invariants import JITTER_MS, Violation, gone_at_ms
+from tests.simulation.invariants import JITTER_MS, gone_at_ms
 from tests.simulation.ledger_history import Case
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
+from tests.simulation.violation import Violation
 
 from amends.producers.flows.lifecycle import Succeeded
-from amends.schemas.commands import Phase
 from amends.tools.errors import AlreadyEnded, LedgerUnavailable
 
 CALM_DELIVERIES_MAX = 6
@@ -31,10 +30,25 @@ class JobQueue:
 
     def __init__(self, pipeline: Pipeline, knowledge: AgentKnowledge, start: Callable[[Script], object]) -> None:
         self.is_waiting = False
+        self._redelivers_at_ms = 0
         self._pipeline = pipeline
         self._knowledge = knowledge
         self._start = start
         self._calm_deliveries = 0
+
+    def is_busy(self) -> bool:
+        return self.is_waiting or self._pipeline.schedule.now_ms <= self._redelivers_at_ms
+
+    def redeliver(self, script: Script, after_ms: int) -> None:
+        """Deliver the job once more, whatever has become of it, as after a reset of the queue's offsets."""
+        self._redelivers_at_ms = self._pipeline.schedule.now_ms + after_ms
+        self._pipeline.schedule.after(after_ms, partial(self._start, script))
+
+    def send(self, script: Script, start: Callable[[Script], object]) -> None:
+        """Deliver a message of its own, whose retries replace those of earlier ones."""
+        self._start = start
+        self.is_waiting = True
+        self._pipeline.schedule.after(self._pipeline.rng.choice((1, 100, 3_000)), partial(self._deliver, script))
 
     def retry(self, script: Script) -> None:
         """Schedule the next delivery, after a worker has ended or died."""
@@ -73,19 +87,4 @@ def check_retries(case: Case, world: World, workflow_id: str, grace_ms: int) -> 
             gone_ms = gone_at_ms(case, world, earlier, effect)
             if gone_ms is None or gone_ms > start.appended_at_ms + JITTER_MS:
                 violations.append(Violation(4, f"{workflow_id} was retried while effect {effect.number} remained"))
-    return violations
-
-
-def check_kept_calls(case: Case, world: World, workflow_id: str) -> list[Violation]:
-    """Check that the tries of a successful run have together left at most one effect of each call."""
-    violations = []
-    for run in case.runs(workflow_id):
-        if not run.header.retry_within_ms or run.header.phase is not Phase.SUCCEEDED:
-            continue
-        made = Counter()
-        for effect in world.effects:
-            step_id, _ = case.attempted.get(effect.attempt, ("", 0))
-            is_kept = effect.remains and run.find(step_id) is not None and not case.is_rolled_back(run, step_id)
-            made[effect.tool] += is_kept and effect.attempt not in world.late_senders  # each call has its own tool
-        violations += [Violation(4, f"the tries of {workflow_id} repeated {tool}") for tool in made if made[tool] > 1]
     return violations

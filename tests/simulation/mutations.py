@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.simulation import compensators, pipeline
+from tests.simulation import agent_behaviour, compensators, pipeline
 
 from amends.compensators.core import execute_command, ownership, undo_attempt
 from amends.compensators.core import reconciliation as ladder
@@ -22,17 +22,20 @@ from amends.processors.aggregate import (
 )
 from amends.processors.aggregate.dependency_graph import Claim, ClaimRole, DependencyGraph
 from amends.processors.aggregate.safeguards import withholding
+from amends.processors.engines.in_memory import engine
 from amends.processors.engines.in_memory.engine import MemoryBroker
 from amends.processors.model import policy
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import NOWHERE, AttemptState, Danger, UndoState
 from amends.processors.output import summaries
 from amends.processors.planning import batches, compensation_plan
+from amends.processors.runtime.owned_partition import OwnedPartition
 from amends.processors.state_machine import routing
 from amends.processors.state_machine.partition import Partition
 from amends.processors.state_machine.routing import Unrouted
 from amends.processors.steps import call_attempts, operator_decisions, reconciliation, undo_attempts, undo_edits
 from amends.processors.store import changelog
+from amends.processors.store.ended_jobs import EndedJobs
 from amends.processors.throttling import admission, limits
 from amends.processors.throttling.admission import Admission
 from amends.processors.transitions import (
@@ -48,6 +51,7 @@ from amends.processors.transitions import (
 )
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import KnownStep
+from amends.producers.deduplication.rollback_replay import RollbackReplay
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.flows import intent, lifecycle, next_attempt, tool_call
@@ -168,6 +172,10 @@ def zombies_may_checkpoint(patch: pytest.MonkeyPatch) -> None:
         real(self, transactional_id, self._epochs[transactional_id], *rest)
 
     patch.setattr(MemoryBroker, "commit", commit)
+
+
+def incidents_are_sent_before_their_checkpoint(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(engine, "OwnedPartition", lambda *given, incidents_topic: OwnedPartition(*given))
 
 
 def compensators_ignore_the_clock(patch: pytest.MonkeyPatch) -> None:
@@ -307,6 +315,10 @@ def agents_continue_during_a_rollback(patch: pytest.MonkeyPatch) -> None:
 def stale_status_confirms_a_rollback(patch: pytest.MonkeyPatch) -> None:
     real = StatusTracker.if_plan_closed
     patch.setattr(StatusTracker, "if_plan_closed", lambda status, epoch, as_of: real(status, epoch, -1))
+
+
+def rollbacks_may_fall_short(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(RollbackReplay, "has_left_a_call", lambda *given: False)
 
 
 def reports_list_every_step_as_undone(patch: pytest.MonkeyPatch) -> None:
@@ -549,6 +561,10 @@ def no_rechecks_after_undos(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_rechecks, "can_recheck", lambda contract: False)
 
 
+def agents_late_undos_are_repeated(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(batches, "may_be_undone_late", lambda *given: False)
+
+
 def no_rechecks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(late_findings, "RECHECKS_MS", ())
 
@@ -640,6 +656,20 @@ def every_retry_begins_a_run(patch: pytest.MonkeyPatch) -> None:
 def retries_forget_the_kept_calls(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CallLog, "remember", lambda *given: None)
     patch.setattr(CallLog, "keep", lambda *given: None)
+
+
+def ended_jobs_are_forgotten(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(EndedJobs, "add", lambda *given: None)
+
+
+def fail_on_is_ignored(patch: pytest.MonkeyPatch) -> None:
+    real = agent_behaviour.keeps_calls_for_retry
+    patch.setattr(agent_behaviour, "keeps_calls_for_retry", lambda scope, error, fail_on: real(scope, error, ()))
+
+
+def queued_jobs_outlive_their_calls(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(abandoned_steps, "follow_its_call", lambda workflow, job: job)
+    patch.setattr(unanswered_calls, "follow_its_call", lambda workflow, job: job)
 
 
 # --- the application's undos ------------------------------------------------------------------------------------------

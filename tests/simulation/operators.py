@@ -54,6 +54,7 @@ class Operator(Process):
             workflow_id, 0, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="alice", reason="wrong order"
         )
         if self._knowledge_by_id[workflow_id].processes:
+            self._pipeline.diary.asked_to_undo.add(workflow_id)
             self._pipeline.write(self, event, lambda result: None)
 
     def _on_record(self, record: StoredRecord) -> None:
@@ -70,11 +71,12 @@ class Operator(Process):
             return
         assert incident.step_id is not None
         reference = forward_key(incident.step_id)
-        there = [d for d in pipeline.world.effects if d.reference == reference and d.remains]
+        effects = (*pipeline.world.effects, *pipeline.world.first_tries.values())
+        there = [each for each in effects if each.reference == reference and each.remains]
         if there and incident.kind == "undo_failed":
             decision = rng.choice((Decision.RETRY, Decision.RETRY, Decision.ACCEPT_LOSS))
         elif there and incident.kind == "irreversible" and rng.random() < 0.5 and there[-1].undid < 0:
-            pipeline.world.undo_by_hand(there[-1], "alice", pipeline.schedule.now_ms)
+            pipeline.world.undo_by_hand(pipeline.tools[there[-1].tool], there[-1], "alice", pipeline.schedule.now_ms)
             decision = Decision.MARK_UNDONE
         elif there:
             decision = Decision.ACCEPT_LOSS
@@ -83,6 +85,8 @@ class Operator(Process):
         arguments = self._edited(incident, there)
         if arguments is not None:
             decision = Decision.EDIT_ARGS
+        if decision is Decision.ACCEPT_LOSS:
+            pipeline.diary.accepted.update(each.number for each in there)
         event = Resolution(
             incident.workflow_id,
             decision,
@@ -160,6 +164,8 @@ class Approver(Process):
         approves = rng.random() < self._pipeline.mix.approvals
         if not approves and rng.random() < 0.3:
             return
+        if approves:
+            self._pipeline.diary.approved_ms.setdefault(incident.step_id, now_ms)
         event = Resolution(
             incident.workflow_id,
             Decision.APPROVE if approves else Decision.REJECT,
@@ -205,6 +211,8 @@ class BulkRollbackOperator(Process):
         wanted = WorkflowFilter(UNDOABLE, agent, self._rng.random() < 0.2, started_since_ms=since_ms)
         request = OperatorRequest("carol", "a bad agent")
         for row in filter(wanted.wants, rows):
+            pipeline.diary.asked_to_undo.add(row.workflow_id)
+            pipeline.diary.ordered_undone.add((row.workflow_id, row.workflow_offset))
             self._ask(build_rollback_event(target_from_status(row), request, pipeline.schedule.now_ms))
 
     def _ask(self, event: WorkflowEvent) -> None:

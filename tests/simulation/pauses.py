@@ -6,9 +6,9 @@ from collections.abc import Set
 from random import Random
 
 from tests.simulation.decoding import decoded, encoded
-from tests.simulation.invariants import Violation
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
+from tests.simulation.violation import Violation
 
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas.facts import Resolution, Timeout, TimeoutKind, UndoEvent, UndoStatus

@@ -7,6 +7,7 @@ from random import Random
 
 from tests.simulation.callbacks import DeferredWork
 from tests.simulation.decoding import encoded
+from tests.simulation.diary import Diary
 from tests.simulation.external_services import SETTLE_MS, Tool, World
 from tests.simulation.random_faults import FaultCounter, FaultMix
 from tests.simulation.schedule import Process, Schedule
@@ -28,7 +29,7 @@ SNAPSHOT_AGAIN_MS = 1_000
 
 
 class Broker(MemoryBroker):
-    """The in-memory broker. It keeps expired records for the invariant checker."""
+    """The in-memory broker. It keeps expired and compacted records for the judges."""
 
     def __init__(self, partitions: int, now_ms: Callable[[], int]) -> None:
         super().__init__(partitions, now_ms)
@@ -40,9 +41,16 @@ class Broker(MemoryBroker):
         kept_from = self.start(topic, partition)
         self._gone.setdefault((topic, partition), []).extend(r for r in records if r.offset < kept_from)
 
+    def compact(self, topic: str) -> None:
+        before = [self.read(topic, partition) for partition in range(self.partitions)]
+        super().compact(topic)
+        for partition, records in enumerate(before):
+            kept = {record.offset for record in self.read(topic, partition)}
+            self._gone.setdefault((topic, partition), []).extend(r for r in records if r.offset not in kept)
+
     def whole(self, topic: str, partition: int) -> list[StoredRecord]:
-        """Return all records of a partition, including expired ones."""
-        return self._gone.get((topic, partition), []) + self.read(topic, partition)
+        """Return all records of a partition, including expired and compacted ones."""
+        return sorted(self._gone.get((topic, partition), []) + self.read(topic, partition), key=lambda r: r.offset)
 
     def discard_state(self, topics: Topics, partition: int) -> None:
         """Delete a partition's changelog and committed offset."""
@@ -77,6 +85,7 @@ class Pipeline:
         self.broker.partition_counts[self.topics.status] = mix.status_shards
         self.registry = MemoryRegistry(lambda: schedule.now_ms)
         self.world = World()
+        self.diary = Diary()
         self.deferred_work = DeferredWork(self)
         self.slow_service = SlowService(self)
         self.tools = {tool.name: tool for tool in tools}
@@ -93,6 +102,10 @@ class Pipeline:
         """Return the ledger partition of a workflow."""
         partitions = self.mix.partitions
         return 0 if partitions == 1 else partition_for(workflow_id.encode(), partitions)
+
+    def list_records(self, topic: str) -> list[StoredRecord]:
+        """Return every record that a topic has ever had."""
+        return [record for number in range(self.mix.partitions) for record in self.broker.whole(topic, number)]
 
     def are_services_down(self) -> bool:
         return self.schedule.now_ms - self.began_ms in self.mix.services_down_ms

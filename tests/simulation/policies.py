@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from tests.simulation.invariants import Violation
 from tests.simulation.ledger_history import Case, Seen
+from tests.simulation.violation import Violation
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Header, StoredRollback

@@ -81,7 +81,7 @@ class FaultMix:
     retention_ms: int = 0  # older ledger records expire; 0 keeps them all
     status_shards: int = 0
     storage_full: float | None = None  # a write of closed runs is refused; None: they stay decoded in memory
-    lands_late: float = 0.0  # an unanswered request lands long after its `settle_ms`; 0: the ledger is that of 0.5.0
+    lands_late: float = 0.0  # an unanswered request lands long after its `settle_ms`
     pays_again: float = 0.0  # the user repeats an unanswered call after the agent has replied
     retries_jobs: bool = False  # a queue retries workflows under their ids, and no agent resumes one
     keeps_turns: bool = False  # a root workflow whose agent is gone keeps its finished calls
@@ -91,6 +91,10 @@ class FaultMix:
     first_try_lands: float = 0.0  # a client's first try lands, and its own retry is refused
     has_application: bool = False  # it takes finished work back
     thread: str = ""  # the key of the thread whose turns the root workflows are
+    is_beside_0_5: bool = False  # agents and compensators write what they do during an upgrade from 0.5.0
+    compacts: bool = False  # the compacted topics lose all but the last record of each key, again and again
+    remember_for_ms: int = 0  # of the retried jobs, which then ask the processor before they begin
+    fail_on: tuple[type[Exception], ...] = ()  # the errors for which a job is given up at once
 
     @property
     def may_reuse_ids(self) -> bool:

@@ -12,15 +12,14 @@ from unittest.mock import patch
 
 from tests.simulation import broken_undos
 from tests.simulation.agent_behaviour import AgentKnowledge
-from tests.simulation.agents import AgentProcess
+from tests.simulation.agents import REMEMBER_FOR_MS, AgentProcess
 from tests.simulation.application import Application
 from tests.simulation.child_workflows import check_child_workflows
 from tests.simulation.compensators import CompensatorProcess, Lane
-from tests.simulation.decoding import shared_decoding
+from tests.simulation.decoding import decoded, shared_decoding
 from tests.simulation.eviction import unrecoverable_runs
-from tests.simulation.external_services import SETTLE_MS
+from tests.simulation.external_services import SETTLE_MS, Declined
 from tests.simulation.invariants import (
-    Violation,
     check_concurrency_limits,
     check_dead_letters,
     check_guarantees,
@@ -28,10 +27,12 @@ from tests.simulation.invariants import (
     check_processor_state,
     check_replay_after_expiry,
 )
-from tests.simulation.jobs import JobQueue, check_kept_calls, check_retries
+from tests.simulation.jobs import JobQueue, check_retries
+from tests.simulation.last_operator import LastOperator, read_open_incidents, read_statuses
 from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
+from tests.simulation.oracle import Setup, judge
 from tests.simulation.pauses import PausingOperator, check_pauses
 from tests.simulation.pipeline import GROUP, LAG_MAX_MS, LANDS_MAX_MS, Pipeline
 from tests.simulation.policies import check_policies
@@ -57,8 +58,10 @@ from tests.simulation.scripts import (
     with_detached_workflows,
     with_hidden_pending_undos,
     with_late_requests,
+    with_parallel_calls,
     with_plans,
     with_policies,
+    with_queued_job,
     with_retry_deadlines,
     with_savepoints,
     with_short_ids,
@@ -66,6 +69,7 @@ from tests.simulation.scripts import (
 )
 from tests.simulation.status_shards import check_status_shards
 from tests.simulation.undo_requests import UndoChecker
+from tests.simulation.violation import Violation
 
 from amends.processors.model.config import BreakerConfig
 from amends.processors.store import workflow_store
@@ -119,6 +123,8 @@ LAYERS |= {"slow lanes": 0.05, "child reports": 0.8, "hidden pending undos": 0.5
 LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2, "progress": 0.2}
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
 LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5, "undo": 0.3}
+LAYERS |= {"beside 0.5": 0.05, "compaction": 0.3, "remembered jobs": 0.5, "fail_on": 0.5, "queued jobs": 0.15}
+LAYERS |= {"parallel calls": 0.3}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -134,7 +140,8 @@ SINCE |= {"acquiring": 500_000_000, "late requests": 1_000_000_000, "progress": 
 SINCE |= dict.fromkeys(("declared resources", "short ids"), 1_200_000_000)
 SINCE |= {"retried jobs": 1_300_000_000}
 SINCE |= dict.fromkeys(("broken undos", "retrying clients", "continued jobs"), 3_000_000_000)
-SINCE |= {"kept turns": 4_000_000_000, "undo": 5_000_000_000}
+SINCE |= {"kept turns": 4_000_000_000, "undo": 5_000_000_000, "beside 0.5": 8_000_000_000}
+SINCE |= dict.fromkeys(("compaction", "remembered jobs", "fail_on", "queued jobs", "parallel calls"), 9_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -142,10 +149,16 @@ Start a new layer above all regression seeds, so that they keep their runs.
 ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
-BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs"}
+BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs", "beside 0.5", "compaction", "remembered jobs"}
+BESIDE_PROGRESS |= {"fail_on", "queued jobs", "parallel calls"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
+COMPACTIONS = 4
+REMEMBERED_GRACE_MS = 100_000
+"""As the real hour does, this outlasts any pause between a job's lookup and its start."""
+REDELIVERED_AFTER_MS = (150_000, 400_000)
+"""A remembered job comes again after its grace period, and before or after its eviction."""
 
 
 def draw_scenario(
@@ -154,6 +167,7 @@ def draw_scenario(
     """Return a seed's scenario and random generator. `family` and `layers` override the seed's choices."""
     rng = FastRandom(seed)
     chosen = rng.choice(("mixed", "mixed", "compensators", "agents", "processors"))
+    is_early_seed = layers is None and not family and seed < SINCE["beside 0.5"]
     if layers is None:
         on_top = Random(f"{seed} layers")
         may = [] if family else [layer for layer in LAYERS if seed >= SINCE.get(layer, 0)]
@@ -214,7 +228,7 @@ def draw_scenario(
         mix.rebuilds = max(mix.rebuilds, gone.choice((0, 1, 2)))
         mix.late_restarts = max(mix.late_restarts, gone.choice((0, 0, 1)))
         # Closed workflows get no snapshot, so a parent or operator can roll them back only within the retention.
-        layers -= {"children", "bulk rollbacks"}
+        layers -= {"children", "bulk rollbacks", "queued jobs", "remembered jobs"}
     if "children" in layers:
         children_rng = Random(f"{seed} families")
         mix.partitions = children_rng.choice((1, 2, 2))
@@ -253,7 +267,8 @@ def draw_scenario(
     if "retry deadlines" in layers:
         hurry = Random(f"{seed} hurried undos")
         scripts = [with_retry_deadlines(script, hurry) for script in scripts]
-    if "late requests" in layers and not mix.retention_ms:  # a simulated retention ends before the first recheck
+    # A simulated retention ends before the first recheck, and release 0.5.0 has none.
+    if "late requests" in layers and not mix.retention_ms and "beside 0.5" not in layers:
         overdue = Random(f"{seed} late requests")
         scripts = [with_late_requests(script, overdue) for script in scripts]
         mix.lands_late = overdue.choice((0.4, 0.8))
@@ -283,6 +298,21 @@ def draw_scenario(
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:
         mix.storage_full = Random(f"{seed} stored").choice((0.0, 0.0, 0.3))
+    mix.is_beside_0_5 = "beside 0.5" in layers or (is_early_seed and not mix.lands_late)  # those seeds keep their runs
+    if "parallel calls" in layers:
+        together = Random(f"{seed} parallel calls")
+        scripts = [with_parallel_calls(script, together) for script in scripts]
+    if "queued jobs" in layers and not mix.is_beside_0_5 and "broken undos" not in layers:
+        queued = Random(f"{seed} queued jobs")
+        scripts = [with_queued_job(script, queued, is_complete=mix.demands_progress) for script in scripts]
+        mix.partitions = max(mix.partitions, queued.choice((1, 2)))
+        layers |= {"shards"}
+    if {"remembered jobs", "retried jobs"} <= layers and not mix.is_beside_0_5:
+        mix.remember_for_ms = REMEMBER_FOR_MS
+        mix.grace_ms = REMEMBERED_GRACE_MS
+        layers |= {"shards"}
+    mix.fail_on = (Declined,) if "fail_on" in layers else ()
+    mix.compacts = "compaction" in layers
     if "shards" in layers:
         mix.status_shards = Random(f"{seed} shards").choice((1, 3))
     mix.retries_jobs = "retried jobs" in layers
@@ -336,7 +366,7 @@ class Run:
         self.pipeline = Pipeline(self.schedule, scenario.mix, rng, tools, scenario.faults.fault_counter)
         self.schedule.on_kill = self._killed
         self.schedule.on_freeze = self._frozen
-        self.knowledge_by_id = {script.workflow_id: AgentKnowledge(plans=script.plans) for script in scripts}
+        self.knowledge_by_id = {script.workflow_id: AgentKnowledge() for script in scripts}
         self.agents: list[AgentProcess] = []
         self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
@@ -365,9 +395,20 @@ class Run:
             faults_end_ms = start_ms + FAULT_PERIOD_MS
             self.schedule.run(None if self._is_random else self._at_rest, faults_end_ms)
             self._stop_faults()
-            rest_ms = LATE_REST_MS if self.scenario.mix.lands_late else REST_MS
-            rest = self.schedule.run(self._at_rest, self.schedule.now_ms + rest_ms)
-            return self._check_run(rest)
+            rest = self._settle()
+            violations = self._replay_ledger(rest)
+            points = dict(getattr(self.scenario.faults, "counts", {}))
+            violations += self._judge_from_outside(rest)
+            return RunResult(violations, self.timeline, self.schedule.events, points)
+
+    def _settle(self, at_least_ms: int = 0) -> bool:
+        """Run until all work has ended, and return whether it has done so in time."""
+        schedule = self.schedule
+        if at_least_ms:
+            schedule.after(at_least_ms, lambda: None)
+            schedule.run(None, schedule.now_ms + at_least_ms)
+        rest_ms = REST_MS if self.scenario.mix.is_beside_0_5 else LATE_REST_MS
+        return schedule.run(self._at_rest, schedule.now_ms + rest_ms)
 
     @property
     def _is_random(self) -> bool:
@@ -410,6 +451,7 @@ class Run:
         knowledge = self.knowledge_by_id[script.workflow_id]
         agent = AgentProcess(self.pipeline, script, knowledge, name, parent, independence, resumes=resumes)
         agent.begin_child = self._child
+        agent.queue_job = self._queue_job
         agent.on_over = self._over
         knowledge.processes += 1
         self.agents.append(agent)
@@ -423,6 +465,14 @@ class Run:
         """Start a child's agent, which resumes the workflow if it was started before."""
         resumes = self.knowledge_by_id[child.script.workflow_id].processes > 0
         return self._agent(child.script, parent, child.independence, resumes=resumes)
+
+    def _queue_job(self, template: Script, parent: ParentReference, name: str) -> None:
+        """Queue a job that is named after its call's effect. A repeat of that call delivers it again."""
+        job = replace(template, workflow_id=f"{template.workflow_id}-{name}")
+        knowledge = self.knowledge_by_id.setdefault(job.workflow_id, AgentKnowledge())
+        start = partial(self._agent, parent=parent, resumes=False)
+        queue = self.queues.setdefault(job.workflow_id, JobQueue(self.pipeline, knowledge, start))
+        queue.send(job, start)
 
     def _again(self, process: AgentProcess, script: Script | None = None) -> None:
         self._agent(script or process.script, process.parent, process.independence, resumes=True)
@@ -519,6 +569,10 @@ class Run:
             self.schedule.after(self._sometime_ms(), self._flush)
         for _ in range(mix.registry_reverts):
             self.schedule.after(self._sometime_ms(), self._remember_registry)
+        for script in self.scenario.scripts if mix.remember_for_ms else ():
+            delay_ms = self.rng.choice(REDELIVERED_AFTER_MS)
+            self.schedule.after(delay_ms - SESSION_MS, partial(self._new_owner, self.rng.choice(self.groups)))
+            self.queues[script.workflow_id].redeliver(script, delay_ms)
         for _ in range(mix.late_restarts):
             script, resumes = self.rng.choice(self.scenario.scripts), self.rng.random() < 0.5
             again = partial(self._begin, script, resumes=resumes)
@@ -533,6 +587,8 @@ class Run:
             self.schedule.after(self._sometime_ms(), partial(self._rebuild_state, self.rng.choice(self.groups)))
         for _ in range(mix.outages):
             self.schedule.after(self._sometime_ms(), self._outage)
+        for _ in range(COMPACTIONS * mix.compacts):
+            self.schedule.after(self._sometime_ms(), self._compact)
         if mix.retention_ms:
             for group in self.groups:
                 self._expire_records(group, [])
@@ -559,6 +615,12 @@ class Run:
         length_ms = self.rng.choice((500, 4_000, 7_500, 7_500, 20_000))
         self.schedule.log("ledger", f"is unavailable for {length_ms} ms")
         self.pipeline.outage_until_ms = max(self.pipeline.outage_until_ms, self.schedule.now_ms + length_ms)
+
+    def _compact(self) -> None:
+        self.schedule.log("kafka", "compacts its topics")
+        topics = self.pipeline.topics
+        for topic in (topics.changelog(), topics.workflows, topics.incidents):
+            self.pipeline.broker.compact(topic)
 
     def _flush(self) -> None:
         self.schedule.log("redis", "is flushed")
@@ -627,7 +689,7 @@ class Run:
             self.scenario.scripts
         ):
             return False
-        if self.application.is_busy() or any(queue.is_waiting for queue in self.queues.values()):
+        if self.application.is_busy() or any(queue.is_busy() for queue in self.queues.values()):
             return False
         workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):
@@ -636,7 +698,37 @@ class Run:
         ledger = self.pipeline.topics.ledger
         return all(s.owner.partition().folded_to == end(ledger, s.number) - 1 for s in self.groups)
 
-    def _check_run(self, rest: bool) -> RunResult:
+    # --- the two judges -----------------------------------------------------------------------------------------------
+
+    def _judge_from_outside(self, rest: bool) -> list[Violation]:
+        """Let an operator decide every open incident, and then give the books to the oracle."""
+        pipeline, mix, diary = self.pipeline, self.scenario.mix, self.pipeline.diary
+        diary.rest_ms = self.schedule.now_ms
+        diary.open_at_rest = read_open_incidents(pipeline)
+        diary.shown_at_rest = read_statuses(pipeline)
+        if rest and mix.keeps_a1:  # otherwise a frozen process could still send what the operator has ruled out
+            rest = LastOperator(pipeline, Random(self.rng.random()), self._settle).decide_all()
+        diary.open_at_end = read_open_incidents(pipeline)
+        diary.incidents = [decoded(it.value) for it in pipeline.list_records(pipeline.topics.incidents) if it.value]
+        diary.shown = read_statuses(pipeline)
+        jobs = frozenset(script.workflow_id for script in self.scenario.scripts if mix.retries_jobs)
+        setup = Setup(
+            tools=pipeline.tools,
+            keeps_a1=mix.keeps_a1,
+            ledger_expires=mix.retention_ms > 0,
+            keeps_turns=mix.keeps_turns,
+            retried_jobs=jobs,
+            remembered_jobs=jobs if mix.remember_for_ms else frozenset(),
+            demands_progress=mix.demands_progress,
+        )
+        violations = judge(pipeline.world, diary, setup)
+        violations += check_dead_letters(pipeline.list_records(pipeline.topics.ledger_dead_letters))
+        if not rest:
+            violations.append(Violation(6, "the system is still busy long after the last fault", is_from_oracle=True))
+        return violations
+
+    def _replay_ledger(self, rest: bool) -> list[Violation]:
+        """Check the rules that the books do not show, such as the order of undos, policies and stored state."""
         pipeline, mix = self.pipeline, self.scenario.mix
         cases = [
             Case(
@@ -649,7 +741,7 @@ class Run:
         ]
         outages_ms = find_reported_outages(pipeline)
         for case in cases:
-            case.has_late_requests = mix.lands_late > 0
+            case.has_late_requests = not mix.is_beside_0_5
             case.outages_ms = outages_ms
         knowledge_by_id: list[dict[str, AgentKnowledge]] = [{} for _ in self.groups]
         for workflow_id, knowledge in self.knowledge_by_id.items():
@@ -660,17 +752,13 @@ class Run:
                     case, group.owner.partition(), pipeline.terms, partition_knowledge
                 )
         violations = check_guarantees(pipeline.world, cases, knowledge_by_id, keeps_a1=mix.keeps_a1)
-        violations.extend(check_child_workflows(pipeline.world, cases, pipeline.partition_of, keeps_a1=mix.keeps_a1))
+        violations.extend(check_child_workflows(pipeline.world, cases, pipeline.partition_of))
         for group, case, partition_knowledge in zip(self.groups, cases, knowledge_by_id, strict=True):
-            violations.extend(
-                check_dead_letters(pipeline.broker.whole(pipeline.topics.ledger_dead_letters, group.number))
-            )
             violations.extend(check_policies(case, partition_knowledge))
-            if mix.lands_late:
+            if not mix.is_beside_0_5:
                 violations.extend(check_late_requests(case, pipeline.world, partition_knowledge))
             for workflow_id in partition_knowledge if mix.retries_jobs and mix.keeps_a1 else ():
                 violations.extend(check_retries(case, pipeline.world, workflow_id, mix.grace_ms))
-                violations.extend(check_kept_calls(case, pipeline.world, workflow_id))
             if mix.pauses:
                 violations.extend(check_pauses(case.ledger, pipeline.world.reached))
             if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats
@@ -687,10 +775,8 @@ class Run:
         if mix.status_shards:
             violations.extend(check_status_shards(pipeline))
         if mix.demands_progress and mix.keeps_a1:
-            violations.extend(check_progress(pipeline, cases, self.queues))
-        if not rest:
-            violations.append(Violation(6, "the system is still busy long after the last fault"))
-        return RunResult(violations, self.timeline, self.schedule.events, getattr(self.scenario.faults, "counts", {}))
+            violations.extend(check_progress(pipeline))
+        return violations
 
 
 @contextmanager

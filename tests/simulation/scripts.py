@@ -78,6 +78,9 @@ class Script:
     starts_after_ms: int = 0
     undo_for_ms: int = 0
     pauses: bool = False  # its first agent pauses the workflow instead of finishing it
+    parallel: frozenset[int] = frozenset()  # calls that are made together with the next one
+    queued: tuple[tuple[int, Script], ...] = ()  # (call, the job that its tool queues)
+    is_queued: bool = False  # it is such a job
 
 
 def script_of(workflow_id: str, rng: Random, flow: Random, *, for_compensators: bool) -> Script:
@@ -306,6 +309,29 @@ def _with_slow_service(tool: Tool, rng: Random) -> Tool:
     return Tool(tool.name.removeprefix(f"{kind.lane}."), kind, tool.account, tool.extras)
 
 
+def with_parallel_calls(script: Script, rng: Random) -> Script:
+    """Let the agent make two calls at once, where the second needs nothing of the first."""
+    before = {*script.savepoints, *(child.before for child in script.children), *(by for by, _ in script.own_undos)}
+    parallel: set[int] = set()
+    for first in range(len(script.tools) - 1):
+        is_needed = any(first in needs[first + 1] for needs in (script.bases, script.declared))
+        is_between = first + 1 in before or any(back.after == first for back in script.planned_rollbacks)
+        if not (is_needed or is_between or first - 1 in parallel) and rng.random() < 0.8:
+            parallel.add(first)
+    return replace(script, parallel=frozenset(parallel))
+
+
+def with_queued_job(script: Script, rng: Random, *, is_complete: bool) -> Script:
+    """Let one tool queue a job, which is to be undone with its call."""
+    callers = [number for number, tool in enumerate(script.tools) if not tool.kind.later]
+    if not callers:
+        return script
+    job = script_of(f"{script.workflow_id}q", rng, rng, for_compensators=True)
+    job = with_complete_contracts(job, rng) if is_complete else job
+    job = replace(job, fails_at_the_end=rng.random() < 0.3, on_failure="fail", is_queued=True)
+    return replace(script, queued=((rng.choice(callers), job),))
+
+
 def with_complete_contracts(script: Script, rng: Random) -> Script:
     """Use only services that can answer every question that amends may have."""
     kinds = [kind for kind in COMPLETE_KINDS if not (script.plans and kind.from_input)]  # see `with_plans`
@@ -346,8 +372,11 @@ def _with_extras(script: Script, choose: Callable[[Tool], ToolExtras]) -> Script
 
 
 def all_scripts(scripts: Iterable[Script]) -> list[Script]:
-    """Return the scripts with those of all their children, parents first."""
-    return [one for script in scripts for one in (script, *all_scripts(child.script for child in script.children))]
+    """Return the scripts with those of all their children and jobs, parents first."""
+    found = []
+    for script in scripts:
+        found += [script, *all_scripts(child.script for child in script.children), *(job for _, job in script.queued)]
+    return found
 
 
 def _some_before(number: int, flow: Random, rate: float) -> tuple[int, ...]:

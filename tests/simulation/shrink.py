@@ -6,10 +6,10 @@ import traceback
 from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace
 
-from tests.simulation.invariants import Violation
 from tests.simulation.random_faults import FastRandom, FaultCounter, RandomFaults
 from tests.simulation.run import Run, RunResult, Scenario, draw_scenario
 from tests.simulation.scripts import Script
+from tests.simulation.violation import Violation
 
 from amends.schemas.policy import DEFAULT, Policy
 

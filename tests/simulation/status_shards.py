@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from tests.simulation.decoding import decoded
-from tests.simulation.invariants import Violation
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
+from tests.simulation.violation import Violation
 
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.producers.model.followers import Follower, Followers, is_answered

@@ -33,9 +33,9 @@ from dataclasses import dataclass
 import pytest
 from tests.simulation import mutations as m
 from tests.simulation.external_services import World
-from tests.simulation.invariants import NO_PROGRESS, STATE_MACHINE_RAISED
 from tests.simulation.run import play
 from tests.simulation.shrink import shrunk
+from tests.simulation.violation import NO_PROGRESS, STATE_MACHINE_RAISED
 from tests.support.partition_ledger import Ledger
 from tests.support.shop_tools import WORLD
 from tests.unit.compensators.core import test_ownership
@@ -60,8 +60,7 @@ class Mutation:
     violates: int
     family: str
     seed: int
-    layers: tuple[str, ...] | None = ()
-    """The layers to enable. None leaves the choice to `draw_scenario`."""
+    layers: tuple[str, ...] = ()
 
 
 SAVEPOINTS = ("savepoints",)
@@ -93,28 +92,30 @@ MUTATIONS = (
     Mutation(m.first_in_first_out, 3, "mixed", 4),
     Mutation(m.data_flow_is_ignored, 3, "mixed", 10, RESOURCES),
     Mutation(m.independence_is_inferred_from_ids, 3, "compensators", 57, SHORT_IDS),
-    Mutation(m.short_ids_in_results_are_ignored, 3, "compensators", 124, SHORT_IDS + RESOURCES),
-    Mutation(m.wider_rollbacks_do_not_release_undos, 3, "", 1164181, None),
+    Mutation(m.short_ids_in_results_are_ignored, 3, "compensators", 214, SHORT_IDS + RESOURCES),
+    Mutation(m.wider_rollbacks_do_not_release_undos, 3, "compensators", 875, SAVEPOINTS + EDITED),
     Mutation(m.unknown_is_failed, 1, "mixed", 16),
     Mutation(m.attempt_in_the_undo_key, 2, "compensators", 2),
     Mutation(m.an_owner_is_a_host, 2, "compensators", 89),
     Mutation(m.verify_is_not_asked_first, 2, "compensators", 40),
-    Mutation(m.no_visibility_delay, 1, "mixed", 4, ABANDONING),
+    Mutation(m.no_visibility_delay, 1, "mixed", 4, (*ABANDONING, "beside 0.5")),
     Mutation(m.new_steps_do_not_release_undos, 3, "processors", 123),
-    Mutation(m.zombies_may_checkpoint, 4, "processors", 46, SAVEPOINTS),
-    Mutation(m.compensators_ignore_the_clock, 2, "compensators", 120),
+    Mutation(m.zombies_may_checkpoint, 4, "processors", 111, SAVEPOINTS),
+    Mutation(m.incidents_are_sent_before_their_checkpoint, 1, "processors", 72, POLICIES),
+    Mutation(m.compensators_ignore_the_clock, 2, "compensators", 230),
     Mutation(m.idle_gaps_extend_no_lease, 4, "mixed", 58),
     Mutation(m.agents_have_no_fence, 5, "agents", 34),
-    Mutation(m.success_by_self_report, 7, "agents", 30),
+    Mutation(m.success_by_self_report, 7, "agents", 27),
     Mutation(m.no_output_after_a_restore, 6, "processors", 48),
     Mutation(m.commands_are_sent_once, 6, "compensators", 34),
-    Mutation(m.non_idempotent_undos_are_retried, 2, "compensators", 60),
+    Mutation(m.non_idempotent_undos_are_retried, 2, "compensators", 18),
     Mutation(m.non_owners_can_release_an_undo, 2, "compensators", 967),
     Mutation(m.rollbacks_name_no_epoch, 4, "mixed", 0, SAVEPOINTS),
-    Mutation(m.only_full_rollbacks_mark_steps, 1, "mixed", 0, SAVEPOINTS),
+    Mutation(m.only_full_rollbacks_mark_steps, 7, "mixed", 0, SAVEPOINTS),
     Mutation(m.triggers_name_no_epoch, 4, "agents", 17, SAVEPOINTS),
     Mutation(m.savepoints_are_never_void, 5, "mixed", 54, SAVEPOINTS),
-    Mutation(m.stale_status_confirms_a_rollback, 7, "mixed", 2_517, SAVEPOINTS),
+    Mutation(m.stale_status_confirms_a_rollback, 7, "mixed", 2_517, (*SAVEPOINTS, "beside 0.5")),
+    Mutation(m.rollbacks_may_fall_short, 7, "mixed", 968, SAVEPOINTS),
     Mutation(m.steps_survive_savepoints, 7, "mixed", 4, SAVEPOINTS),
     Mutation(m.agents_continue_during_a_rollback, 3, "compensators", 162, SAVEPOINTS),
     Mutation(m.reports_list_every_step_as_undone, 7, "compensators", 12, SAVEPOINTS),
@@ -124,16 +125,16 @@ MUTATIONS = (
     Mutation(m.undos_write_over_others, 2, "mixed", 14, SPECIAL_TOOLS),
     Mutation(m.runs_share_step_ids, 2, "mixed", 4, EVICTION),
     Mutation(m.events_of_evicted_runs_are_orphaned, 6, "processors", 21, EVICTED_CHILDREN),
-    Mutation(m.children_have_no_undo_order, 3, "processors", 26, CHILDREN),
+    Mutation(m.children_have_no_undo_order, 3, "processors", 73, CHILDREN),
     Mutation(m.waiting_children_count_as_undone, 1, "mixed", 2, CHILDREN),
     Mutation(m.unstarted_children_are_forgotten, 1, "mixed", 47, CHILDREN),
     Mutation(m.a_childs_success_is_final, 1, "compensators", 0, CHILDREN),
     Mutation(m.breakers_are_forgotten_at_a_restart, 6, "compensators", 13, LIMITS),
     Mutation(m.accepted_calls_count_as_done, 1, "mixed", 9, DEFERRED),
-    Mutation(m.pending_undos_are_resent, 2, "agents", 2, DEFERRED),
-    Mutation(m.approvals_are_not_checked, 8, "compensators", 2, APPROVALS),
-    Mutation(m.approvals_never_expire, 8, "compensators", 2, APPROVALS),
-    Mutation(m.approved_calls_have_no_strict_fence, 8, "compensators", 2, APPROVALS),
+    Mutation(m.pending_undos_are_resent, 2, "agents", 18, DEFERRED),
+    Mutation(m.approvals_are_not_checked, 8, "compensators", 8, APPROVALS),
+    Mutation(m.approvals_never_expire, 8, "compensators", 8, APPROVALS),
+    Mutation(m.approved_calls_have_no_strict_fence, 8, "compensators", 8, APPROVALS),
     Mutation(m.calls_planned_again_are_new, 2, "mixed", 2, PLANNED),
     Mutation(m.detached_workflows_are_children, 4, "mixed", 1, DETACHED),
     Mutation(m.operators_cannot_roll_back_a_success, 1, "mixed", 3, BULK_ROLLBACKS),
@@ -150,8 +151,9 @@ MUTATIONS = (
     Mutation(m.abandoned_calls_are_kept, 1, "mixed", 56, ABANDONING),
     Mutation(m.repeated_calls_are_abandoned, 7, "mixed", 40, ABANDONING),
     Mutation(m.dependents_of_abandoned_calls_are_ignored, 3, "mixed", 8, ABANDONING),
+    Mutation(m.agents_late_undos_are_repeated, 2, "mixed", 130, LATE_REQUESTS + AGENT_UNDOS),
     Mutation(m.no_rechecks, 1, "mixed", 28, LATE_REQUESTS),
-    Mutation(m.no_rechecks_after_undos, 1, "mixed", 105, LATE_REQUESTS),
+    Mutation(m.no_rechecks_after_undos, 1, "mixed", 284, LATE_REQUESTS),
     Mutation(m.late_findings_are_the_calls_own, 4, "mixed", 57, LATE_REQUESTS),
     Mutation(m.replies_are_not_noted, 4, "mixed", 108, LATE_REQUESTS),
     Mutation(m.verify_is_believed_at_once, 2, "compensators", 102, LATE_REQUESTS),
@@ -163,12 +165,15 @@ MUTATIONS = (
     Mutation(m.findings_after_a_refusal_are_undone, 4, "agents", 0, (*LATE_REQUESTS, "retrying clients")),
     Mutation(m.jobs_are_never_retried, NO_PROGRESS, "compensators", 0, JOBS + PROGRESS),
     Mutation(m.retries_do_not_wait_for_the_rollback, 4, "compensators", 0, JOBS),
-    Mutation(m.every_retry_begins_a_run, 4, "agents", 0, JOBS),
-    Mutation(m.retries_forget_the_kept_calls, 4, "agents", 0, (*JOBS, "continued jobs")),
+    Mutation(m.every_retry_begins_a_run, 4, "agents", 1, JOBS),
+    Mutation(m.retries_forget_the_kept_calls, 2, "agents", 0, (*JOBS, "continued jobs")),
+    Mutation(m.ended_jobs_are_forgotten, 4, "agents", 8, (*JOBS, "remembered jobs")),
+    Mutation(m.fail_on_is_ignored, 1, "agents", 0, (*JOBS, "continued jobs", "fail_on")),
+    Mutation(m.queued_jobs_outlive_their_calls, 1, "agents", 83, (*ABANDONING, "kept turns", "queued jobs")),
     Mutation(m.withdrawals_are_ignored, 4, "mixed", 17, UNDO),
-    Mutation(m.no_call_is_final, 4, "mixed", 8, UNDO),
-    Mutation(m.dry_checks_run_own_undos, 4, "mixed", 8, UNDO),
-    Mutation(m.pending_undos_are_shown_as_undone, 7, "mixed", 10, UNDO),
+    Mutation(m.no_call_is_final, 4, "mixed", 24, UNDO),
+    Mutation(m.dry_checks_run_own_undos, 4, "mixed", 28, UNDO),
+    Mutation(m.pending_undos_are_shown_as_undone, 7, "mixed", 8, UNDO),
 )
 
 
@@ -203,8 +208,8 @@ BY_UNIT_TEST: dict[m.Break, Callable[[], None]] = {
 
 
 def violated_by(mutation: Mutation, seed: int) -> set[int]:
-    layers = None if mutation.layers is None else frozenset(mutation.layers)
-    found = {each.guarantee for each in play(seed, family=mutation.family, layers=layers).violations}
+    violations = play(seed, family=mutation.family, layers=frozenset(mutation.layers)).violations
+    found = {each.guarantee for each in violations}
     assert STATE_MACHINE_RAISED not in found, "the state machine raised: update the mutation to fit the code"
     return found
 

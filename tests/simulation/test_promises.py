@@ -6,7 +6,7 @@ A failure names its seed. `python -m tests.simulation SEED` prints the timeline 
 from __future__ import annotations
 
 import pytest
-from tests.simulation.run import ALL_LAYERS_FROM, play
+from tests.simulation.run import ALL_LAYERS_FROM, draw_scenario, play
 from tests.simulation.tiers import tiered
 
 from amends.processors.store import workflow_store
@@ -14,6 +14,18 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    9000004648: "a replaced agent was told of a success that had abandoned a call whose result it held",
+    9000003394: "the warning of an undo window could not be closed once its abandoned call was left in place",
+    9000000032: "checker: expected a queued job to be undone by a rollback that had kept its call",
+    9000000151: "a stray event's incident could not be closed, because its workflow id had since begun a run",
+    8100001881: "a resumed agent's rollback left a call that it had replayed after its savepoint",
+    8100001371: "compaction kept a replaced processor's record, which hid an open incident",
+    8100000075: "two live agents made a call without a key twice, and no incident said so",
+    7400278388: "like 7400275203",
+    7400275203: "a replaced processor opened an outage's incident, of which its successor knew nothing",
+    7400273365: "checker: a covered step waited with the outage of its covering step",
+    7400272724: "checker: a job's next try adopted what a probe had found, which was then undone like any call",
+    7300274268: "a success waited for an abandoned write whose undo was behind an operator's decision",
     7300276710: "a kept turn was rolled back at its lease's end, because a probe had found its unanswered call absent",
     7300270634: "checker: expected the effect of a lost call whose frozen agent was killed before it could answer",
     7200278715: "checker: expected a dry check of a call that a rollback to a savepoint was already undoing",
@@ -22,7 +34,7 @@ REGRESSION_SEEDS = {
     6100279141: "a job succeeded over a replaced worker's unknown call, for which its last try had withheld its own",
     6200270920: "checker: counted the finding of a repeated probe, which the processor leaves to its recheck",
     6200272686: "checker: expected a parent's undo to wait for its child's late request, which has an incident",
-    6000273307: "checker: counted an agent's own undo that had landed after a probe had missed it",
+    6000273307: "an agent's own refund landed after a probe had missed it, and amends had refunded too",
     6100275207: "checker: expected a dry check of an abandoned call, which was already being undone",
     6000279262: "checker: demanded no incident for a second worker's call after the first one's success",
     6000276010: "simulated queue: gave up while the rollback of its job waited for a re-send",
@@ -135,7 +147,7 @@ REGRESSION_SEEDS = {
     1324805: "like 1208573, with an undo that lost the ownership check",
     1353755: "checker: a call that was planned again received another process's result",
     1268394: "like 1353755, with a result from a later epoch",
-    1310059: "like 1353755, where each of two processes had made a step",
+    1310059: "of two equal calls without an outcome, a resumed agent repeated the one that had never been sent",
     1169186: "like 1353755, beside another process's equal effect",
     1273381: "like 1164181",
     1320364: "another process's expired key was reused, and only one of the two effects was undone",
@@ -143,7 +155,7 @@ REGRESSION_SEEDS = {
     1287959: "checker: the offset of a parent's last request depended on an evicted run",
     2200124: "a kept call was undone because of an unapproved attempt after the savepoint",
     2300055: "checker: another process had since undone a call that was reported as done",
-    1605314: "harness: named an effect after a superseded step of its call",
+    1605314: "a replaced agent was told of a full rollback, although its successor had succeeded",
     2101537: "a result that arrived again after UNDONE replaced edited arguments, but not their author",
     2103746: "like 2101537",
     2104524: "like 2101537",
@@ -295,7 +307,9 @@ REGRESSION_RUNS = {
 @pytest.mark.parametrize("run", REGRESSION_RUNS)
 def test_regression_seeds_with_layers_keep_every_guarantee(run: tuple[int, str, str]) -> None:
     seed, family, layers = run
-    assert play(seed, family=family, layers=frozenset(layers.split(","))).violations == [], REGRESSION_RUNS[run]
+    for protocol in (["beside 0.5"], []):  # the runs were found with the first
+        found = play(seed, family=family, layers=frozenset(layers.split(",") + protocol))
+        assert found.violations == [], REGRESSION_RUNS[run]
 
 
 @pytest.mark.slow
@@ -327,7 +341,7 @@ def test_closed_workflows_that_are_stored_as_bytes_keep_every_guarantee(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(workflow_store, "HOT_MAX", 0)
-    for seed in range(SEEDS, SEEDS + 2 * BATCH):
+    for seed in range(ALL_LAYERS_FROM + SEEDS, ALL_LAYERS_FROM + SEEDS + 2 * BATCH):
         assert play(seed).violations == [], f"seed {seed}"
 
 
@@ -345,11 +359,16 @@ def test_regression_seeds_keep_every_guarantee(seed: int) -> None:
     assert play(seed).violations == [], f"python -m tests.simulation {seed}: {REGRESSION_SEEDS[seed]}"
 
 
-@pytest.mark.parametrize("first", tiered(range(0, SEEDS // 5, BATCH), in_make_test=0))
+@pytest.mark.parametrize("first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS // 5, BATCH), in_make_test=0))
 def test_guarantees_that_do_not_depend_on_assumption_a1_hold_without_it(first: int) -> None:
     """A process may pause for long before a send. Only undos that rely on `verify` may repeat, and nothing hangs."""
     for seed in range(first, first + BATCH):
         assert play(seed, keeps_a1=False).violations == [], f"python -m tests.simulation {seed} --without-a1"
+
+
+def test_most_runs_use_the_current_protocol() -> None:
+    mixes = [draw_scenario(seed)[0].mix for seed in range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + 500)]
+    assert 0 < sum(mix.is_beside_0_5 for mix in mixes) < 50
 
 
 def test_a_loss_accepted_before_the_automatic_attempts_end_blocks_nothing() -> None:

@@ -1,4 +1,4 @@
-"""Checks that the application has taken back only what it may, and that its receipts were true of the services.
+"""Checks that the application has taken back only what it may. The oracle checks its receipts.
 
 `invariants.py` reports any effect that is undone outside a rollback, as by a dry check. A request that has begun no
 rollback has therefore changed nothing.
@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from tests.simulation.application import Application, Click
+from tests.simulation.application import Application
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import AppliedEffect
-from tests.simulation.invariants import JITTER_MS, Violation, gone_at_ms
+from tests.simulation.invariants import JITTER_MS, gone_at_ms
 from tests.simulation.ledger_history import Case, Seen
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
+from tests.simulation.violation import Violation
 
 from amends.schemas.rules.undo_requests import FINDING, INTEND, INTENT_OFFSET, UNCHECKED, UNDO_REQUEST, WITHDRAW
 
@@ -33,10 +34,6 @@ class UndoChecker:
             for seen in case.confirmed:
                 for why in (*self._list_bans(case, seen), *self._list_objections(seen)):
                     yield Violation(4, f"{seen.event.by} took {seen.event.workflow_id} back {why}")
-        for by, click in self._application.clicks.items():
-            if click.receipt and click.receipt.is_undone and self._pipeline.mix.keeps_a1:
-                for effect in self._list_left_behind(click):
-                    yield Violation(7, f"{by} was told that all is undone, but effect {effect.number} remained")
 
     def _list_bans(self, case: Case, seen: Seen) -> Iterator[str]:
         """Yield why the processor should have ignored a confirmation, whichever client wrote it.
@@ -85,12 +82,6 @@ class UndoChecker:
             is_excused = is_being_undone or (click.work.has_open_job and _has_failed_check(case, step_id))
             if effect.number in click.overwritten and step_id in newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
-
-    def _list_left_behind(self, click: Click) -> Iterator[AppliedEffect]:
-        for task in {it.workflow_id: it for it in (click.work.own, *click.work.tasks)}.values():
-            for case, effect in self._list_remaining(task.workflow_id, task.workflow_offset, click.ended_ms):
-                if case.began[effect.attempt][2] < click.began_ms:  # a frozen agent can start a call at any time
-                    yield effect
 
     def _list_remaining(self, id: str, run: int, at_ms: int) -> Iterator[tuple[Case, AppliedEffect]]:
         """Yield the effects of a run and its descendants that the services held at a time, except late requests."""

@@ -1,0 +1,108 @@
+"""What agents, users and operators have done and been told, as they saw it themselves.
+
+`oracle.py` compares these notes with the services' books. Nothing here is derived from amends' own state.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+from amends.schemas.commands import Incident, Phase
+
+RunId = tuple[str, int]
+"""A workflow's id, and the offset that tells its runs apart."""
+
+
+class Ending(Enum):
+    """What an agent was told at its end."""
+
+    SUCCEEDED = auto()
+    ROLLED_BACK = auto()  # the whole workflow
+    LOST_WORK = auto()  # a call or an epoch is undone, so it cannot succeed
+    SUCCEEDED_BEFORE = auto()  # its job was refused as done
+
+
+class Parent(NamedTuple):
+    """The run with which a child is to be undone, and for a queued job the key of the call that has queued it."""
+
+    run: RunId
+    key: str = ""
+
+
+@dataclass(slots=True, eq=False)
+class Worker:
+    """One process of an agent. Each call of its script has a tool of its own."""
+
+    name: str
+    workflow_id: str
+    began_ms: int
+    parent: Parent | None = None
+    run: RunId | None = None
+    results: dict[str, str] = field(default_factory=dict)  # by tool, the id of the effect on which it relies
+    unsure: set[str] = field(default_factory=set)  # the tools whose calls it leaves to stand if they have landed
+    dropped: set[str] = field(default_factory=set)  # the ids that it got after a savepoint to which it then went back
+    reported_success_ms: int = 0
+    has_given_up: bool = False  # it has failed for good, and no policy tolerates that
+    ending: Ending | None = None
+    ended_ms: int = 0
+
+
+class Sent(NamedTuple):
+    """The first request under an idempotency key, or the attempt to make one."""
+
+    at_ms: int
+    worker: Worker
+    run: RunId
+    step_id: str
+
+
+class Report(NamedTuple):
+    """The answer to an `undo_to`."""
+
+    worker: Worker
+    since_ms: int  # when the agent took the savepoint
+    at_ms: int
+    left: frozenset[str]  # the steps that it lists as not undone
+
+
+class Receipt(NamedTuple):
+    """A user was told that these runs are undone."""
+
+    runs: frozenset[RunId]
+    asked_ms: int
+    at_ms: int
+
+
+class Shown(NamedTuple):
+    """A run as the console shows it."""
+
+    phase: Phase
+    epoch: int
+
+
+@dataclass(slots=True)
+class Diary:
+    workers: list[Worker] = field(default_factory=list)
+    sent: dict[str, Sent] = field(default_factory=dict)  # by idempotency key
+    announced: dict[str, Sent] = field(default_factory=dict)  # a compensator may send these in order to undo them
+    reports: list[Report] = field(default_factory=list)
+
+    asked_to_undo: set[str] = field(default_factory=set)  # the workflows that a user or an operator wanted undone
+    receipts: list[Receipt] = field(default_factory=list)
+
+    ordered_undone: set[RunId] = field(default_factory=set)  # the runs that an operator has rolled back by name
+    approved_ms: dict[str, int] = field(default_factory=dict)  # by step
+    accepted: set[int] = field(default_factory=set)  # the effects that an operator has seen, and left in place
+
+    incidents: list[Incident] = field(default_factory=list)  # every record that was published
+    rest_ms: int = 0  # when all work had ended, and the last operator came
+    open_at_rest: list[Incident] = field(default_factory=list)
+    open_at_end: list[Incident] = field(default_factory=list)
+    changed_by_compaction: list[Incident] = field(default_factory=list)  # a restarted console lost or gained them
+    shown_at_rest: dict[RunId, Shown] = field(default_factory=dict)
+    shown: dict[RunId, Shown] = field(default_factory=dict)  # at the end
+
+    def find_sent(self, key: str) -> Sent | None:
+        return self.sent.get(key) or self.announced.get(key)

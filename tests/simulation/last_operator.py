@@ -1,0 +1,181 @@
+"""The operator who comes when a run is at rest, and decides every open incident as its runbook says.
+
+It looks only at the call that an incident names, and tells the truth about it. An effect that no incident names
+therefore stays for the oracle to find. Its decisions are built by the console's own code.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from random import Random
+
+from tests.simulation.decoding import decoded
+from tests.simulation.diary import Ending, RunId, Shown
+from tests.simulation.external_services import AppliedEffect
+from tests.simulation.pipeline import Pipeline
+from tests.simulation.schedule import Process
+
+from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
+from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
+from amends.console.views.read_model import LatestByKey
+from amends.console.views.steps import LedgerEntry
+from amends.processors.engines.in_memory.engine import StoredRecord
+from amends.schemas.commands import Incident, IncidentState, Phase
+from amends.schemas.facts import Decision, Fact
+from amends.schemas.keys import forward_key
+from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, decision_names
+
+DECISIONS_MAX = 60
+TRIES_MAX = 2
+"""The processor ignores the retry of an undo that lacks its arguments, and another decision is then needed."""
+WAITS_MS = 10_000
+"""After this long, the requests that were in flight have arrived."""
+CLOSE_BY_THEMSELVES = frozenset({"approval", "breaker_open", "child_waits", "paused", "start_gone"})
+NEED_A_ROLLBACK = frozenset({"agent_failed", "agent_silent", "deadline_passed", "unfinished", "shared_work"})
+
+
+class LastOperator(Process):
+    """Args: `settle` runs the system for at least this many milliseconds, and returns whether it came to rest."""
+
+    def __init__(self, pipeline: Pipeline, rng: Random, settle: Callable[[int], bool]) -> None:
+        super().__init__("person", "erin")
+        self._pipeline = pipeline
+        self._rng = rng
+        self._settle = settle
+        self._tries: Counter[tuple[str, int]] = Counter()
+        self._retried: set[str] = set()
+
+    def decide_all(self) -> bool:
+        """Decide one incident at a time, and return whether the system has come to rest after each."""
+        for _ in range(DECISIONS_MAX):
+            if not self._list_undecided():
+                return True
+            if not self._settle(max(WAITS_MS, self._pipeline.outage_until_ms - self._pipeline.schedule.now_ms)):
+                return False
+            if undecided := self._list_undecided():
+                self._decide(self._rng.choice(undecided))
+                if not self._settle(WAITS_MS):
+                    return False
+        return True
+
+    def _list_undecided(self) -> list[Incident]:
+        waiting = (each for each in read_open_incidents(self._pipeline) if each.kind not in CLOSE_BY_THEMSELVES)
+        return [each for each in waiting if self._tries[each.incident_id, each.version] < TRIES_MAX]
+
+    def _decide(self, incident: Incident) -> None:
+        pipeline = self._pipeline
+        self._tries[incident.incident_id, incident.version] += 1
+        pipeline.schedule.log(self.name, f"looks at {incident.kind}: {incident.summary}")
+        effects = self._look_up(incident)
+        for decision in () if incident.kind in NEED_A_ROLLBACK else self._list_truthful_decisions(incident, effects):
+            if events := self._build(incident, decision):
+                self._act(incident, decision, effects)
+                for event in events:
+                    self._write(event)
+                return
+        self._roll_back(incident)
+
+    def _roll_back(self, incident: Incident) -> None:
+        """Roll back a workflow that nobody will finish, or on whose incident the console accepts no true decision."""
+        diary, run = self._pipeline.diary, (incident.workflow_id, incident.workflow_offset)
+        diary.asked_to_undo.add(incident.workflow_id)
+        diary.ordered_undone.add(run)
+        request = OperatorRequest(self.name, "nobody will finish it")
+        self._write(build_rollback_event(RollbackTarget(*run, None), request, self._pipeline.schedule.now_ms))
+
+    def _look_up(self, incident: Incident) -> list[AppliedEffect]:
+        """Return every effect that the incident's call has had. A duplicate's incident also names the equal calls."""
+        world, diary = self._pipeline.world, self._pipeline.diary
+        effects = [*world.effects, *world.first_tries.values()]
+        if incident.kind != "duplicate_effect":
+            return [each for each in effects if incident.step_id and each.reference == forward_key(incident.step_id)]
+        run = incident.workflow_id, incident.workflow_offset
+        return [it for it in effects if it.tool == incident.tool_name and diary.find_sent(it.reference).run == run]
+
+    def _list_truthful_decisions(self, incident: Incident, effects: list[AppliedEffect]) -> Iterator[Decision]:
+        """Yield the decisions that would be true, of which the console may refuse some."""
+        remaining = [each for each in effects if each.remains]
+        if incident.kind == "unknown" and not effects:
+            yield Decision.MARK_ABSENT
+        elif incident.kind == "unknown" and remaining:
+            yield Decision.PRESENT
+        if not remaining:
+            yield Decision.MARK_UNDONE
+            yield Decision.PRESENT
+            return
+        if "retry" in decision_names(incident.kind) and incident.incident_id not in self._retried:
+            self._retried.add(incident.incident_id)
+            if incident.kind != "unknown" and self._rng.random() < 0.5:
+                yield Decision.RETRY
+        if self._list_revertible(incident, effects) and self._rng.random() < 0.7:
+            yield Decision.MARK_UNDONE
+        yield Decision.ACCEPT_LOSS
+
+    def _list_revertible(self, incident: Incident, effects: list[AppliedEffect]) -> list[AppliedEffect]:
+        """Return what to revert by hand. After a notice, that leaves out what a successful run may rely on."""
+        diary = self._pipeline.diary
+        remaining = [each for each in effects if each.remains]
+        if any(each.undid >= 0 for each in remaining):  # a refund cannot be taken back
+            return []
+        run = incident.workflow_id, incident.workflow_offset
+        is_kept = read_statuses(self._pipeline).get(run, Shown(Phase.NONE, 0)).phase is Phase.SUCCEEDED
+        if incident.kind not in ACKNOWLEDGED or not is_kept:
+            return remaining
+        winners = (each for each in diary.workers if each.run == run and each.ending is Ending.SUCCEEDED)
+        relied_on = {id for worker in winners for id in worker.results.values()}
+        unwanted = [each for each in remaining if each.id not in relied_on]
+        return unwanted[1:] if incident.kind == "duplicate_effect" and unwanted == remaining else unwanted
+
+    def _act(self, incident: Incident, decision: Decision, effects: list[AppliedEffect]) -> None:
+        """Do at the service what the decision says."""
+        pipeline = self._pipeline
+        if decision is Decision.ACCEPT_LOSS:
+            pipeline.diary.accepted.update(each.number for each in effects if each.remains)
+        elif decision is Decision.MARK_UNDONE:
+            for effect in self._list_revertible(incident, effects):
+                pipeline.schedule.log(self.name, f"reverts {effect} by hand")
+                pipeline.world.undo_by_hand(pipeline.tools[effect.tool], effect, self.name, pipeline.schedule.now_ms)
+
+    def _build(self, incident: Incident, decision: Decision) -> list[Fact]:
+        pipeline = self._pipeline
+        records = pipeline.broker.read(pipeline.topics.ledger, pipeline.partition_of(incident.workflow_id))
+        own = (each for each in records if each.key == incident.workflow_id.encode())
+        entries = [LedgerEntry(each.offset, each.appended_at_ms, decoded(each.value)) for each in own]
+        shown = read_statuses(pipeline).get((incident.workflow_id, incident.workflow_offset))
+        request = IncidentDecision(decision, self.name, "looked at the service")
+        try:
+            return build_resolutions(
+                incident, request, phase=shown and shown.phase, entries=entries, unread=(), now_ms=0
+            )
+        except Refused as refusal:
+            pipeline.schedule.log(self.name, f"may not decide {decision}: {refusal}")
+            return []
+
+    def _write(self, event: Fact) -> None:
+        self._pipeline.write(self, event, lambda result: None)
+
+
+def read_open_incidents(pipeline: Pipeline) -> list[Incident]:
+    """Return the open incidents of a console that has read every record, and note how a restarted one differs."""
+    records = pipeline.list_records(pipeline.topics.incidents)
+    complete = _list_open(records)
+    compacted = _list_open({(each.partition, each.key): each for each in records}.values())
+    for id in complete.keys() ^ compacted.keys():
+        if (incident := complete.get(id) or compacted[id]) not in pipeline.diary.changed_by_compaction:
+            pipeline.diary.changed_by_compaction.append(incident)
+    return list(complete.values())
+
+
+def _list_open(records: Iterable[StoredRecord]) -> dict[str, Incident]:
+    table = LatestByKey(Incident)
+    for record in sorted(records, key=lambda each: (each.partition, each.offset)):
+        table.apply_record(record)
+    return {each.incident_id: each for each in table.rows() if each.state is IncidentState.OPEN}
+
+
+def read_statuses(pipeline: Pipeline) -> dict[RunId, Shown]:
+    """Return each run as a console shows it that has read every status record."""
+    statuses = (decoded(each.value) for each in pipeline.list_records(pipeline.topics.workflows) if each.value)
+    ordered = sorted(statuses, key=lambda status: status.folded_to)
+    return {(each.workflow_id, each.workflow_offset): Shown(each.phase, each.epoch) for each in ordered}

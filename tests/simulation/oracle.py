@@ -1,0 +1,401 @@
+"""Judges a run from the outside, once a truthful operator has decided every open incident.
+
+It reads the services' books, what agents, users and operators were told, and the published incidents. It reads no
+ledger and imports nothing from the state machine, so a wrong rule in amends cannot excuse itself here.
+
+A finding fails the run unless it names a `Limit`. Each limit is a sentence of docs/concepts.md. To excuse a new kind of
+result, first tell users of it there.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from itertools import combinations
+from typing import NamedTuple
+
+from tests.simulation.diary import Diary, Ending, Parent, RunId, Sent, Worker
+from tests.simulation.external_services import BY_AGENT, BY_HAND, AppliedEffect, Tool, World
+from tests.simulation.violation import NO_PROGRESS, Violation
+
+from amends.schemas.commands import Incident, IncidentState, Phase
+
+UNDONE = (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
+CLOCK_ERROR_MS = 20
+
+
+class Limit(Enum):
+    """What the manual says that amends cannot do, in the words of docs/concepts.md."""
+
+    FROZEN_SENDER = "No process freezes for more than half a lease just before it sends a request."
+    HIDDEN_FIRST_TRY = "A client's own retry can break this assumption."
+    NEXT_PAYMENT = "A probe that searches by arguments can take the customer's next payment for the call."
+    LATE_REQUEST = "Until amends has found a late request, reports and the order of undos leave it out."
+    RACE = (
+        "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
+        "protects against two processes that race."
+    )
+    PAST_AN_OPERATOR = "By default, the rollback continues past a step that waits for an operator"
+    CONTRADICTING_ORDER = "and so are steps whose declared dependencies contradict each other."
+    EXPIRED = "Once a closed workflow's events have expired from the ledger, amends can neither undo it nor rebuild it."
+
+
+class Finding(NamedTuple):
+    guarantee: int
+    message: str
+    limit: Limit | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """What the installation's users have declared, and which of its assumptions the run keeps."""
+
+    tools: Mapping[str, Tool] = field(default_factory=dict)
+    keeps_a1: bool = True
+    ledger_expires: bool = False
+    keeps_turns: bool = False
+    remembered_jobs: frozenset[str] = frozenset()
+    demands_progress: bool = False
+    retried_jobs: frozenset[str] = frozenset()
+
+
+def judge(world: World, diary: Diary, setup: Setup) -> list[Violation]:
+    """Return the findings that no stated limit excuses."""
+    findings = Oracle(world, diary, setup).list_findings()
+    return [Violation(each.guarantee, each.message, is_from_oracle=True) for each in findings if each.limit is None]
+
+
+class Oracle:
+    def __init__(self, world: World, diary: Diary, setup: Setup) -> None:
+        self._world = world
+        self._diary = diary
+        self._setup = setup
+        self._effects: dict[RunId, list[AppliedEffect]] = defaultdict(list)
+        self._parents: dict[RunId, Parent | None] = {}
+        self._unannounced: list[AppliedEffect] = []
+        for effect in (*world.effects, *world.first_tries.values()):
+            sent = diary.find_sent(effect.reference)
+            if sent is None:
+                self._unannounced.append(effect)
+            else:
+                self._effects[sent.run].append(effect)
+        for sent in diary.announced.values():
+            self._parents.setdefault(sent.run, sent.worker.parent)
+        for worker in diary.workers:
+            self._parents.setdefault(worker.run, worker.parent)
+
+    def list_findings(self) -> list[Finding]:
+        checks = (
+            self._check_harm,
+            self._check_approvals,
+            self._check_closed,
+            self._check_rollbacks,
+            self._check_successes,
+            self._check_endings,
+            self._check_results,
+            self._check_reports,
+            self._check_receipts,
+            self._check_console,
+            self._check_order,
+            self._check_jobs,
+            self._check_incidents,
+        )
+        return [finding for check in checks for finding in check()]
+
+    # --- the books ----------------------------------------------------------------------------------------------------
+
+    def _check_harm(self) -> Iterator[Finding]:
+        """Nothing is undone twice, and nothing of another's is undone."""
+        for message in (*self._world.overwritten, *self._world.key_conflicts):
+            yield Finding(2, message)
+        for effect in (*self._world.effects, *self._world.first_tries.values()):
+            if len(effect.undone) > 1:
+                relies_on_timing = self._setup.tools[effect.tool].kind.verify and not self._setup.keeps_a1
+                limit = Limit.FROZEN_SENDER if relies_on_timing else None
+                yield Finding(2, f"{effect} was undone by {' and '.join(done.by for done in effect.undone)}", limit)
+        for payment in self._world.next_payments.values():
+            if payment.undone:
+                yield Finding(4, f"the user's next payment {payment.number} was undone", Limit.NEXT_PAYMENT)
+
+    def _check_approvals(self) -> Iterator[Finding]:
+        for effects in self._effects.values():
+            for effect in effects:
+                approved_ms = self._diary.approved_ms.get(self._sent(effect).step_id, math.inf)
+                if self._setup.tools[effect.tool].kind.approval and effect.landed_at_ms < approved_ms:
+                    yield Finding(8, f"{effect} was made before any approval")
+
+    def _check_closed(self) -> Iterator[Finding]:
+        """Every effect belongs to a run, and every run has ended."""
+        for effect in self._unannounced:
+            yield Finding(1, f"{effect} was made by no agent's call")
+        for run, effects in self._effects.items():
+            if run not in self._diary.shown and any(map(self._is_loose, effects)):
+                yield Finding(1, f"the console does not know {run}, which has effects", self._find_limit_of_run(run))
+        for run, shown in self._diary.shown.items():
+            if shown.phase not in (Phase.SUCCEEDED, Phase.NONE, *UNDONE):
+                has_incident = any(_run_of(each) == run for each in self._diary.open_at_end)
+                limit = Limit.FROZEN_SENDER if has_incident and not self._setup.keeps_a1 else None
+                yield Finding(6, f"{run} is still {shown.phase}", limit or self._find_limit_of_run(run))
+
+    def _check_rollbacks(self) -> Iterator[Finding]:
+        """Work that is undone has left only what an operator has accepted."""
+        for run, effects in self._effects.items():
+            why = self._why_unwanted(run)
+            for effect in filter(self._is_loose, effects if why else ()):
+                yield Finding(1, f"{effect} remains, although {why}", self._find_limit(effect))
+
+    def _check_successes(self) -> Iterator[Finding]:
+        """An agent has reported each success, and no call of it was made twice."""
+        for run, effects in self._effects.items():
+            if self._phase(run) is not Phase.SUCCEEDED:
+                continue
+            workers = self._list_workers(run)
+            if not self._setup.keeps_turns and not any(worker.reported_success_ms for worker in workers):
+                yield Finding(7, f"{run} has succeeded, although no agent has reported that")
+            for first, second in combinations(filter(self._is_loose, effects), 2):
+                if (first.tool, first.names) == (second.tool, second.names):
+                    limit = self._find_limit(first) or self._find_limit(second)
+                    yield Finding(2, f"{run} has succeeded with both {first} and {second}", limit)
+
+    # --- what agents and users were told ------------------------------------------------------------------------------
+
+    def _check_endings(self) -> Iterator[Finding]:
+        """What an agent was told at its end has come true, and work that it gave up is not kept."""
+        for worker in self._diary.workers:
+            if worker.ending is Ending.SUCCEEDED_BEFORE and not self._has_ever_succeeded(worker.workflow_id):
+                yield Finding(7, f"{worker.name} was told that its job had succeeded, but it has not")
+            if worker.run is None:
+                continue
+            phase = self._phase(worker.run)
+            if (
+                worker.ending is Ending.SUCCEEDED
+                and phase is not Phase.SUCCEEDED
+                and not self._may_be_revoked(worker.run)
+            ):
+                yield Finding(7, f"{worker.name} was told of a success, but {worker.run} is {phase}")
+            if worker.ending is Ending.ROLLED_BACK and phase is Phase.SUCCEEDED:
+                yield Finding(7, f"{worker.name} was told of a rollback, but {worker.run} has succeeded")
+            if worker.ending is Ending.LOST_WORK and not self._has_lost_work(worker):
+                yield Finding(7, f"{worker.name} was told that some of its work is undone, but none is")
+            if worker.has_given_up and phase is Phase.SUCCEEDED and not self._has_failed_too_late(worker):
+                limit = Limit.RACE if self._had_rival(worker) else None
+                yield Finding(1, f"{worker.name} gave up, but {worker.run} has succeeded", limit)
+
+    def _check_results(self) -> Iterator[Finding]:
+        """An agent that has succeeded has the effects on which it relies, and none that it takes to be absent."""
+        for worker in self._diary.workers:
+            if worker.ending is not Ending.SUCCEEDED or self._phase(worker.run) is not Phase.SUCCEEDED:
+                continue
+            for effect in self._effects.get(worker.run, ()):
+                if effect.id in worker.results.values():
+                    if effect.undone and effect.undone[0].key != BY_AGENT:
+                        message = f"{worker.name} relies on {effect}, which {effect.undone[0].by} has undone"
+                        yield Finding(7, message, self._find_limit(effect))
+                elif self._is_loose(effect) and effect.tool not in worker.unsure:
+                    if effect.id in worker.dropped:
+                        yield Finding(7, f"{effect} remains, although {worker.name} went back to before it")
+                    elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
+                        message = f"{effect} remains, although {worker.name} has succeeded without its result"
+                        winners = filter(self._was_confirmed, self._list_workers(worker.run))
+                        if not any(effect.id in each.results.values() for each in winners):
+                            yield Finding(1, message, self._find_limit(effect))
+
+    def _check_reports(self) -> Iterator[Finding]:
+        """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""
+        listed: dict[Worker, set[str]] = defaultdict(set)
+        for report in self._diary.reports:
+            listed[report.worker] |= report.left
+            for effect in self._effects.get(report.worker.run, ()):
+                sent = self._sent(effect)
+                is_since = sent.worker is report.worker and report.since_ms < sent.at_ms <= report.at_ms
+                if is_since and sent.step_id not in listed[report.worker] and self._stood(effect, report.at_ms):
+                    message = f"{report.worker.name} was told that {effect} is undone, while it remained"
+                    yield Finding(7, message, self._find_limit_at(effect))
+
+    def _check_receipts(self) -> Iterator[Finding]:
+        """A user who is told that all is undone finds nothing left of what was sent before the click."""
+        for receipt in self._diary.receipts:
+            for run, effects in self._effects.items():
+                if receipt.runs.isdisjoint(self._list_lineage(run)):
+                    continue
+                for effect in effects:
+                    if self._sent(effect).at_ms < receipt.asked_ms and self._stood(effect, receipt.at_ms):
+                        message = f"a user was told that all is undone, while {effect} remained"
+                        yield Finding(7, message, self._find_limit_at(effect))
+
+    def _check_console(self) -> Iterator[Finding]:
+        """A run that the console showed as COMPENSATED had left nothing, whatever an operator has repaired since."""
+        diary = self._diary
+        compensated = {run for run, shown in diary.shown_at_rest.items() if shown.phase is Phase.COMPENSATED}
+        for run, effects in self._effects.items():
+            for effect in () if compensated.isdisjoint(self._list_lineage(run)) else effects:
+                if self._stood(effect, diary.rest_ms):
+                    message = f"the console showed a workflow as COMPENSATED, while {effect} remained"
+                    yield Finding(1, message, self._find_limit_at(effect))
+
+    # --- order, jobs and incidents ------------------------------------------------------------------------------------
+
+    def _check_order(self) -> Iterator[Finding]:
+        """No effect is undone beneath a later one that uses its id or its account, and is undone afterwards."""
+        for run, effects in self._effects.items():
+            for base, later in combinations(effects, 2):
+                if not base.undone or base.undone[0].key in (BY_AGENT, BY_HAND) or base.undone[0].of >= 0:
+                    continue
+                at_ms = base.undone[0].at_ms
+                is_built_on = base.id in later.names or (base.account and base.account == later.account)
+                is_later = base.landed_at_ms < self._diary.announced[later.reference].at_ms
+                if not (is_built_on and is_later and later.undone and self._stood(later, at_ms)):
+                    continue
+                limit = self._find_limit_at(later) or self._find_limit_at(base)
+                if self._was_reported(run, at_ms):
+                    limit = Limit.PAST_AN_OPERATOR
+                elif later.undone[0].of >= 0 and self._setup.tools[later.tool].kind.window_ms:
+                    limit = Limit.CONTRADICTING_ORDER  # only the undo of an earlier step could still revert it
+                yield Finding(3, f"{base} was undone beneath {later}", limit)
+
+    def _check_jobs(self) -> Iterator[Finding]:
+        """A remembered job succeeds at most once, and a job that only meets passing faults succeeds."""
+        for job in sorted(self._setup.remembered_jobs):
+            runs = [run for run in self._diary.shown if run[0] == job and self._phase(run) is Phase.SUCCEEDED]
+            if len(runs) > 1:
+                yield Finding(4, f"the remembered job {job} has succeeded in {len(runs)} runs")
+        for job in sorted(self._setup.retried_jobs) if self._setup.demands_progress else ():
+            phases = [shown.phase for run, shown in self._diary.shown.items() if run[0] == job]
+            if phases.count(Phase.SUCCEEDED) != 1:
+                yield Finding(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}")
+
+    def _check_incidents(self) -> Iterator[Finding]:
+        """Every incident can be closed, survives compaction, and had a reason."""
+        for incident in self._diary.open_at_end:
+            limit = self._find_limit_of_run(_run_of(incident)) if self._setup.keeps_a1 else Limit.FROZEN_SENDER
+            yield Finding(6, f"{incident.kind} is still open: {incident.summary}", limit)
+        for incident in self._diary.changed_by_compaction:
+            yield Finding(1, f"compaction has hidden or reopened {incident.kind}: {incident.summary}")
+        for incident in self._diary.open_at_rest if self._setup.demands_progress else ():
+            is_of_loser = incident.kind in ("failed_after_success", "effect_after_success", "duplicate_effect")
+            has_raced = any(map(self._had_rival, self._list_workers(_run_of(incident))))
+            limit = Limit.RACE if is_of_loser and has_raced else self._find_limit_of_run(_run_of(incident))
+            yield Finding(NO_PROGRESS, f"{incident.kind} needed an operator: {incident.summary}", limit)
+
+    # --- effects ------------------------------------------------------------------------------------------------------
+
+    def _sent(self, effect: AppliedEffect) -> Sent:
+        return self._diary.find_sent(effect.reference)
+
+    def _is_loose(self, effect: AppliedEffect) -> bool:
+        """Whether an effect remains, and no operator has accepted it. An agent's own undo is no effect."""
+        return effect.remains and effect.undid < 0 and effect.number not in self._diary.accepted
+
+    def _stood(self, effect: AppliedEffect, at_ms: int) -> bool:
+        is_there = effect.landed_at_ms < at_ms and (effect.remains or effect.gone_at_ms > at_ms)
+        return is_there and effect.undid < 0
+
+    def _find_limit(self, effect: AppliedEffect) -> Limit | None:
+        """Return why amends may never know of an effect."""
+        if not self._setup.keeps_a1:
+            return Limit.FROZEN_SENDER
+        if self._world.is_hidden(effect):
+            return Limit.NEXT_PAYMENT
+        if effect.reference in self._world.first_tries:
+            return Limit.HIDDEN_FIRST_TRY
+        return self._find_limit_of_run(self._sent(effect).run)
+
+    def _find_limit_at(self, effect: AppliedEffect) -> Limit | None:
+        """Return why amends may not have known of an effect while it acted."""
+        return Limit.LATE_REQUEST if effect.attempt in self._world.late_senders else self._find_limit(effect)
+
+    # --- runs ---------------------------------------------------------------------------------------------------------
+
+    def _phase(self, run: RunId | None) -> Phase:
+        """Return how a run has ended, or NONE. Status records say no more of a run once its id has a later one."""
+        if run not in self._diary.shown:
+            return Phase.NONE
+        phase = self._diary.shown[run].phase
+        has_successor = any(id == run[0] and offset > run[1] for id, offset in self._diary.shown)
+        return Phase.NONE if phase is Phase.SUCCEEDED and has_successor and self._may_be_revoked(run) else phase
+
+    def _find_parent(self, run: RunId) -> Parent | None:
+        return self._parents.get(run)
+
+    def _list_lineage(self, run: RunId) -> list[RunId]:
+        """Return a run and its ancestors."""
+        parent = self._find_parent(run)
+        return [run, *(self._list_lineage(parent.run) if parent else ())]
+
+    def _list_workers(self, run: RunId) -> list[Worker]:
+        return [worker for worker in self._diary.workers if worker.run == run]
+
+    def _why_unwanted(self, run: RunId) -> str:
+        """Return why nothing of a run may remain, or ""."""
+        for each in self._list_lineage(run):
+            if self._phase(each) in UNDONE:
+                return f"{each} is {self._phase(each)}"
+            if each in self._diary.ordered_undone:
+                return f"an operator has rolled {each} back"
+        parent = self._find_parent(run)
+        for effect in self._effects.get(parent.run, ()) if parent else ():
+            if effect.reference == parent.key and effect.undone and effect.undone[0].key not in (BY_AGENT, BY_HAND):
+                return f"{effect}, whose call has queued {run}, is undone"
+        return ""
+
+    def _may_be_revoked(self, run: RunId) -> bool:
+        """Whether a person has asked to undo a success, or its parent has been rolled back in whole or in part."""
+        lineage = self._list_lineage(run)
+        if any(id in self._diary.asked_to_undo for id, _ in lineage):
+            return True
+        if any(self._diary.shown[each].epoch for each in lineage[1:] if each in self._diary.shown):
+            return True
+        parent = self._find_parent(run)
+        return bool(parent and parent.key) and self._is_call_given_up(parent)
+
+    def _is_call_given_up(self, parent: Parent) -> bool:
+        """Whether no agent has succeeded with the result of the call that has queued a job."""
+        made = {effect.id for effect in self._effects.get(parent.run, ()) if effect.reference == parent.key}
+        winners = filter(self._was_confirmed, self._list_workers(parent.run))
+        return not any(made.intersection(worker.results.values()) for worker in winners)
+
+    def _has_lost_work(self, worker: Worker) -> bool:
+        effects = self._effects.get(worker.run, ())
+        has_lost_result = any(each.id in worker.results.values() and not self._is_loose(each) for each in effects)
+        return has_lost_result or self._diary.shown[worker.run].epoch > 0
+
+    def _was_confirmed(self, worker: Worker) -> bool:
+        return worker.ending is Ending.SUCCEEDED
+
+    def _has_ever_succeeded(self, workflow_id: str) -> bool:
+        workers = (worker for worker in self._diary.workers if worker.workflow_id == workflow_id)
+        return any(worker.reported_success_ms or self._setup.keeps_turns for worker in workers)
+
+    def _had_rival(self, worker: Worker) -> bool:
+        """Whether another process of the run was at work before this one had ended."""
+        others = (each for each in self._list_workers(worker.run) if each is not worker)
+        return any(
+            each.began_ms <= (worker.ended_ms or math.inf) and worker.began_ms <= (each.ended_ms or math.inf)
+            for each in others
+        )
+
+    def _was_reported(self, run: RunId, at_ms: int) -> bool:
+        """Whether an incident of the run, or of a tool's outage, had opened by then."""
+        problems = (each for each in self._diary.incidents if each.kind not in ("paused", "approval"))
+        opened = (each for each in problems if each.opened_at_ms <= at_ms + CLOCK_ERROR_MS)
+        return any(each.state is IncidentState.OPEN and each.workflow_id in ("", run[0]) for each in opened)
+
+    def _has_failed_too_late(self, worker: Worker) -> bool:
+        """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""
+        is_second = any(0 < each.reported_success_ms < worker.ended_ms for each in self._list_workers(worker.run))
+        reports = (each for each in self._diary.incidents if each.kind == "failed_after_success")
+        has_called = any(sent.worker is worker for sent in self._diary.announced.values())
+        has_found_turn_ended = self._setup.keeps_turns and not has_called
+        return is_second or has_found_turn_ended or worker.run in map(_run_of, reports)
+
+    def _find_limit_of_run(self, run: RunId) -> Limit | None:
+        kinds = ("start_gone", "child_gone", "stray") if self._setup.ledger_expires else ()
+        expired = (each for each in self._diary.incidents if each.kind in kinds)
+        return Limit.EXPIRED if any(each.workflow_id == run[0] for each in expired) else None
+
+
+def _run_of(incident: Incident) -> RunId:
+    return incident.workflow_id, incident.workflow_offset
