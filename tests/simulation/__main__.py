@@ -7,8 +7,8 @@ A process can be killed or paused between any two I/O operations, and can wake u
 lost, duplicated and delayed, Redis is flushed, partitions move and clocks drift. Each seed also selects features to
 combine, such as savepoints, child workflows, approvals, callbacks, status shards, eviction, late requests and Undo.
 
-`invariants.py` works out independently what should have been undone. Keep a failing seed as a regression test in
-`test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py` disables one
+`oracle.py` judges each run by the services' books, and `invariants.py` by a replay of the ledger. Keep a failing seed
+in `test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py` disables one
 protocol rule at a time and requires the checker to notice.
 
 The simulation assumes that a processor's clock leads the brokers' by less than the margin in a tool's `settles_in`. It

@@ -1,10 +1,7 @@
-"""Checks that amends finishes its work without an operator whenever it can.
+"""Checks that a healthy undo does not wait long behind `broken_undos`.
 
-The other checks accept an incident as the end of any effect, so an engine that undid nothing would pass them. This one
-applies to runs with the layer "progress": every contract is complete, every fault is transient, the services are
-honest, and there is no other writer and no operator. The services may be down for longer than an undo's attempts
-last. Such a run must end with no open incident, and the services must hold no effect of work that has failed. A job
-that a queue retries must succeed once, and a healthy undo must not wait long behind `broken_undos`.
+This applies to runs with the layer "progress": every contract is complete, every fault is transient, the services are
+honest, and there is no other writer. The oracle checks that such a run needs no operator.
 """
 
 from __future__ import annotations
