@@ -276,7 +276,8 @@ def test_an_incident_without_a_workflow_can_be_acknowledged_after_a_failover():
     write(ledger, actions.build_pause(DEFAULT, 0, **ANN))
     ledger.crash()
     write(ledger, actions.build_acknowledgement(ledger.of(Incident)[-1], **ANN))
-    assert [each.attributes.get("acknowledged_by") for each in ledger.of(Incident)] == [None, "ann"]
+    acknowledged_by = [each.attributes.get("acknowledged_by") for each in ledger.of(Incident)]
+    assert acknowledged_by == [None, None, "ann"]  # the new owner first publishes the open incident again
 
 
 def test_a_missing_lane_can_be_acknowledged_after_a_failover():
