@@ -8,8 +8,8 @@ lost, duplicated and delayed, Redis is flushed, partitions move and clocks drift
 combine, such as savepoints, child workflows, approvals, callbacks, status shards, eviction, late requests and Undo.
 
 `oracle.py` judges each run by the services' books, and `invariants.py` by a replay of the ledger. Keep a failing seed
-in `test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py` disables one
-protocol rule at a time and requires the checker to notice.
+in `test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py`
+disables one protocol rule at a time and requires a judge to notice.
 
 The simulation assumes that a processor's clock leads the brokers' by less than the margin in a tool's `settles_in`. It
 also assumes that a service that answers 202 and takes no key is declared with `done_within`, or reports pending work.

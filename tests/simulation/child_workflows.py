@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.simulation.external_services import BY_HAND, AppliedEffect, World
-from tests.simulation.invariants import JITTER_MS, is_reported_as_late
+from tests.simulation.invariants import is_reported_as_late
 from tests.simulation.ledger_history import Case
 from tests.simulation.violation import Violation
 
@@ -102,12 +102,9 @@ def _check_undo_order(case: Case, world: World, link: ParentLink) -> list[Violat
         reported_to = max((as_of for at, as_of in case.answers[link.offset] if at < starts[-1]), default=None)
         for effect, of_child in _child_effects(world, link):
             known = [at for at in link.child_case.present[of_child] if reported_to is None or at <= reported_to]
-            landed_late = effect.landed_at_ms > base.undone[0].at_ms - JITTER_MS
             given_up = of_child in link.child_case.given_up_at(link.child.header.started_offset, 1 << 62)
-            if not known or landed_late or given_up or is_reported_as_late(world, link.child.find(of_child), effect):
+            if not known or given_up or is_reported_as_late(world, link.child.find(of_child), effect):
                 continue
-            if any(each.undone and each.reference == effect.reference for each in world.next_payments.values()):
-                continue  # a probe by arguments has taken the user's next payment for this effect
             if not effect.undone or effect.undone[0].at_ms > base.undone[0].at_ms:
                 message = f"effect {base.number} was undone before effect {effect.number} of a later child"
                 violations.append(Violation(3, message))

@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    9100279916: "like 9100277887, after a rollback to a savepoint",
+    9100277887: "of two parallel calls, only the first learnt of another agent's calls, and the second repeated one",
     9000004648: "a replaced agent was told of a success that had abandoned a call whose result it held",
     9000003394: "the warning of an undo window could not be closed once its abandoned call was left in place",
     9000000032: "checker: expected a queued job to be undone by a rollback that had kept its call",

@@ -27,6 +27,7 @@ class ConcurrentWriters:
         self._answered = started_offset
         self._seen_at_ms: int | None = None  # `elapsed_ms` of the last sign of another writer; None if there is none
         self._resumed = False
+        self._rival_calls: History = ()  # the step events that earlier reads have found of another live agent
 
     def may_write(self) -> bool:
         """Return whether another process may have written events that have not been read."""
@@ -46,19 +47,30 @@ class ConcurrentWriters:
     def written(self, history: History, to_offset: int, since_ms: int | None = None) -> History:
         """Note that `history` was read up to `to_offset`, and return the events in it that this scope did not write.
 
+        The result begins with the calls that earlier reads have found. Of two calls that this scope makes in parallel,
+        only the first to read would otherwise learn of them.
+
         Args:
             since_ms: A time before the event at `to_offset` was written, or None if unknown. The read shows that other
                 writers were inactive up to this time, not up to the time of the read.
         """
         theirs = tuple((offset, event) for offset, event in history if not self._is_ours(event))
-        if any(isinstance(event, StepEvent | WorkflowEvent) and event.writer is Party.AGENT for _, event in theirs):
+        earlier = self._rival_calls
+        of_agents = tuple((offset, event) for offset, event in theirs if _is_of_agent(event))
+        if of_agents:
             self._seen_at_ms = clock.elapsed_ms()
+            self._rival_calls += tuple((offset, event) for offset, event in of_agents if isinstance(event, StepEvent))
         elif self._seen_at_ms is not None and since_ms is not None and since_ms - self._seen_at_ms > self._lease_ms:
             self._seen_at_ms = None
+            self._rival_calls = ()
         self.read_to = max(self.read_to, to_offset)
-        return theirs
+        return earlier + theirs
 
     def _is_ours(self, event: object) -> bool:
         if isinstance(event, StepEvent):
             return is_attempt_of(event.attempt, self._instance)
         return isinstance(event, WorkflowEvent) and event.instance == self._instance
+
+
+def _is_of_agent(event: object) -> bool:
+    return isinstance(event, StepEvent | WorkflowEvent) and event.writer is Party.AGENT
