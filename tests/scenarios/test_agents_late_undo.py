@@ -6,7 +6,20 @@ import pytest
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, AmendsError, NotConfirmed, Present, Step, compensable, irreversible
+from amends.tools import (
+    KEY,
+    Absent,
+    AmendsError,
+    LedgerUnavailable,
+    NotConfirmed,
+    Present,
+    Rejected,
+    Step,
+    StillThere,
+    Undone,
+    compensable,
+    irreversible,
+)
 
 
 class Payments:
@@ -117,3 +130,60 @@ def test_a_childs_late_refund_is_not_paid_again(sandbox):
     payments.work_off_queue()
     sandbox.advance("30m")
     assert len(payments.refunds) == 1
+
+
+def test_a_refund_that_names_only_a_part_of_the_target_is_not_paid_again(sandbox):
+    refunds, queued = [], []
+
+    @compensable("pay.charge")
+    def charge(account: str) -> dict:
+        return {"id": "payment-81723"}
+
+    @charge.undo(arguments={"payment": "output.id", "account": "input.account"}, agent_tool="pay.refund")
+    def take_back(payment: str, account: str) -> None:
+        refunds.append("by amends")
+
+    @charge.verify
+    def is_refunded(step: Step) -> Undone | StillThere:
+        return Undone() if refunds else StillThere()
+
+    @irreversible("pay.refund", destroys_data=False)
+    def refund(payment: str) -> None:
+        queued.append("by the agent")
+        raise TimeoutError
+
+    @refund.probe
+    def was_refunded(step: Step) -> Present | Absent:
+        return Present(None, evidence=f"key {step.key}") if "by the agent" in refunds else Absent()
+
+    with suppress(TimeoutError), workflow("order"):
+        refund(charge("account-40917")["id"])
+    sandbox.advance("150s")
+    refunds += queued
+    sandbox.advance("30m")
+    assert refunds == ["by the agent"]
+
+
+def test_a_retry_is_told_at_once_why_it_must_wait(sandbox):
+    payments = Payments()
+    with suppress(TimeoutError), workflow("order", on_existing="retry"):
+        payments.refund(payments.charge("7")["id"])
+    sandbox.advance("30s")
+    asked_at_ms = sandbox.now_ms
+    with pytest.raises(LedgerUnavailable, match="own undo got no answer"), workflow("order", on_existing="retry"):
+        payments.charge("7")
+    assert sandbox.now_ms - asked_at_ms < 5_000
+    assert "may still land" in sandbox.status("order").story
+
+
+@pytest.mark.parametrize("retry_after", ["1s", "30s", "5m"])
+def test_a_retry_does_not_replay_a_charge_whose_refund_got_no_answer(sandbox, retry_after):
+    payments = Payments()
+    with suppress(TimeoutError), workflow("order", retry_within="30m"):
+        payments.refund(payments.charge("7")["id"])
+    sandbox.advance(retry_after)
+    with pytest.raises(Rejected, match="has itself undone"), workflow("order", retry_within="30m"):
+        payments.charge("7")
+    payments.work_off_queue()
+    sandbox.advance("15m")
+    assert (len(payments.refunds), sandbox.phase("order")) == (1, "COMPENSATED")

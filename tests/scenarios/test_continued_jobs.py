@@ -441,11 +441,9 @@ def test_a_rollback_to_a_savepoint_never_drops_a_call_that_a_retry_has_made_befo
     run(1, fails=True)
     if stumbles_again:
         run(1, 2, fails=True)
-    with pytest.raises(Rejected, match="before the savepoint 'paid'"):
-        run(1, 2)
-    run(1, 2, fails=True)
     run(1, 2)
-    assert sorted(bank.statement) == [-2, -1, 1, 1, 2, 2]
+    assert sandbox.phase("job") == "SUCCEEDED"
+    assert_statement(sandbox, bank, 1, 2)
 
 
 def test_a_job_with_a_child_is_undone_after_each_try(sandbox):

@@ -237,7 +237,7 @@ def test_a_rollback_that_leaves_a_replayed_call_undoes_the_whole_workflow(agency
         book("train")
 
     agency.run(lambda _, book: book("flight"), pauses=True)
-    with pytest.raises(Rejected, match="mistaken"):
+    with pytest.raises(Rejected, match="left a call in effect"):
         agency.run(books_after_a_new_savepoint)
     sandbox.settle()
     assert agency.log == ["flight-0", "cancel flight-0"]
@@ -291,3 +291,23 @@ def test_a_second_resume_does_not_succeed_with_the_booking_of_the_first(agency, 
         agency.run(plan)
     sandbox.settle()
     assert agency.held == []
+
+
+@pytest.mark.parametrize("resumes", [1, 2])
+def test_a_new_call_before_an_earlier_runs_savepoint_is_kept(agency, resumes):
+    def run(*before, goes_back=False):
+        with workflow("trip", on_existing="resume") as trip:
+            for what in before:
+                agency.book(what)
+            trip.savepoint("legs")
+            if not goes_back:
+                return trip.pause("a question")
+            agency.book("bus")
+            trip.undo_to("legs")
+            return agency.book("train")
+
+    run("hotel")
+    for _ in range(resumes - 1):
+        run("hotel", "car")
+    run("hotel", "car", goes_back=True)
+    assert agency.held == ["hotel-0", "car-1", "train-4"]

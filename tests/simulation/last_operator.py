@@ -74,7 +74,8 @@ class LastOperator(Process):
                 for event in events:
                     self._write(event)
                 return
-        self._roll_back(incident)
+        if not self._has_succeeded(incident) or incident.kind == "shared_work":  # it would hide a wrong success
+            self._roll_back(incident)
 
     def _roll_back(self, incident: Incident) -> None:
         """Roll back a workflow that nobody will finish, or on whose incident the console accepts no true decision."""
@@ -91,7 +92,9 @@ class LastOperator(Process):
         if incident.kind != "duplicate_effect":
             return [each for each in effects if incident.step_id and each.reference == forward_key(incident.step_id)]
         run = incident.workflow_id, incident.workflow_offset
-        return [it for it in effects if it.tool == incident.tool_name and diary.find_sent(it.reference).run == run]
+        dropped = {id for worker in diary.workers for id in worker.dropped - set(worker.results.values())}
+        equal = (each for each in effects if each.tool == incident.tool_name and each.id not in dropped)
+        return [each for each in equal if diary.find_sent(each.reference).run == run]
 
     def _list_truthful_decisions(self, incident: Incident, effects: list[AppliedEffect]) -> Iterator[Decision]:
         """Yield the decisions that would be true, of which the console may refuse some."""
@@ -119,13 +122,16 @@ class LastOperator(Process):
         if any(each.undid >= 0 for each in remaining):  # a refund cannot be taken back
             return []
         run = incident.workflow_id, incident.workflow_offset
-        is_kept = read_statuses(self._pipeline).get(run, Shown(Phase.NONE, 0)).phase is Phase.SUCCEEDED
-        if incident.kind not in ACKNOWLEDGED or not is_kept:
+        if incident.kind not in ACKNOWLEDGED or not self._has_succeeded(incident):
             return remaining
         winners = (each for each in diary.workers if each.run == run and each.ending is Ending.SUCCEEDED)
         relied_on = {id for worker in winners for id in worker.results.values()}
         unwanted = [each for each in remaining if each.id not in relied_on]
         return unwanted[1:] if incident.kind == "duplicate_effect" and unwanted == remaining else unwanted
+
+    def _has_succeeded(self, incident: Incident) -> bool:
+        shown = read_statuses(self._pipeline).get((incident.workflow_id, incident.workflow_offset))
+        return shown is not None and shown.phase is Phase.SUCCEEDED
 
     def _act(self, incident: Incident, decision: Decision, effects: list[AppliedEffect]) -> None:
         """Do at the service what the decision says."""

@@ -561,6 +561,18 @@ def no_rechecks_after_undos(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_rechecks, "can_recheck", lambda contract: False)
 
 
+def cut_off_calls_are_closed_without_an_undo(patch: pytest.MonkeyPatch) -> None:
+    real = compensation.advance_step
+
+    def advance(workflow: Any, number: int, offset: int, at_ms: int) -> None:
+        real(workflow, number, offset, at_ms)
+        step = workflow.steps[number]
+        if workflow.header.interruption and step.undo is not None and step.undo.state is UndoState.DUE:
+            workflow.put(agent_undo.close_step(step, agent_undo.UndoneSpan(offset + 1, offset + 1), "", at_ms))
+
+    patch.setattr(compensation, "advance_step", advance)
+
+
 def agents_late_undos_are_repeated(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(batches, "may_be_undone_late", lambda *given: False)
 

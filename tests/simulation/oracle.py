@@ -39,8 +39,8 @@ class Limit(Enum):
         "protects against two processes that race."
     )
     PAST_AN_OPERATOR = "By default, the rollback continues past a step that waits for an operator"
-    CONTRADICTING_ORDER = "and so are steps whose declared dependencies contradict each other."
-    EXPIRED = "Once a closed workflow's events have expired from the ledger, amends can neither undo it nor rebuild it."
+    COVERED_ONLY = "A call that only an earlier step's undo can still revert goes with that step."
+    EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
 
 
 class Finding(NamedTuple):
@@ -240,7 +240,7 @@ class Oracle:
 
     def _check_order(self) -> Iterator[Finding]:
         """No effect is undone beneath a later one that uses its id or its account, and is undone afterwards."""
-        for run, effects in self._effects.items():
+        for effects in self._effects.values():
             for base, later in combinations(effects, 2):
                 if not base.undone or base.undone[0].key in (BY_AGENT, BY_HAND) or base.undone[0].of >= 0:
                     continue
@@ -250,10 +250,10 @@ class Oracle:
                 if not (is_built_on and is_later and later.undone and self._stood(later, at_ms)):
                     continue
                 limit = self._find_limit_at(later) or self._find_limit_at(base)
-                if self._was_reported(run, at_ms):
+                if self._was_held_up(later, base, at_ms):
                     limit = Limit.PAST_AN_OPERATOR
                 elif later.undone[0].of >= 0 and self._setup.tools[later.tool].kind.window_ms:
-                    limit = Limit.CONTRADICTING_ORDER  # only the undo of an earlier step could still revert it
+                    limit = Limit.COVERED_ONLY
                 yield Finding(3, f"{base} was undone beneath {later}", limit)
 
     def _check_jobs(self) -> Iterator[Finding]:
@@ -299,7 +299,7 @@ class Oracle:
             return Limit.FROZEN_SENDER
         if self._world.is_hidden(effect):
             return Limit.NEXT_PAYMENT
-        if effect.reference in self._world.first_tries:
+        if effect is self._world.first_tries.get(effect.reference):
             return Limit.HIDDEN_FIRST_TRY
         return self._find_limit_of_run(self._sent(effect).run)
 
@@ -377,11 +377,26 @@ class Oracle:
             for each in others
         )
 
-    def _was_reported(self, run: RunId, at_ms: int) -> bool:
-        """Whether an incident of the run, or of a tool's outage, had opened by then."""
-        problems = (each for each in self._diary.incidents if each.kind not in ("paused", "approval"))
-        opened = (each for each in problems if each.opened_at_ms <= at_ms + CLOCK_ERROR_MS)
-        return any(each.state is IncidentState.OPEN and each.workflow_id in ("", run[0]) for each in opened)
+    def _was_held_up(self, effect: AppliedEffect, base: AppliedEffect, at_ms: int) -> bool:
+        """Whether operators had been told by then of a problem with this call, with a later one, or with its service.
+
+        A call also waits with a later write to its record, with its agent's own undo, and with a call that covers it.
+        If the undo of `base` was left to an operator, the agent may have gone on before that undo landed.
+        """
+        sent = self._sent(effect)
+        since_ms = self._diary.announced[effect.reference].at_ms
+        calls = [each for each in self._diary.announced.values() if each.run == sent.run and each.at_ms >= since_ms]
+        effects = self._effects[sent.run]
+        covering = [each for each in effects if effect.tool in self._setup.tools[each.tool].extras.covers]
+        steps = {self._sent(base).step_id, *(each.step_id for each in (*calls, *map(self._sent, covering)))}
+        tools = {each.tool for each in effects if self._sent(each).step_id in steps}
+        for incident in self._diary.incidents:
+            if incident.state is not IncidentState.OPEN or incident.opened_at_ms > at_ms + CLOCK_ERROR_MS:
+                continue
+            is_outage = incident.kind == "breaker_open" and incident.tool_name in tools
+            if is_outage or (incident.step_id in steps and incident.kind != "approval"):
+                return True
+        return False
 
     def _has_failed_too_late(self, worker: Worker) -> bool:
         """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""
@@ -394,7 +409,10 @@ class Oracle:
     def _find_limit_of_run(self, run: RunId) -> Limit | None:
         kinds = ("start_gone", "child_gone", "stray") if self._setup.ledger_expires else ()
         expired = (each for each in self._diary.incidents if each.kind in kinds)
-        return Limit.EXPIRED if any(each.workflow_id == run[0] for each in expired) else None
+        offsets = {each.workflow_offset for each in expired if each.workflow_id == run[0]}
+        # A stray event names no run. A repeated start may have begun an empty run, which a rebuild then forgets.
+        is_concerned = offsets & {run[1], -1} or (offsets and not self._effects.get(run))
+        return Limit.EXPIRED if is_concerned else None
 
 
 def _run_of(incident: Incident) -> RunId:

@@ -23,6 +23,7 @@ from tests.simulation.invariants import (
     check_concurrency_limits,
     check_dead_letters,
     check_guarantees,
+    check_leftovers,
     check_live_agents,
     check_processor_state,
     check_replay_after_expiry,
@@ -396,9 +397,13 @@ class Run:
             self.schedule.run(None if self._is_random else self._at_rest, faults_end_ms)
             self._stop_faults()
             rest = self._settle()
-            violations = self._replay_ledger(rest)
+            cases = self._read_ledger()
+            violations = self._replay_ledger(cases, rest)
             points = dict(getattr(self.scenario.faults, "counts", {}))
             violations += self._judge_from_outside(rest)
+            if rest and self.scenario.mix.keeps_a1:
+                for case in self._read_ledger() if self.pipeline.diary.open_at_rest else cases:
+                    violations += check_leftovers(case, self.pipeline.world, self.pipeline.diary.accepted)
             return RunResult(violations, self.timeline, self.schedule.events, points)
 
     def _settle(self, at_least_ms: int = 0) -> bool:
@@ -727,18 +732,14 @@ class Run:
             violations.append(Violation(6, "the system is still busy long after the last fault", is_from_oracle=True))
         return violations
 
-    def _replay_ledger(self, rest: bool) -> list[Violation]:
+    def _read_ledger(self) -> list[Case]:
+        pipeline = self.pipeline
+        ledgers = (pipeline.broker.whole(pipeline.topics.ledger, group.number) for group in self.groups)
+        return [Case(ledger, pipeline.terms, pipeline.world.reached, number) for number, ledger in enumerate(ledgers)]
+
+    def _replay_ledger(self, cases: list[Case], rest: bool) -> list[Violation]:
         """Check the rules that the books do not show, such as the order of undos, policies and stored state."""
         pipeline, mix = self.pipeline, self.scenario.mix
-        cases = [
-            Case(
-                pipeline.broker.whole(pipeline.topics.ledger, group.number),
-                pipeline.terms,
-                pipeline.world.reached,
-                group.number,
-            )
-            for group in self.groups
-        ]
         outages_ms = find_reported_outages(pipeline)
         for case in cases:
             case.has_late_requests = not mix.is_beside_0_5

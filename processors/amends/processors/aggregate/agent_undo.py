@@ -64,11 +64,12 @@ def is_being_reconciled(workflow: WorkflowView, call: Step, step: Step) -> bool:
 
 
 def list_agent_undos(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> Iterator[Step]:
-    """Yield the calls of a step's `agent_tool` that name its target, whatever has become of them."""
+    """Yield the calls of a step's `agent_tool` that name its target, or with `vaguely` might mean it."""
     contract = workflow.contract_of(step)
     if contract is not None and contract.undo is not None and contract.undo.agent_tool:
         numbers = workflow.coverage.calls_about(step, contract.undo.agent_tool, vaguely=vaguely)
-        yield from (workflow.steps[number] for number in sorted(numbers))
+        calls = (workflow.steps[number] for number in sorted(numbers))
+        yield from (call for call in calls if not vaguely or workflow.coverage.may_mean(call, step.number))
 
 
 def cancellers(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> list[Step]:
@@ -79,8 +80,6 @@ def cancellers(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> 
     """
     calls = list_agent_undos(workflow, step, vaguely=vaguely)
     made_at = first_sent(step)
-    if vaguely:
-        calls = (call for call in calls if workflow.coverage.may_mean(call, step.number))
     later = (call for call in calls if any(attempt.started_offset > made_at for attempt in effective_attempts(call)))
     return [call for call in later if call_status(call) is not CallStatus.ABSENT]
 

@@ -226,16 +226,18 @@ def waits_for_agents_undo(workflow: WorkflowView, step: Step) -> bool:
     )
 
 
-def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract) -> bool:
+def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract | None) -> bool:
     """Whether the agent's own undo of a step, or of one that covers it, may still land and so make this one a second.
 
     Suppose that an agent's refund times out, and its probe finds nothing. If amends refunded now, and the service then
     carried out the first request, the customer would be paid twice. Neither a key nor `verify` prevents that.
     """
-    if step.undo is None or contract.undo is None or contract.undo.idempotency is Idempotency.NATURAL:
+    terms = None if contract is None else contract.undo
+    if step.undo is None or terms is None or terms.idempotency is Idempotency.NATURAL:
         return False
     for target in (step, *may_cover(workflow, step)):
-        if any(map(may_still_land, list_agent_undos(workflow, target))):
+        calls = (*list_agent_undos(workflow, target), *list_agent_undos(workflow, target, vaguely=True))
+        if any(map(may_still_land, calls)):
             return True
     return False
 

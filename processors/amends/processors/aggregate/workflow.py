@@ -141,7 +141,7 @@ class Workflow(Struct):
     order: list[tuple[int, int]] = field(default_factory=list)  # (first offset, number), ascending
     changed: set[int | None] = field(default_factory=set)
     guest_shards: frozenset[int] = frozenset()  # see `status_shards`
-    is_stalled: bool = False  # its last plan waited for a reported outage; only for its status
+    is_stalled: bool = False  # its last plan waited for a reported outage or a late request; only for its status
     is_quiet: bool = False
     """Whether only its leases need attention. The partition sets this once a healthy workflow's output is complete.
 

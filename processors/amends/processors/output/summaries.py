@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from amends.processors.aggregate.abandoned_steps import is_abandoned
+from amends.processors.aggregate.covered_steps import may_be_undone_late
 from amends.processors.aggregate.undo_rechecks import can_recheck, may_land_after_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
@@ -207,6 +208,8 @@ def fate(workflow: Workflow, step: Step) -> str:
     if undo.state not in CLOSED_UNDO:
         if (later := find_awaited_step(workflow, step)) is not None:
             return f"waits for the decision on {later.tool_name}, a later write to the same record"
+        if workflow.coverage.is_used and may_be_undone_late(workflow, step, workflow.contract_of(step)):
+            return "waits for up to ten minutes, because the agent's own undo got no answer and may still land"
         is_retry = undo.state is UNDO_DUE and undo.attempt
         return f"waits for attempt {undo.attempt + 1} of its undo" if is_retry else outcome
     if what is not ABSENT:

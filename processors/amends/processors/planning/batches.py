@@ -129,6 +129,14 @@ def _of_tool(
     return found[: max(0, free)]
 
 
+def waits_for_late_undo(workflow: Workflow) -> bool:
+    """Whether a rollback waits for minutes, because an undo of the agent's own may still land."""
+    if not workflow.probes.known:
+        return False
+    steps = (workflow.steps[number] for number in workflow.outstanding)
+    return any(may_be_undone_late(workflow, step, workflow.contract_of(step)) for step in steps)
+
+
 def _waits_for_an_end(workflow: Workflow, step: Step, contract: Contract) -> bool:
     """Whether the step must wait for the outcome of a call or of another undo, which decides what is left to undo."""
     if workflow.coverage.is_used and (

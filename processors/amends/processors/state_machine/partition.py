@@ -30,6 +30,7 @@ from amends.processors.output.backlog import (
 )
 from amends.processors.output.outbox import Outbox, SentRecords, dead_record
 from amends.processors.output.status import status_signature
+from amends.processors.planning.batches import waits_for_late_undo
 from amends.processors.planning.compensation_plan import Plan, plan
 from amends.processors.planning.dry_checks import list_dry_checks
 from amends.processors.planning.timeouts import armed_timers, build_timeout, put_off, soonest_ms
@@ -357,6 +358,8 @@ class Partition:
                 made.wake(again_ms)
         has_outage = bool(admission.down_tools or admission.outages.tools)
         workflow.is_stalled = has_outage and admission.is_stalled(slot, workflow, now_ms)
+        if workflow.coverage.is_used and waits_for_late_undo(workflow):
+            workflow.is_stalled = True
         for command in () if made is None else made.commands:
             if DRY_ROLE not in command.attributes:  # the user is told, and nothing waits
                 self._lanes.unserved.commanded(slot, command, now_ms)

@@ -202,7 +202,8 @@ class CallLog:
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
         if self.kept is not None:
-            is_reverted = step is not None and self._self_undos.has_reverted(step, call)
+            undos = self._self_undos
+            is_reverted = step is not None and (undos.has_reverted(step, call) or undos.has_tried_to_revert(step, call))
             if isinstance(known := self.kept.decide(call, step, known, wall_ms, is_reverted=is_reverted), Diverged):
                 return known
             if step is not None and call.contract.captures and self.kept.must_set_again(call, step):
@@ -245,7 +246,7 @@ class CallLog:
         self._own_keys.record(call, step)
         if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
-        if self.replay.learnt_before:
+        if self._savepoints.has_any and (call.status.superseded or not call.status.own):  # it takes a second scope
             self.replay.learn(call, step)
         if self.kept is not None:
             self.kept.made.append(step)
@@ -382,16 +383,13 @@ class CallLog:
         self.replay.pass_savepoint(name, status, self.children.announced)
         if name not in self._savepoints.names(status.turns, ()):
             status = self.replay.as_replayed(status)
-        is_taken = self._savepoints.meet(name, status.turns, self._counts)
-        if self.kept is not None:
-            offset = self._savepoints.names(status.turns, ())[name].offset if is_taken else IN_FLIGHT
-            self.kept.pass_savepoint(name, offset, status)
-        return is_taken
+        offset = self._savepoints.meet(name, status.turns, self._counts)
+        while self.replay.knows_call_after(offset, status):  # a rollback to that one would undo the call too
+            offset = self._savepoints.meet(name, status.turns, self._counts)
+        return offset != IN_FLIGHT
 
     def replay_rollback(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
-        if self.kept is not None and (diverged := self.kept.check_rollback(asked.name)) is not None:
-            return diverged
         answer = self.replay.replay(asked)
         if isinstance(answer, StatusView):
             self._counts = self._savepoints.return_to(asked.name)

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 
 from amends.producers.deduplication.job_history import EarlierCall, find_fallbacks, name_value, sets_value
 from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
-from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded, StatusView
+from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.tools.arguments.expressions import MISSING
 
@@ -27,7 +27,6 @@ _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs 
 _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
 _NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
 _UNKNOWN = "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe"
-_MISPLACED = "a call before the savepoint {!r} was recorded after it, so a rollback to there would undo that call too"
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
 
@@ -57,8 +56,6 @@ class KeptCalls:
         self._by_key = {(step.tool_name, step.key): step.call_digest for step in self.made if step.key}
         self._replayed: dict[str, Admit] = {}  # by step, the calls that only their arguments have identified
         self._last_step_id = ""
-        self._repeated: list[KnownStep] = []
-        self._misplaced: set[str] = set()  # savepoints
         self._before_cursor: set[str] = set()  # the replayed steps that the cursor had passed, and has passed again
 
     def must_set_again(self, call: Admit, step: KnownStep) -> bool:
@@ -83,7 +80,6 @@ class KeptCalls:
         if step is None:
             self._check_new(call)
         else:
-            self._repeated.append(step)
             self._advance_to(step, call)
         self._last_step_id = "" if step is None else step.step_id
         if step is not None and step.step_id in self.step_ids:
@@ -99,20 +95,6 @@ class KeptCalls:
                 if not _can_fetch_result(call.contract, step, wall_ms):
                     self._diverge(_NO_RESULT, tool_name)
         return Diverged(self.divergence) if self.divergence else known
-
-    def pass_savepoint(self, name: str, offset: int, status: StatusView) -> None:
-        """Note that this try has reached a savepoint, which an earlier one may have taken after fewer calls."""
-        behind = (*self._repeated, *self.made[len(self.step_ids) :])
-        self._misplaced.discard(name)
-        if any(step.may_stand() and not step.marked(status) and step.sent_at() > offset for step in behind):
-            self._misplaced.add(name)
-
-    def check_rollback(self, savepoint: str) -> Diverged | None:
-        """Diverge if a rollback to the savepoint would undo more than this try expects."""
-        if savepoint not in self._misplaced:
-            return None
-        self._diverge(_MISPLACED, savepoint)
-        return Diverged(self.divergence)
 
     def finish(self) -> None:
         """Check a try that is about to succeed. Only now is it known which calls it has skipped."""

@@ -12,7 +12,8 @@ at once. If nothing that can be undone has followed the rollback, nothing is rep
 
 A new rollback can mislead too. After a savepoint, the agent may get the result of a call that was recorded before it,
 or a replaced agent may move that savepoint by taking it again. If the rollback then leaves a call that the agent takes
-to be undone, `undo_to` raises.
+to be undone, `undo_to` raises. Conversely, an agent that has made a new call before it reaches an earlier scope's
+savepoint takes that savepoint again, so that the call is not undone.
 """
 
 from __future__ import annotations
@@ -46,22 +47,21 @@ class RollbackReplay:
     Attributes:
         requests: By epoch, an earlier scope's request for a rollback, or None if an operator asked first.
         misleading: The steps that the agent takes to be in effect although they are undone, or the reverse.
-        learnt_before: For each savepoint that the agent has passed, how many writes it knew of then.
     """
 
     def __init__(self, steps: dict[str, KnownStep]) -> None:
         self.requests: dict[int, WorkflowEvent | None] = {}
         self.misleading: set[str] = set()
-        self.learnt_before: dict[str, int] = {}
         self._steps = steps
         self._expected: dict[int, _Rollback] = {}  # by epoch
         self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; None is a child
         self._known: set[str] = set()  # the steps with which it has made or answered a call
-        self._learnt: list[KnownStep] = []  # the writes since the first savepoint, as the agent came to know of them
+        self._learnt: list[KnownStep] = []  # its writes, in the order in which the agent came to know of them
+        self._learnt_before: dict[str, int] = {}  # by savepoint, how many of those precede it
 
     def pass_savepoint(self, name: str, status: StatusView, children: list[LedgerPosition]) -> None:
         """Expect the agent's earlier rollbacks to this savepoint. `children` are the workflow's announcements."""
-        self.learnt_before[name] = len(self._learnt)
+        self._learnt_before[name] = len(self._learnt)
         for number, turn in enumerate(status.turns):
             request = self.requests.get(turn.epoch)
             if request is None or request.savepoint != name:
@@ -106,17 +106,23 @@ class RollbackReplay:
     def learn(self, call: Admit, step: KnownStep) -> None:
         """Note that a call is about to be sent as this step, or is answered with it."""
         is_known = (step.own_attempt or step.step_id in self._known) and step.step_id not in self.misleading
-        if self.learnt_before and not is_known and call.contract.effect is not Effect.NONE:
+        if not is_known and call.contract.effect is not Effect.NONE:
             self._learnt.append(step)
         self._known.add(step.step_id)
         self.misleading.discard(step.step_id)
+
+    def knows_call_after(self, offset: int, status: StatusView) -> bool:
+        """Return whether the agent already relies on a write that the ledger has after this offset."""
+        later = (each for each in self._learnt if each.sent_at() > offset and each.step_id not in self.misleading)
+        return any(each.may_stand() and not each.marked(status) for each in later)
 
     def has_left_a_call(self, name: str, status: StatusView) -> bool:
         """Return whether a finished rollback has left a write that the agent places after its savepoint."""
         if not status.turns:  # the status records of older releases list no rollbacks
             return False
-        since = self._learnt[self.learnt_before.get(name, len(self._learnt)) :]
-        left = {each.step_id: each for each in since if each.may_stand() and not each.marked(status)}
+        since = self._learnt[self._learnt_before.get(name, len(self._learnt)) :]
+        older = (each for each in since if each.epoch < status.epoch)  # another task may have gone on already
+        left = {each.step_id: each for each in older if each.may_stand() and not each.marked(status)}
         self._steps.update(left)  # the call log may have dropped them
         self.misleading.update(left)
         return bool(left)

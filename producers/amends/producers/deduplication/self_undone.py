@@ -78,6 +78,15 @@ class SelfUndoTracker:
                 return True
         return False
 
+    def has_tried_to_revert(self, step: KnownStep, call: Admit) -> bool:
+        """Return whether the agent's undo of `step` got no answer. It may land even after a probe has missed it."""
+        for meant, undo in self._reverted_with(step, call):
+            calls = (each for each in self._steps.values() if each.tool_name == undo.agent_tool)
+            unanswered = [each for each in calls if each.absent or each.open() or each.unknown()]
+            if self._may_mean([each for each in unanswered if each.sent_at() > step.sent_at()], meant, undo):
+                return True
+        return False
+
     def may_have_reverted(self, step: KnownStep, call: Admit) -> bool:
         """Return whether the agent has attempted an undo that may have affected `step`."""
         reverted_with = self._reverted_with(step, call)

@@ -27,7 +27,7 @@ class ConcurrentWriters:
         self._answered = started_offset
         self._seen_at_ms: int | None = None  # `elapsed_ms` of the last sign of another writer; None if there is none
         self._resumed = False
-        self._rival_calls: History = ()  # the step events that earlier reads have found of another live agent
+        self._rival_calls: History = ()  # the step events that were last read of another live agent
 
     def may_write(self) -> bool:
         """Return whether another process may have written events that have not been read."""
@@ -47,7 +47,7 @@ class ConcurrentWriters:
     def written(self, history: History, to_offset: int, since_ms: int | None = None) -> History:
         """Note that `history` was read up to `to_offset`, and return the events in it that this scope did not write.
 
-        The result begins with the calls that earlier reads have found. Of two calls that this scope makes in parallel,
+        The result begins with the calls that were read last. Of two calls that this scope makes in parallel,
         only the first to read would otherwise learn of them.
 
         Args:
@@ -59,7 +59,8 @@ class ConcurrentWriters:
         of_agents = tuple((offset, event) for offset, event in theirs if _is_of_agent(event))
         if of_agents:
             self._seen_at_ms = clock.elapsed_ms()
-            self._rival_calls += tuple((offset, event) for offset, event in of_agents if isinstance(event, StepEvent))
+            if calls := tuple((offset, event) for offset, event in of_agents if isinstance(event, StepEvent)):
+                self._rival_calls = calls
         elif self._seen_at_ms is not None and since_ms is not None and since_ms - self._seen_at_ms > self._lease_ms:
             self._seen_at_ms = None
             self._rival_calls = ()

@@ -108,13 +108,11 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
         NotConfirmed: The rollback was requested but has not finished.
     """
     status = yield from require_running(config, or_has_finished=True)
-    may_be_replay = status.known and (status.turns or config.retry_within_ms)
+    may_be_replay = status.known and status.turns
     replayed = (yield ReplayRollback(name, reason, status)) if may_be_replay else None
     if isinstance(replayed, StatusView):
         return build_rollback_report(name, replayed)
     if isinstance(replayed, Diverged):
-        if replayed.why:
-            raise error_messages.retry_diverged(config.workflow_id, replayed.why)
         raise error_messages.diverged(config.workflow_id)
     if status.phase is not Phase.RUNNING:
         raise error_messages.finished(config.workflow_id, status)

@@ -182,8 +182,8 @@ def unclear_savepoint(workflow_id: str, name: str) -> AmendsError:
 
 def diverged(workflow_id: str) -> AmendsError:
     error = Rejected(
-        f"workflow {workflow_id!r} went back to a savepoint, and this run is mistaken about what that has undone: it "
-        "has taken another path since its resume, has started a child workflow there, or its `undo_to` has raised.",
+        f"workflow {workflow_id!r} went back to a savepoint, and this run cannot continue from there. Since its "
+        "resume, it has taken another path or started a child workflow, or its `undo_to` has left a call in effect.",
         which="savepoint",
     )
     error.what_to_do = "Nothing further was called. When you resume, take the same path or skip that savepoint."
@@ -280,7 +280,8 @@ def job_not_undone(workflow_id: str, status: StatusView, waited_ms: int) -> Amen
     if STALLED in status.attributes:
         return still_waiting(
             f"workflow {workflow_id!r} was not run again, because its earlier attempt is not undone yet. That rollback "
-            "waits for a service whose outage a `breaker_open` incident reports."
+            "waits for a service whose outage a `breaker_open` incident reports, or for up to ten minutes because the "
+            "job's own undo got no answer."
         )
     if status.phase is Phase.RUNNING:
         why = "is still open. If it was left open or has passed its pivot, continue it with on_existing='resume'"

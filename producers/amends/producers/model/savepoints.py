@@ -50,6 +50,7 @@ class Savepoints:
     """A workflow's savepoints in the order they were taken. Not thread-safe: the caller holds the scope's lock."""
 
     def __init__(self) -> None:
+        self.has_any = False
         self._taken: list[_Savepoint] = []
         self._match_counts: dict[str, int] = {}
         self._doubted: set[str] = set()  # the ledger may hold a later savepoint with one of these names
@@ -76,20 +77,21 @@ class Savepoints:
         If its event was written more than once, the first copy counts. The processor does the same, except when nothing
         lies between the copies.
         """
+        self.has_any = True
         known = ((s.name, s.position.epoch, s.written) for s in self._taken)
         if (name, position.epoch, written) not in known:
             self._taken.append(_Savepoint(name, position, None, written))
 
-    def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: dict[str, int]) -> bool:
-        """Count a savepoint, and return whether an earlier scope already took it at this position."""
+    def meet(self, name: str, turns: tuple[EndedEpoch, ...], counts: dict[str, int]) -> int:
+        """Count a savepoint, and return the offset at which an earlier scope took it, or IN_FLIGHT if none did."""
         number = self._match_counts.get(name, 0)
         self._match_counts[name] = number + 1
         same = [s for s in self._remaining(turns) if s.name == name]
         if number >= len(same):
-            return False
+            return IN_FLIGHT
         same[number].counts = dict(counts)
         same[number].is_matched = True
-        return True
+        return same[number].position.offset
 
     def return_to(self, name: str) -> dict[str, int]:
         """Go back to the last savepoint of this name that the scope has passed, and return its call counts."""
@@ -112,6 +114,7 @@ class Savepoints:
 
     def kept(self, name: str, position: LedgerPosition, counts: dict[str, int]) -> None:
         """Note that a savepoint was written."""
+        self.has_any = True
         self._doubted.discard(name)
         self._taken.append(_Savepoint(name, position, dict(counts)))
 

@@ -69,9 +69,10 @@ WITH_PARENT = "with_parent"
 """Attribute of a job's status record: its parent has had the run rolled back."""
 
 STALLED = "stalled"
-"""Attribute of a status record: the rollback waits for a reported outage, so a retry should not hold its worker.
+"""Attribute of a status record: the rollback waits for long, so a retry should not hold its worker.
 
-It is current only in the answer to a request, because its change alone publishes no status record.
+It waits for a reported outage, or for an undo of the agent's own that may still land. The attribute is current only
+in the answer to a request, because its change alone publishes no status record.
 """
 
 UNDONE_IDS = "undone_ids"

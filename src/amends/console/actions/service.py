@@ -49,6 +49,9 @@ BATCH_MAX = 1_000
 
 Planner = Callable[[Context], Plan]
 
+APPROVAL_WAITS = 12
+APPROVAL_WAIT_S = 0.25
+
 _MEMBER_STATES = {
     Outcome.WRITTEN: MemberState.WRITTEN,
     Outcome.NEEDS_SECOND: MemberState.NEEDS_SECOND,
@@ -101,6 +104,13 @@ class ActionService:
 
     def perform(self, request: ActionRequest, by: str, *, dry_run: bool = False) -> ActionResult:
         """Carry out one action. Bad input and Kafka failures are reported in the result."""
+        # An agent learns of its approval request up to a checkpoint before the processor publishes it.
+        waits = APPROVAL_WAITS if request.action in (Action.APPROVE, Action.REJECT) else 0
+        for _ in range(waits):
+            result = self.perform_all([request], by, dry_run=dry_run)[0]
+            if result.outcome is not Outcome.NOT_FOUND:
+                return result
+            time.sleep(APPROVAL_WAIT_S)
         return self.perform_all([request], by, dry_run=dry_run)[0]
 
     def perform_all(self, requests: Sequence[ActionRequest], by: str, *, dry_run: bool = False) -> list[ActionResult]:

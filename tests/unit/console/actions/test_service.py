@@ -1,5 +1,6 @@
 """Single actions: what is offered, and what happens when operators act at the same time."""
 
+import time
 from dataclasses import replace
 
 import pytest
@@ -251,6 +252,16 @@ def test_two_approvers_cause_one_decision(bench, approval, when, first, second):
     assert_lost_to_ann(second_acts(bench, when, pressed(options[first]), pressed(options[second])))
     (published,) = bench.status("a").approvals
     assert (published.state, published.by) == ("granted" if first == "approve" else "rejected", "ann")
+
+
+def test_an_approval_waits_for_a_request_that_is_not_published_yet(bench, approval, monkeypatch):
+    request = pressed(offered(bench, Target.INCIDENT, approval.incident_id)["approve"])
+    service, sleeps = bench.service(), []
+    find = service._state.incident
+    monkeypatch.setattr(time, "sleep", sleeps.append)
+    monkeypatch.setattr(service._state, "incident", lambda id: find(id) if len(sleeps) > 2 else None)
+    assert service.perform(request, "ann").outcome is Outcome.WRITTEN
+    assert service.perform(replace(request, id="0" * 32), "ann").outcome is Outcome.NOT_FOUND
 
 
 def test_a_grant_can_be_revoked_on_purpose_but_not_given_by_its_requester(bench, approval):

@@ -135,7 +135,10 @@ def test_undos_that_a_release_took_for_independent_become_one_batch(sample: dict
 @pytest.mark.parametrize("sample", [each for each in RELEASED_STATE if each.id not in WITH_INFERRED_ORDER])
 def test_restored_state_of_a_release_publishes_what_that_release_published(sample: dict[str, Any]) -> None:
     changelog = golden_state.changelog_of(sample)
-    assert golden_state.published_after_restore(changelog, sample["offset"]) == sample["published"]
+    published = golden_state.published_after_restore(changelog, sample["offset"])
+    # Since 0.9.0, a new owner also publishes its open incidents of tools and lanes, which compaction may have hidden.
+    repeated = {line for line in published if line.startswith("Incident(workflow_id=,")} - set(sample["published"])
+    assert [line for line in published if line not in repeated] == sample["published"]
 
 
 @pytest.mark.parametrize("sample", RELEASED_STATE)
