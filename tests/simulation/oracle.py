@@ -229,7 +229,8 @@ class Oracle:
     def _check_console(self) -> Iterator[Finding]:
         """A run that the console showed as COMPENSATED had left nothing, whatever an operator has repaired since."""
         diary = self._diary
-        compensated = {run for run, shown in diary.shown_at_rest.items() if shown.phase is Phase.COMPENSATED}
+        newest = {run[0]: run for run in sorted(diary.shown_at_rest)}.values()  # the topic keeps one record for an id
+        compensated = {run for run in newest if diary.shown_at_rest[run].phase is Phase.COMPENSATED}
         for run, effects in self._effects.items():
             for effect in () if compensated.isdisjoint(self._list_lineage(run)) else effects:
                 if self._stood(effect, diary.rest_ms):
@@ -250,7 +251,7 @@ class Oracle:
                 if not (is_built_on and is_later and later.undone and self._stood(later, at_ms)):
                     continue
                 limit = self._find_limit_at(later) or self._find_limit_at(base)
-                if self._was_held_up(later, base, at_ms):
+                if self._was_held_up(later, at_ms) or self._has_gone_on_past(base, later):
                     limit = Limit.PAST_AN_OPERATOR
                 elif later.undone[0].of >= 0 and self._setup.tools[later.tool].kind.window_ms:
                     limit = Limit.COVERED_ONLY
@@ -377,18 +378,17 @@ class Oracle:
             for each in others
         )
 
-    def _was_held_up(self, effect: AppliedEffect, base: AppliedEffect, at_ms: int) -> bool:
+    def _was_held_up(self, effect: AppliedEffect, at_ms: int) -> bool:
         """Whether operators had been told by then of a problem with this call, with a later one, or with its service.
 
         A call also waits with a later write to its record, with its agent's own undo, and with a call that covers it.
-        If the undo of `base` was left to an operator, the agent may have gone on before that undo landed.
         """
         sent = self._sent(effect)
         since_ms = self._diary.announced[effect.reference].at_ms
         calls = [each for each in self._diary.announced.values() if each.run == sent.run and each.at_ms >= since_ms]
         effects = self._effects[sent.run]
         covering = [each for each in effects if effect.tool in self._setup.tools[each.tool].extras.covers]
-        steps = {self._sent(base).step_id, *(each.step_id for each in (*calls, *map(self._sent, covering)))}
+        steps = {*(each.step_id for each in (*calls, *map(self._sent, covering)))}
         tools = {each.tool for each in effects if self._sent(each).step_id in steps}
         for incident in self._diary.incidents:
             if incident.state is not IncidentState.OPEN or incident.opened_at_ms > at_ms + CLOCK_ERROR_MS:
@@ -397,6 +397,11 @@ class Oracle:
             if is_outage or (incident.step_id in steps and incident.kind != "approval"):
                 return True
         return False
+
+    def _has_gone_on_past(self, base: AppliedEffect, later: AppliedEffect) -> bool:
+        """Whether the agent made a call after a report had told it that an earlier one's undo waits for an operator."""
+        earlier = (each for each in self._diary.reports if each.at_ms <= self._sent(later).at_ms)
+        return any(self._sent(base).step_id in each.left for each in earlier)
 
     def _has_failed_too_late(self, worker: Worker) -> bool:
         """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""

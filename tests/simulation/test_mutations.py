@@ -19,6 +19,7 @@ rule, which is why this module imports other test modules. The simulation misses
 - Open attempts do not block the undo: the late effect is undone in the end anyway.
 - A success report overtakes pending writes: FINISHING re-sends nothing, so it cannot cause an effect that the agent was
   told did not happen.
+- A rollback may fall short: an agent would have to be resumed twice, around a rollback that it then replays.
 
 No mutation covers rewriting DONE in the idempotency registry, because there is no such rule. Compensators do not trust
 DONE; the ownership check decides.
@@ -31,6 +32,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
+from tests.scenarios import test_resumed_rollbacks
 from tests.simulation import mutations as m
 from tests.simulation.external_services import World
 from tests.simulation.run import play
@@ -46,6 +48,7 @@ from tests.unit.producers.flows import test_fencing
 
 from amends.producers.testing import memory_runtime
 from amends.schemas.facts import UndoStatus
+from amends.testing import Sandbox
 
 pytestmark = pytest.mark.slow
 
@@ -116,8 +119,7 @@ MUTATIONS = (
     Mutation(m.savepoints_are_never_void, 5, "mixed", 54, SAVEPOINTS),
     # No seed with the current protocol is known for this one.
     Mutation(m.stale_status_confirms_a_rollback, 7, "mixed", 2_517, (*SAVEPOINTS, "beside 0.5")),
-    Mutation(m.rollbacks_may_fall_short, 7, "mixed", 968, SAVEPOINTS),
-    Mutation(m.steps_survive_savepoints, 7, "mixed", 4, SAVEPOINTS),
+    Mutation(m.steps_survive_savepoints, 7, "mixed", 86, SAVEPOINTS),
     Mutation(m.agents_continue_during_a_rollback, 3, "compensators", 162, SAVEPOINTS),
     Mutation(m.reports_list_every_step_as_undone, 7, "compensators", 12, SAVEPOINTS),
     Mutation(m.heartbeats_of_old_epochs_are_ignored, 4, "processors", 4, SAVEPOINTS),
@@ -190,7 +192,14 @@ def an_older_attempt_turns_out_to_have_failed() -> None:
     test_ownership.test_each_event_before_the_own_started_event_has_one_verdict("released", failed)
 
 
+def a_resumed_agent_replays_a_call_after_a_new_savepoint() -> None:
+    with Sandbox() as sandbox:
+        agency = test_resumed_rollbacks.Agency()
+        test_resumed_rollbacks.test_a_rollback_that_leaves_a_replayed_call_undoes_the_whole_workflow(agency, sandbox)
+
+
 BY_UNIT_TEST: dict[m.Break, Callable[[], None]] = {
+    m.rollbacks_may_fall_short: a_resumed_agent_replays_a_call_after_a_new_savepoint,
     m.failures_do_not_release: an_older_attempt_turns_out_to_have_failed,
     m.keys_are_assumed_never_to_expire: test_corner_cases.test_an_operator_may_retry_an_undo_whose_key_has_expired,
     m.irreversible_calls_have_no_strict_fence: (

@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    9200279772: "a replaced agent went on after rollbacks that it had missed, and its successor took it to be gone",
+    9200279115: "checker: expected an order between a call and an earlier one that its report had left to an operator",
+    9200274129: "checker: took the last status of a run for current, although its id had a later run",
     9100279916: "like 9100277887, after a rollback to a savepoint",
     9100277887: "of two parallel calls, only the first learnt of another agent's calls, and the second repeated one",
     9000004648: "a replaced agent was told of a success that had abandoned a call whose result it held",

@@ -103,6 +103,7 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     Raises:
         Rejected: The savepoint is unknown or ambiguous, a resumed agent cannot replay this rollback, or the
             rollback has left a call.
+        AlreadyRunning: Another agent has resumed the workflow, and rolled it back.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
         NotConfirmed: The rollback was requested but has not finished.
@@ -116,6 +117,8 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
         raise error_messages.diverged(config.workflow_id)
     if status.phase is not Phase.RUNNING:
         raise error_messages.finished(config.workflow_id, status)
+    if status.superseded and not status.known:  # it may have missed several rollbacks, and would hear of only the last
+        raise error_messages.has_live_owner(config.workflow_id, has_run=True)
     before = status if status.known else replace(status, epoch=status.epoch - 1, turns=status.turns[:-1])
     known: dict[str, SavepointRef] = yield ListSavepoints(before)
     if name not in known:
@@ -180,7 +183,8 @@ def _roll_back(
     if isinstance(write, Acknowledged):
         # Within one epoch, equal calls from two processes share an idempotency key. Across epochs they do not, so learn
         # what the others did before continuing.
-        yield LoadHistory((yield ReadOthers(write.offset, now.elapsed_ms)))
+        # A rollback that it had not heard of may be that of an agent that had seemed to be gone.
+        yield LoadHistory((yield ReadOthers(write.offset, now.elapsed_ms, not status.known)))
     return end
 
 
