@@ -39,6 +39,8 @@ class Limit(Enum):
         "protects against two processes that race."
     )
     PAST_AN_OPERATOR = "By default, the rollback continues past a step that waits for an operator"
+    LEFT_BY_A_SAVEPOINT = "If `undo_to` reports an undo as waiting, that undo may run beneath the agent's next calls."
+    STARTED_DURING_ROLLBACK = "A call that starts just as the rollback begins is undone too, but possibly out of order"
     COVERED_ONLY = "A call that only an earlier step's undo can still revert goes with that step."
     EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
 
@@ -199,7 +201,7 @@ class Oracle:
                         yield Finding(7, f"{effect} remains, although {worker.name} went back to before it")
                     elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
                         message = f"{effect} remains, although {worker.name} has succeeded without its result"
-                        winners = filter(self._was_confirmed, self._list_workers(worker.run))
+                        winners = (each for each in self._list_workers(worker.run) if each.reported_success_ms)
                         if not any(effect.id in each.results.values() for each in winners):
                             yield Finding(1, message, self._find_limit(effect))
 
@@ -229,11 +231,10 @@ class Oracle:
     def _check_console(self) -> Iterator[Finding]:
         """A run that the console showed as COMPENSATED had left nothing, whatever an operator has repaired since."""
         diary = self._diary
-        newest = {run[0]: run for run in sorted(diary.shown_at_rest)}.values()  # the topic keeps one record for an id
-        compensated = {run for run in newest if diary.shown_at_rest[run].phase is Phase.COMPENSATED}
+        compensated = {run for run, shown in diary.shown_at_rest.items() if shown.phase is Phase.COMPENSATED}
         for run, effects in self._effects.items():
             for effect in () if compensated.isdisjoint(self._list_lineage(run)) else effects:
-                if self._stood(effect, diary.rest_ms):
+                if self._stood(effect, diary.rest_ms) and not self._was_run_replaced_before(effect):
                     message = f"the console showed a workflow as COMPENSATED, while {effect} remained"
                     yield Finding(1, message, self._find_limit_at(effect))
 
@@ -251,8 +252,12 @@ class Oracle:
                 if not (is_built_on and is_later and later.undone and self._stood(later, at_ms)):
                     continue
                 limit = self._find_limit_at(later) or self._find_limit_at(base)
-                if self._was_held_up(later, at_ms) or self._has_gone_on_past(base, later):
+                if self._was_held_up(later, at_ms):
                     limit = Limit.PAST_AN_OPERATOR
+                elif self._has_gone_on_past(base, later):
+                    limit = Limit.LEFT_BY_A_SAVEPOINT
+                elif self._was_interrupted_by_rollback(later):
+                    limit = Limit.STARTED_DURING_ROLLBACK
                 elif later.undone[0].of >= 0 and self._setup.tools[later.tool].kind.window_ms:
                     limit = Limit.COVERED_ONLY
                 yield Finding(3, f"{base} was undone beneath {later}", limit)
@@ -317,6 +322,14 @@ class Oracle:
         phase = self._diary.shown[run].phase
         has_successor = any(id == run[0] and offset > run[1] for id, offset in self._diary.shown)
         return Phase.NONE if phase is Phase.SUCCEEDED and has_successor and self._may_be_revoked(run) else phase
+
+    def _was_run_replaced_before(self, effect: AppliedEffect) -> bool:
+        """Whether a run's id had begun a later run before this call, so that no status record shows the call's run."""
+        sent = self._sent(effect)
+        later = (
+            each for each in self._diary.workers if each.run and each.run[0] == sent.run[0] and each.run > sent.run
+        )
+        return any(each.began_ms <= sent.at_ms for each in later)
 
     def _find_parent(self, run: RunId) -> Parent | None:
         return self._parents.get(run)
@@ -400,8 +413,15 @@ class Oracle:
 
     def _has_gone_on_past(self, base: AppliedEffect, later: AppliedEffect) -> bool:
         """Whether the agent made a call after a report had told it that an earlier one's undo waits for an operator."""
-        earlier = (each for each in self._diary.reports if each.at_ms <= self._sent(later).at_ms)
+        sent = self._sent(later)
+        earlier = (each for each in self._diary.reports if each.worker is sent.worker and each.at_ms <= sent.at_ms)
         return any(self._sent(base).step_id in each.left for each in earlier)
+
+    def _was_interrupted_by_rollback(self, effect: AppliedEffect) -> bool:
+        """Whether this was the last call that its agent made before it heard of another party's rollback."""
+        sent = self._sent(effect)
+        is_last = not any(each.worker is sent.worker and each.at_ms > sent.at_ms for each in self._diary.sent.values())
+        return is_last and sent.worker.ending is Ending.ROLLED_BACK
 
     def _has_failed_too_late(self, worker: Worker) -> bool:
         """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""

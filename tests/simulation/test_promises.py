@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    9300277904: "checker: expected an order for a call that a child had started after its rollback had begun",
+    9300273728: "checker: missed that the owner, whose success was not confirmed in time, relied on the effect",
     9200279772: "a replaced agent went on after rollbacks that it had missed, and its successor took it to be gone",
     9200279115: "checker: expected an order between a call and an earlier one that its report had left to an operator",
     9200274129: "checker: took the last status of a run for current, although its id had a later run",

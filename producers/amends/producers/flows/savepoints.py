@@ -103,7 +103,7 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     Raises:
         Rejected: The savepoint is unknown or ambiguous, a resumed agent cannot replay this rollback, or the
             rollback has left a call.
-        AlreadyRunning: Another agent has resumed the workflow, and rolled it back.
+        AlreadyRunning: Another agent has resumed the workflow, and this one has not awaited a rollback.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
         NotConfirmed: The rollback was requested but has not finished.
@@ -183,8 +183,8 @@ def _roll_back(
     if isinstance(write, Acknowledged):
         # Within one epoch, equal calls from two processes share an idempotency key. Across epochs they do not, so learn
         # what the others did before continuing.
-        # A rollback that it had not heard of may be that of an agent that had seemed to be gone.
-        yield LoadHistory((yield ReadOthers(write.offset, now.elapsed_ms, not status.known)))
+        may_have_predecessor = not (status.known or status.own)  # one that had seemed gone may have asked first
+        yield LoadHistory((yield ReadOthers(write.offset, now.elapsed_ms, may_have_predecessor)))
     return end
 
 

@@ -132,13 +132,18 @@ def test_undos_that_a_release_took_for_independent_become_one_batch(sample: dict
     assert without_batches(published) == without_batches(sample["published"])
 
 
+PUBLISHED_AGAIN = {"0.3.0-4": ["breaker_open", "breaker_open"], "0.4.0-12": ["paused"]}
+"""A new owner also publishes its open incidents of tools and lanes, which compaction may have hidden."""
+
+
 @pytest.mark.parametrize("sample", [each for each in RELEASED_STATE if each.id not in WITH_INFERRED_ORDER])
-def test_restored_state_of_a_release_publishes_what_that_release_published(sample: dict[str, Any]) -> None:
+def test_restored_state_of_a_release_publishes_what_that_release_published(
+    sample: dict[str, Any], request: pytest.FixtureRequest
+) -> None:
+    published_again = PUBLISHED_AGAIN.get(request.node.callspec.id, ())
     changelog = golden_state.changelog_of(sample)
-    published = golden_state.published_after_restore(changelog, sample["offset"])
-    # Since 0.9.0, a new owner also publishes its open incidents of tools and lanes, which compaction may have hidden.
-    repeated = {line for line in published if line.startswith("Incident(workflow_id=,")} - set(sample["published"])
-    assert [line for line in published if line not in repeated] == sample["published"]
+    shared = (f"Incident(workflow_id=, workflow_offset=-1, step_id=None, kind={kind})" for kind in published_again)
+    assert golden_state.published_after_restore(changelog, sample["offset"]) == sorted([*sample["published"], *shared])
 
 
 @pytest.mark.parametrize("sample", RELEASED_STATE)
