@@ -427,7 +427,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             Rejected: The savepoint does not exist, its name is ambiguous, or a resumed agent cannot replay this
                 rollback. No rollback was requested then. It is also raised if the rollback has left a call, because
                 an earlier run made that call before the savepoint. Go back further, or let the workflow fail.
-            AlreadyRunning: Another agent has resumed the workflow, and this one has not awaited a rollback.
+            AlreadyRunning: Another agent has resumed the workflow, and this agent has missed a rollback.
             NotConfirmed: The rollback did not finish in time. It continues; call this again to keep waiting.
             WorkflowTurned: The whole workflow is being rolled back.
             LedgerUnavailable: No rollback was requested.

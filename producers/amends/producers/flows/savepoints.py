@@ -103,7 +103,7 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     Raises:
         Rejected: The savepoint is unknown or ambiguous, a resumed agent cannot replay this rollback, or the
             rollback has left a call.
-        AlreadyRunning: Another agent has resumed the workflow, and this one has not awaited a rollback.
+        AlreadyRunning: Another agent has resumed the workflow, and this agent has missed a rollback.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
         NotConfirmed: The rollback was requested but has not finished.
