@@ -202,8 +202,8 @@ class LaneControl:
         breaker = self._admission.breaker(tool)
         if not breaker.announced and not is_failing(breaker):
             closed_at_ms = at_ms - 1  # it must not end an outage that becomes overdue with this very record
-            mended = replace(breaker, mended_by=by)
-            self.incidents.put(build_breaker_incident(tool, "", mended, 0, self._partition, closed_at_ms))
+            reset = replace(breaker, mended_by=by)
+            self.incidents.put(build_breaker_incident(tool, "", reset, 0, self._partition, closed_at_ms))
 
     def _at_stake(self, lane: str, tool: str = "") -> dict[str, str]:
         """Return the attributes for the total of the outstanding steps of a tool or lane, if it has one currency."""

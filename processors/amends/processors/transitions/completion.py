@@ -150,7 +150,7 @@ def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
     An agent learns of the calls that precede its resumption, so a repeat of one of those is meant.
     """
     header = workflow.header
-    resumed_at_ms = max(at_ms for _, at_ms in header.resumptions)
+    resumed_at_ms = max(resumed_ms for _, resumed_ms in header.resumptions)
     first_steps: dict[tuple[str, str], Step] = {}
     for step in workflow.steps:
         if step.first_at_ms < resumed_at_ms or step.effect is NO_EFFECT or not _is_kept(step, workflow):
