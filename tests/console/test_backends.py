@@ -174,9 +174,7 @@ def test_a_retry_through_the_api_refunds_once_and_is_audited(deployment):
     assert "charge leaves behind: two statement lines" in deployment.cli("workflows", "show", order)[1]
     audit = deployment.cli("audit", "--workflow", order, "--json", api=True)
     assert [(row["by"], row["reason"]) for row in json.loads(audit[1])] == [("bob", "it is back")]
-    assert audit[:2] == deployment.cli("audit", "--workflow", order, "--json")[:2]
-    # Until the console has published its coverage, a reader of Kafka warns of the time before the first event.
-    eventually(lambda: audit == deployment.cli("audit", "--workflow", order, "--json"), DEADLINE_S)
+    assert audit == deployment.cli("audit", "--workflow", order, "--json")
 
 
 def test_contain_through_the_api_undoes_only_that_agents_workflows(deployment):

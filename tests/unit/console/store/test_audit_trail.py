@@ -100,6 +100,17 @@ def test_the_time_without_a_console_and_the_expired_part_of_the_topic_are_gaps(l
     assert (later.audit().rows, totals(later), later.audit_coverage(6_000_000).spans[0][0]) == ((), {}, 1_500_000)
 
 
+@in_sqlite
+def test_a_console_that_starts_just_before_the_first_event_leaves_no_gap(ledger, read, open_store):
+    early, reader = open_store(), open_store()
+    synchronize(early, [], now_ms=500_000)
+    topic = [Record("amends.audit", 0, 0, 500_000, *build_record(Trail(early).build_coverage(), None))]
+    lose(ledger)
+    reader.ingest(ledger.records())
+    synchronize(reader, topic, LedgerStart(0, 1_000_000, NOW_MS))
+    assert reader.audit_coverage(NOW_MS).find_gaps(0, NOW_MS) == []
+
+
 @pytest.mark.parametrize(
     ("end", "outcome", "figure"), [("UNDONE", "ignored", "recovered"), ("FAILED", "applied", "lost")]
 )

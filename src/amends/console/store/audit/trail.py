@@ -168,7 +168,10 @@ class Trail:
             return tables.list_unpublished(db, self.as_of_ms, limit)
 
     def build_coverage(self) -> CoverageEntry:
+        """Return the times to vouch for. A span that ends before the first run would pass for an earlier ledger's."""
         with self._store.database.reading() as db:
+            if not (self.notes.spans or db.one("SELECT 1 FROM runs WHERE started_at_ms <= ? LIMIT 1", self.as_of_ms)):
+                return CoverageEntry(())
             return CoverageEntry(read_coverage(db, self.as_of_ms).spans)
 
     def expire(self, before_ms: int) -> None:
