@@ -184,6 +184,7 @@ def test_an_approval_covers_only_its_own_call(settings: KafkaSettings, runtime: 
         assert (code, "Nothing was written" in out, "50000" in out) == (OK, True, True), err
         assert amends(*approve, second, "--by", "bob", "--for", "10m")[0] == OK
         assert wire.options(call_id="invoice-7", approval_within="30s")("acme", 50_000) == "wired to acme"
+        eventually(lambda: amends("approvals", "list", "--check")[0] == OK)
         code, _, err = amends(*approve, second, "--by", "cid")
         assert (code, "granted by bob" in err) == (NEEDS_ATTENTION, True)
     assert wf.outcome == Succeeded()

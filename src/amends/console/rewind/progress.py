@@ -93,7 +93,8 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
     incidents = sorted((each for each in incidents if each[1] != CLOSING), key=lambda each: each[1] == CHILD_WAITS)
     # During a rollback, `needs_operator` already says whether a step's incident holds it up.
     is_held_up = root.needs_operator or any(not root.is_rolled_back or not of_step for _, _, of_step in incidents)
-    is_stuck = is_held_up and not root.has_finished_rollback
+    # The ledger shows that an operator is needed before the processor has published the incident to decide.
+    is_stuck = is_held_up and bool(incidents) and not root.has_finished_rollback
     shown = tuple(name for name, _, _ in incidents[:INCIDENTS_MAX]) if is_stuck else ()
     member = replace(member, incidents=shown, is_cleared=has_no_undo_left(tree))
     if member.cause is not None:  # a skipped member is followed only because older ones may wait for it

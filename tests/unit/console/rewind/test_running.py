@@ -78,6 +78,15 @@ def test_independent_workflows_run_in_a_window_that_grows_as_they_finish(bench, 
     assert (preview.longest_chain, requested) == (1, [3, 3, 3, 6, 12])
 
 
+def test_a_workflow_is_not_stuck_before_its_incident_is_published(bench, service, monkeypatch):
+    bench.run("w", (bench.charge, "w"))
+    bench.bank.mode = "down"
+    observe = runner.progress.observe_member
+    monkeypatch.setattr(runner.progress, "observe_member", lambda member, tree, _, now: observe(member, tree, (), now))
+    assert statuses(service, bench.rewind(service, bench.preview(service))) == {"w": "rolling-back"}
+    assert bench.open_incidents("w")
+
+
 def test_an_older_workflow_waits_while_a_newer_one_is_stuck(bench, service):
     bench.run("old", (bench.set, "ada", 1))
     bench.run("new", (bench.set, "ada", 2), (bench.charge, "new"))

@@ -159,9 +159,10 @@ class CheckpointWriter:
             if not self.owned.dirty:
                 return False
             self._schedule = CheckpointSchedule(now_ms)
-        delay_ms = pace_ms(self._checkpoint_ms, self._took_ms, partitions)
+        has_incidents = bool(self.owned.incidents)  # operators wait for them, so slow commits add no delay
+        delay_ms = self._checkpoint_ms if has_incidents else pace_ms(self._checkpoint_ms, self._took_ms, partitions)
         events = self.owned.next_offset - self.owned.kept_to
-        self._due_at_ms = self._schedule.due_at_ms(now_ms, events, delay_ms, has_incidents=bool(self.owned.incidents))
+        self._due_at_ms = self._schedule.due_at_ms(now_ms, events, delay_ms, has_incidents=has_incidents)
         return self._due_at_ms <= now_ms
 
     def _begin(self, cut: PendingCheckpoint, group_metadata: Callable[[], object]) -> Future[None]:
