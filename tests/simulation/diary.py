@@ -48,6 +48,11 @@ class Worker:
     ending: Ending | None = None
     ended_ms: int = 0
 
+    @property
+    def may_have_succeeded(self) -> bool:
+        """Whether it has reported success and heard no refusal."""
+        return bool(self.reported_success_ms) and self.ending in (Ending.SUCCEEDED, None)
+
 
 class Sent(NamedTuple):
     """The first request under an idempotency key, or the attempt to make one."""
@@ -101,6 +106,7 @@ class Diary:
     open_at_rest: list[Incident] = field(default_factory=list)
     open_at_end: list[Incident] = field(default_factory=list)
     changed_by_compaction: list[Incident] = field(default_factory=list)  # a restarted console lost or gained them
+    turned_ms: dict[RunId, int] = field(default_factory=dict)  # when the console first showed each run's rollback
     shown_at_rest: dict[RunId, Shown] = field(default_factory=dict)
     shown: dict[RunId, Shown] = field(default_factory=dict)  # at the end
 

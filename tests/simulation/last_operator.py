@@ -180,6 +180,16 @@ def _list_open(records: Iterable[StoredRecord]) -> dict[str, Incident]:
     return {each.incident_id: each for each in table.rows() if each.state is IncidentState.OPEN}
 
 
+def read_rollback_times(pipeline: Pipeline) -> dict[RunId, int]:
+    """Return when a status record first showed that each run is rolled back."""
+    records = sorted(pipeline.list_records(pipeline.topics.workflows), key=lambda each: each.appended_at_ms)
+    times: dict[RunId, int] = {}
+    for record in records:
+        if record.value and (status := decoded(record.value)).phase is Phase.TURNED:
+            times.setdefault((status.workflow_id, status.workflow_offset), record.appended_at_ms)
+    return times
+
+
 def read_statuses(pipeline: Pipeline) -> dict[RunId, Shown]:
     """Return each run as a console shows it that has read every status record."""
     statuses = (decoded(each.value) for each in pipeline.list_records(pipeline.topics.workflows) if each.value)

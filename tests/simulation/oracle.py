@@ -201,7 +201,7 @@ class Oracle:
                         yield Finding(7, f"{effect} remains, although {worker.name} went back to before it")
                     elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
                         message = f"{effect} remains, although {worker.name} has succeeded without its result"
-                        winners = (each for each in self._list_workers(worker.run) if each.reported_success_ms)
+                        winners = (each for each in self._list_workers(worker.run) if each.may_have_succeeded)
                         if not any(effect.id in each.results.values() for each in winners):
                             yield Finding(1, message, self._find_limit(effect))
 
@@ -418,10 +418,11 @@ class Oracle:
         return any(self._sent(base).step_id in each.left for each in earlier)
 
     def _was_interrupted_by_rollback(self, effect: AppliedEffect) -> bool:
-        """Whether this was the last call that its agent made before it heard of another party's rollback."""
+        """Whether its agent made this call after another party's rollback had begun, and then heard of that."""
         sent = self._sent(effect)
         is_last = not any(each.worker is sent.worker and each.at_ms > sent.at_ms for each in self._diary.sent.values())
-        return is_last and sent.worker.ending is Ending.ROLLED_BACK
+        is_late = sent.at_ms + CLOCK_ERROR_MS >= self._diary.turned_ms.get(sent.run, math.inf)
+        return is_last and is_late and sent.worker.ending is Ending.ROLLED_BACK
 
     def _has_failed_too_late(self, worker: Worker) -> bool:
         """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""

@@ -29,7 +29,7 @@ from tests.simulation.invariants import (
     check_replay_after_expiry,
 )
 from tests.simulation.jobs import JobQueue, check_retries
-from tests.simulation.last_operator import LastOperator, read_open_incidents, read_statuses
+from tests.simulation.last_operator import LastOperator, read_open_incidents, read_rollback_times, read_statuses
 from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
@@ -716,6 +716,7 @@ class Run:
         diary.open_at_end = read_open_incidents(pipeline)
         diary.incidents = [decoded(it.value) for it in pipeline.list_records(pipeline.topics.incidents) if it.value]
         diary.shown = read_statuses(pipeline)
+        diary.turned_ms = read_rollback_times(pipeline)
         jobs = frozenset(script.workflow_id for script in self.scenario.scripts if mix.retries_jobs)
         setup = Setup(
             tools=pipeline.tools,

@@ -238,6 +238,7 @@ REGRESSION_SEEDS = {
     1300003905: "a processor with a slow clock closed an outage's incident before the time at which it had opened",
     2658932399: "harness: ignored a child's incident for a request that had landed after its undo",
     2658933354: "harness: did not know that a probe by arguments can confirm a call with the user's next payment",
+    9000000824: "a retry placed an approved call at its request, before a savepoint, and replayed it although undone",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

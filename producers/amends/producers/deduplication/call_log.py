@@ -158,6 +158,7 @@ class CallLog:
                     self._own_keys.remember(self._steps[event.step_id])
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
+                    continue  # a savepoint may lie between the request and the attempt's STARTED
                 if event.status is STARTED or event.attempt not in self._steps[event.step_id].positions:
                     self.record_position(event, offset)  # if STARTED was not seen, this offset is an upper bound for it
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT and event.savepoint:

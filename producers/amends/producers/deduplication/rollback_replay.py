@@ -105,8 +105,9 @@ class RollbackReplay:
 
     def learn(self, call: Admit, step: KnownStep) -> None:
         """Note that a call is about to be sent as this step, or is answered with it."""
-        is_known = (step.own_attempt or step.step_id in self._known) and step.step_id not in self.misleading
-        if not is_known and call.contract.effect is not Effect.NONE:
+        was_met = bool(step.own_attempt) or step.step_id in self._known
+        is_news = not was_met or step.step_id in self.misleading
+        if is_news and call.contract.effect is not Effect.NONE:
             self._learnt.append(step)
         self._known.add(step.step_id)
         self.misleading.discard(step.step_id)
