@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Literal
 
@@ -11,7 +12,7 @@ import httpx
 
 from amends.integrations import answering
 from amends.integrations.tool_loop import Task, protect
-from amends.producers import undo, workflow
+from amends.producers import once, undo, workflow
 from amends.tools import AlreadyEnded, AmendsError
 from bench.fleet.application import Tools
 from bench.fleet.delivery import Delivery, FinalError, RunError
@@ -78,7 +79,7 @@ class ProtectedWorker(Worker):
                 fail_on=fail_on,
                 undo_for=undo_for,
             ):
-                super().run(delivery)
+                super().run(replace(delivery, offer=once("offer", lambda: delivery.offer)))
         except AlreadyEnded as ended:
             if not ended.has_succeeded:
                 raise FinalError("the job has ended without success") from ended

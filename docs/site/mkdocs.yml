@@ -67,6 +67,7 @@ nav:
           - guide/other-languages.md
           - guide/mcp.md
           - guide/workflows.md
+          - guide/repeats.md
           - guide/pauses.md
           - guide/preflight.md
       - Undos:

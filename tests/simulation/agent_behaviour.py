@@ -11,12 +11,15 @@ from typing import Any, Protocol
 
 from tests.simulation.diary import Ending, Report, Worker
 from tests.simulation.external_services import BY_AGENT, Declined, Tool
+from tests.simulation.lapses import Transaction, build_verify
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Child, Independence, Script
 
+from amends.producers import once
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.session import keeps_calls_for_retry
+from amends.producers.execution.tool_runner import ScopeRunner
 from amends.producers.flows.child_workflows import Announced, ParentReference, announce_flow
 from amends.producers.flows.lifecycle import (
     Failed,
@@ -57,6 +60,7 @@ from amends.tools.errors import (
     NotConfirmed,
     WorkflowTurned,
 )
+from amends.tools.runner import active_runner
 
 UNDONE_WITHIN_MS = 20_000
 PAUSE_MS = 15_000
@@ -141,6 +145,7 @@ class Agent:
         self._begun: list[Child] = []
         self._independence = independence
         self._plans = count(1)
+        self.transaction = Transaction(pipeline, scope, self._worker)
         self.calling: tuple[Tool, dict[str, Any]] = (script.tools[0], {})
 
     def play(self) -> AgentFlow:
@@ -161,6 +166,8 @@ class Agent:
     def _run_script(self) -> AgentFlow:
         scope, script = self._scope, self._script
         yield from self._open()
+        if self._pipeline.mix.chooses:
+            self._choose()
         number = 0
         while number < len(script.tools):
             if number in script.savepoints:
@@ -179,6 +186,7 @@ class Agent:
             except EpochEnded:  # another party started a partial rollback
                 number = yield from self._go_on(number)
                 continue
+            self.transaction.commit_sometimes()
             to = self._rollback_target(number, good=good)
             if to is not None:
                 number = yield from self._roll_back_to(to, number)
@@ -198,10 +206,19 @@ class Agent:
             if script.resolves:
                 with suppress(LedgerUnavailable, LedgerUncertain):
                     yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
+            self.transaction.end(is_committed=True)
             self._worker.reported_success_ms = self._pipeline.schedule.now_ms
             self._note_run()
             claim = succeed_flow(scope.terms, undo_abandoned=script.abandons, is_prompt=True)
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
+
+    def _choose(self) -> None:
+        """Choose as a model would, which is differently each time."""
+        token = active_runner.set(ScopeRunner(self._scope))
+        try:
+            self._worker.choice = once("offer", lambda: f"the offer of {self._process.name}")
+        finally:
+            active_runner.reset(token)
 
     def _pause(self) -> AgentFlow:
         self._scope.heartbeats.is_pausing = True
@@ -218,6 +235,7 @@ class Agent:
     def _stop(self, error: Exception) -> Generator[Any, Any, Outcome]:
         """Leave a job to its retry, as a session would, or give the work up."""
         scope, pipeline = self._scope, self._pipeline
+        self.transaction.end(is_committed=False)
         if not keeps_calls_for_retry(scope, error, pipeline.mix.fail_on) or pipeline.happens(0.2):
             return fail_flow(scope.terms, error)
         if isinstance(error, pipeline.mix.fail_on):
@@ -387,10 +405,13 @@ class Agent:
         return False
 
     def _call(self, tool: Tool, given: dict[str, Any], call_id: str, after: tuple[str, ...]) -> Call:
+        verify = build_verify(self._pipeline, tool)
+        call = Call(tool.contract, tool.contract_bytes, given, after=after, capture=tool.capture, verify=verify)
+        if self.transaction.has_row(tool):
+            self._worker.row_writers.add(tool.name)
         if not self._script.plans:
-            return Call(tool.contract, tool.contract_bytes, given, call_id=call_id, after=after, capture=tool.capture)
-        planned = f"{self._process.name}:{next(self._plans)}"
-        return Call(tool.contract, tool.contract_bytes, given, tool_call_id=planned, after=after, capture=tool.capture)
+            return replace(call, call_id=call_id)
+        return replace(call, tool_call_id=f"{self._process.name}:{next(self._plans)}")
 
     def _plan_again(self, number: int, tool: Tool, given: dict[str, Any]) -> AgentFlow:
         """Repeat a call, as a forgetful model would, and record a duplicate if that has a second effect.

@@ -69,6 +69,7 @@ _BLOCKING_REQUESTS = frozenset(
         effects.ReadOthers,
         effects.Invoke,
         effects.ReadImage,
+        effects.AskPreflight,
         Begin,
         Think,
         Together,
@@ -403,11 +404,14 @@ class AgentProcess(LedgerReader):
                 self._run_together(effect, answer)
             case effects.Invoke():
                 self._note_call(pipeline.diary.sent, effect.step_id, effect.workflow_offset)
+                self._agent.transaction.write_row(strand.agent.calling[0], effect.step_id)
                 self._invoke(effect, *strand.agent.calling, answer)
             case effects.ReadImage():
                 fails = pipeline.happens(pipeline.mix.query_fails / 3)
                 _, given = strand.agent.calling
                 pipeline.schedule.after(pipeline.delay_ms(), lambda: answer(self._image(given, fails=fails)), self)
+            case effects.AskPreflight():
+                pipeline.schedule.after(pipeline.delay_ms(), lambda: answer(scope.perform(effect)), self)
             case _:
                 raise AssertionError(effect)
 

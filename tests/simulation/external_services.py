@@ -30,6 +30,7 @@ from amends.tools.definition.accepted_undos import with_landing_time
 from amends.tools.definition.handlers import qualified_name
 
 BY_HAND = "by hand"
+LAPSED = "by its service"
 BY_AGENT = "by the agent itself"
 SETTLE_MS = 1_000
 CALL_LEASE_MS = 4_000
@@ -354,6 +355,7 @@ class World:
         self.late_senders: set[str] = set()  # the attempts whose requests land later than their contracts say
         self.next_payments: dict[int, AppliedEffect] = {}  # by number; `reference` is the key of the repeated call
         self.first_tries: dict[str, AppliedEffect] = {}  # by call key; only a probe can tell amends of them
+        self.rows: set[tuple[str, str]] = set()  # the workflow id and the tool of each committed row
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment
         self._hidden: set[int] = set()
         self._looked: dict[str, int] = {}  # owner of an undo -> when it last read the register

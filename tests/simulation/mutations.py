@@ -49,8 +49,10 @@ from amends.processors.transitions import (
     unanswered_calls,
     undo_requests,
 )
+from amends.producers.deduplication import kept_calls
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import KnownStep
+from amends.producers.deduplication.open_writes import OpenWrites
 from amends.producers.deduplication.rollback_replay import RollbackReplay
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.scope.status import StatusTracker
@@ -668,6 +670,22 @@ def every_retry_begins_a_run(patch: pytest.MonkeyPatch) -> None:
 def retries_forget_the_kept_calls(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(CallLog, "remember", lambda *given: None)
     patch.setattr(CallLog, "keep", lambda *given: None)
+
+
+def choices_are_forgotten(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(kept_calls, "find_kept_choices", lambda history: {})
+
+
+def uncommitted_calls_are_replayed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(OpenWrites, "mark", lambda writes, outcome: outcome)
+
+
+def cut_off_calls_are_replayed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(kept_calls, "list_doubted", lambda history, calls: set())
+
+
+def retries_do_not_ask_verify(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(kept_calls, "list_built_on", lambda calls: {each.started.step_id for each in calls})
 
 
 def ended_jobs_are_forgotten(patch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 from tests.simulation.diary import Diary, Ending, Parent, RunId, Sent, Worker
-from tests.simulation.external_services import BY_AGENT, BY_HAND, AppliedEffect, Tool, World
+from tests.simulation.external_services import BY_AGENT, BY_HAND, LAPSED, AppliedEffect, Tool, World
 from tests.simulation.violation import NO_PROGRESS, Violation
 
 from amends.schemas.commands import Incident, IncidentState, Phase
@@ -98,6 +98,7 @@ class Oracle:
             self._check_successes,
             self._check_endings,
             self._check_results,
+            self._check_retries,
             self._check_reports,
             self._check_receipts,
             self._check_console,
@@ -205,6 +206,21 @@ class Oracle:
                         if not any(effect.id in each.results.values() for each in winners):
                             yield Finding(1, message, self._find_limit(effect))
 
+    def _check_retries(self) -> Iterator[Finding]:
+        """A job that has succeeded has its rows, and has kept the choice on which its earlier tries had acted."""
+        workers = {worker.name: worker for worker in self._diary.workers}
+        for worker in self._diary.workers:
+            if worker.ending is not Ending.SUCCEEDED or self._phase(worker.run) is not Phase.SUCCEEDED:
+                continue
+            for tool in sorted(worker.row_writers.intersection(worker.results)):
+                if (worker.workflow_id, tool) not in self._world.rows:
+                    yield Finding(7, f"{worker.name} has succeeded without the row of {tool}")
+            earlier = (each for each in self._effects.get(worker.run, ()) if each.landed_at_ms < worker.began_ms)
+            makers = (workers.get(each.attempt.partition("/")[0]) for each in earlier)
+            choices = {each.choice for each in makers if each}
+            if choices and worker.choice not in choices:
+                yield Finding(7, f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}")
+
     def _check_reports(self) -> Iterator[Finding]:
         """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""
         listed: dict[Worker, set[str]] = defaultdict(set)
@@ -244,7 +260,7 @@ class Oracle:
         """No effect is undone beneath a later one that uses its id or its account, and is undone afterwards."""
         for effects in self._effects.values():
             for base, later in combinations(effects, 2):
-                if not base.undone or base.undone[0].key in (BY_AGENT, BY_HAND) or base.undone[0].of >= 0:
+                if not base.undone or base.undone[0].key in (BY_AGENT, BY_HAND, LAPSED) or base.undone[0].of >= 0:
                     continue
                 at_ms = base.undone[0].at_ms
                 is_built_on = base.id in later.names or (base.account and base.account == later.account)

@@ -95,6 +95,9 @@ class FaultMix:
     compacts: bool = False  # the compacted topics lose all but the last record of each key, again and again
     remember_for_ms: int = 0  # of the retried jobs, which then ask the processor before they begin
     fail_on: tuple[type[Exception], ...] = ()  # the errors for which a job is given up at once
+    chooses: bool = False  # each try of a job would choose differently, but records its choice with `once`
+    has_transactions: bool = False  # a job's keyed tools also write a row in its transaction
+    lapses: float = 0.0  # an effect vanishes between two tries of its job
 
     @property
     def may_reuse_ids(self) -> bool:

@@ -29,6 +29,7 @@ from tests.simulation.invariants import (
     check_replay_after_expiry,
 )
 from tests.simulation.jobs import JobQueue, check_retries
+from tests.simulation.lapses import let_effect_lapse
 from tests.simulation.last_operator import LastOperator, read_open_incidents, read_rollback_times, read_statuses
 from tests.simulation.late_requests import check_late_requests
 from tests.simulation.ledger_history import Case
@@ -125,7 +126,7 @@ LAYERS |= {"stored": 0.3, "shards": 0.5, "acquiring": 0.4, "late requests": 0.2,
 LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
 LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5, "undo": 0.3}
 LAYERS |= {"beside 0.5": 0.05, "compaction": 0.3, "remembered jobs": 0.5, "fail_on": 0.5, "queued jobs": 0.15}
-LAYERS |= {"parallel calls": 0.3}
+LAYERS |= {"parallel calls": 0.3, "choices": 0.6, "transactions": 0.6, "lapses": 0.6}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -143,6 +144,7 @@ SINCE |= {"retried jobs": 1_300_000_000}
 SINCE |= dict.fromkeys(("broken undos", "retrying clients", "continued jobs"), 3_000_000_000)
 SINCE |= {"kept turns": 4_000_000_000, "undo": 5_000_000_000, "beside 0.5": 8_000_000_000}
 SINCE |= dict.fromkeys(("compaction", "remembered jobs", "fail_on", "queued jobs", "parallel calls"), 9_000_000_000)
+SINCE |= dict.fromkeys(("choices", "transactions", "lapses"), 10_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -151,7 +153,7 @@ ALL_LAYERS_FROM = max(SINCE.values())
 BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans", "acquiring", "limits", "slow lanes"}
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
 BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs", "beside 0.5", "compaction", "remembered jobs"}
-BESIDE_PROGRESS |= {"fail_on", "queued jobs", "parallel calls"}
+BESIDE_PROGRESS |= {"fail_on", "queued jobs", "parallel calls", "choices", "transactions", "lapses"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -319,6 +321,9 @@ def draw_scenario(
     mix.retries_jobs = "retried jobs" in layers
     if mix.retries_jobs and "continued jobs" in layers:
         mix.retry_within_ms = Random(f"{seed} continued jobs").choice((4_000, 30_000, 30_000))
+        mix.chooses = "choices" in layers
+        mix.has_transactions = "transactions" in layers
+        mix.lapses = 0.6 if "lapses" in layers else 0.0
     mix.keeps_turns = {"kept turns", "abandoning"} <= layers and not mix.retries_jobs
     mix.pauses = "pausing" in layers
     mix.acquires = "acquiring" in layers
@@ -454,6 +459,7 @@ class Run:
     ) -> AgentProcess:
         name = f"agent-{script.workflow_id}-{len(self.agents)}"
         knowledge = self.knowledge_by_id[script.workflow_id]
+        let_effect_lapse(self.pipeline, script, self.agents)
         agent = AgentProcess(self.pipeline, script, knowledge, name, parent, independence, resumes=resumes)
         agent.begin_child = self._child
         agent.queue_job = self._queue_job

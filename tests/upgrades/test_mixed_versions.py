@@ -160,6 +160,17 @@ def test_a_rollback_that_a_release_began_is_finished_in_the_new_format(last):
     assert (ended["end"], sorted(ended["refunds"]), ended["file"]) == (["COMPENSATED"], [5, 7], IMAGE)
 
 
+@pytest.mark.parametrize("records_of", [None, "0.8.0"])
+def test_a_job_that_waits_across_the_upgrade_from_0_8_0_continues_and_keeps_a_new_choice(tmp_path, records_of):
+    with turns_of(release("0.8.0", tmp_path)) as last:
+        waiting = last(new_world(), ("job", FIRST, "fail"), ("work", 60))
+        chosen = new(waiting, ("choosing_job", 7, "fail"), ("work", 60), records_of=records_of)
+        if records_of:
+            chosen = last(chosen, ("job", BOTH, "fail"), ("work", 60))
+    ended = new(chosen, ("choosing_job", 9, "succeed"), records_of=records_of)
+    assert (ended["end"], [amount for _, amount in ended["charges"]], ended["refunds"]) == (["SUCCEEDED"], [5, 7], [])
+
+
 def test_0_3_0_rejects_state_that_was_ever_written_without_records_of(tmp_path):
     begun = new(new_world(), ("agent", FIRST, "kill"), records_of=None)
     later = new(begun, ("agent", BOTH, "kill"))

@@ -89,6 +89,24 @@ class Turn:
             elif end != "succeed":
                 raise {"fail": TimeoutError, "exit": SystemExit}[end]
 
+    def job(self, calls, end):
+        """Make one try of a job. It needs release 0.8.0."""
+        with suppress(TimeoutError), workflow("w", retry_within="30m"):
+            for name, *arguments in calls:
+                self.tools[name](*arguments)
+            if end == "fail":
+                raise TimeoutError
+
+    def choosing_job(self, amount, end):
+        """Like `job`, with a second charge whose amount is a choice. It needs release 0.9.0."""
+        from amends.producers import once
+
+        with suppress(TimeoutError), workflow("w", retry_within="30m"):
+            self.tools["charge"](5)
+            self.tools["charge"](once("amount", lambda: amount))
+            if end == "fail":
+                raise TimeoutError
+
     def use_postgres(self, url):
         self.patch.setenv("AMENDS_POSTGRES__URL", url)
         self.pipeline.tools.load(["postgres"])

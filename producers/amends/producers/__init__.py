@@ -1,11 +1,12 @@
 """The agent-side library, which records tool calls in the ledger so that they can be undone.
 
 `workflow` opens a workflow and records every declared tool called inside it. `recorder` records any other side effect.
-`receipt` and `undo` show and take back finished work.
+`receipt` and `undo` show and take back finished work. `once` keeps a job's choice for its retry.
 """
 
 from typing import TYPE_CHECKING
 
+from amends.producers.choices import once, once_async
 from amends.producers.execution.default_runtime import default_runtime, set_default_runtime
 from amends.producers.execution.runtime import Runtime
 from amends.producers.flows.lifecycle import Failed, LeftOpen, Outcome, Succeeded, Turned, Unconfirmed
@@ -48,6 +49,8 @@ __all__ = [
     "default_runtime",
     "look_up",
     "look_up_async",
+    "once",
+    "once_async",
     "receipt",
     "receipt_async",
     "recorder",

@@ -28,12 +28,13 @@ from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
 from amends.producers.model.error_messages import diverged, inner_job_ended, retry_diverged
 from amends.producers.model.job_results import encode_result
+from amends.producers.model.queue_signals import RetryRequested, is_replacement, raise_if_retry
 from amends.producers.model.rollback_report import Story
 from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
 from amends.schemas.rules.undo_requests import UNDO_FOR_MAX_MS
-from amends.tools.arguments.secrets import is_secret, redact_secrets
+from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_ms
 from amends.tools.definition.signature import inspect_callable
@@ -57,7 +58,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     a cancelled task or a closed generator, it leaves the workflow open. amends logs a warning and records the cause.
     The work is undone when the lease expires, unless an agent resumes the workflow first. An exception that stands for
     status 0, such as `typer.Exit()`, fails the workflow at once, also with a warning. Exit after the `with` block
-    instead.
+    instead. The exception with which Celery's `replace` ends a task counts as success.
 
     A new workflow first waits for the processor at its first tool call, so a model's first response hides that latency.
     With `on_existing="retry"`, it waits on entry instead.
@@ -224,6 +225,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
 
         With `remember_for`, the function's result is recorded in the ledger, if it has at most 64 KiB and is plain data
         or of its annotated type. For about an hour, a later call returns that instead of raising `AlreadyEnded`.
+        A function that returns RQ's `Retry` has failed its try.
 
         For a generator, the workflow lasts from its first step to its end, and excludes the code that reads it.
 
@@ -240,8 +242,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
           commits after the view's workflow has succeeded, so mark such views `transaction.non_atomic_requests`.
         - Writes that the transaction rolls back need not be tools. If they are, their undo still runs, and must accept
           a missing row. Identify the row by a UUID, because SQLite gives a rolled-back integer key to the next row.
+          A job's retry runs such a tool again under its key, so give it one.
         - A call with a `timeout` runs in another thread, and therefore outside the transaction.
-        - Handler processes are long-lived. Call `django.db.close_old_connections()` at the start of an undo.
+        - Handler processes are long-lived. Call `django.db.close_old_connections()` at the start of an undo, but
+          not of a `verify`, which a job's retry runs inside its own transaction.
 
         In a notebook, a cell that has succeeded cannot run again under the same id. A compensator cannot import an undo
         that is defined in a cell, so amends logs a warning; write the tools to a module, for example with
@@ -295,6 +299,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                             return opened._keep_result(value, rebuild)
                     except AlreadyEnded as ended:
                         return recall(ended)
+                    except RetryRequested as requested:
+                        return requested.args[0]
 
                 return cast("Callable[P, R]", in_scope_async)
 
@@ -311,6 +317,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                         return opened._keep_result(value, rebuild)
                 except AlreadyEnded as ended:
                     return cast("R", recall(ended))
+                except RetryRequested as requested:
+                    return cast("R", requested.args[0])
 
             return in_scope
 
@@ -595,6 +603,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
+        if error is not None and is_replacement(error):
+            error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
         try:
             flow = self._end(cause, rejection)
@@ -631,6 +641,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
+        if error is not None and is_replacement(error):
+            error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
         try:
             flow = self._end(cause, rejection)
@@ -676,10 +688,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         return diverged(self.id) if calls.replay.misleading else None
 
     def _keep_result(self, value: R, rebuild: Callable[[bytes], object] | None) -> R:
-        """Have a job's result recorded with its success, and return it."""
+        """Have a job's result recorded with its success, and return it. Raises RetryRequested."""
+        raise_if_retry(value)
         if rebuild is not None and (live := self._session.live) is not None:
-            result = encode_result(value, rebuild)
-            self._session.result = result if redact_secrets(live.scope.secrets, result) == result else ""
+            self._session.result = encode_result(value, rebuild, live.scope.secrets)
         return value
 
     def _close_gate(self) -> GateRejected | None:

@@ -24,15 +24,16 @@ call is pending. A step that requested approval and was never sent is also match
 that reuse ids, see `ToolCallIds`.
 
 An earlier scope may have tried a counted call several times. A resumed agent is matched to the try that may have taken
-effect, whatever its count.
+effect, whatever its count. It is also matched to a call for the same resources that had another secret.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Iterable, Iterator
 
+from amends.producers.deduplication.earlier_inputs import EarlierInputs
 from amends.producers.deduplication.equivalence import are_equivalent
-from amends.producers.deduplication.job_history import list_calls
 from amends.producers.deduplication.kept_calls import KeptCalls
 from amends.producers.deduplication.known_steps import (
     STARTED,
@@ -43,10 +44,12 @@ from amends.producers.deduplication.known_steps import (
     is_key_expired,
     result_for_repeat,
 )
+from amends.producers.deduplication.open_writes import OpenWrites
 from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
 from amends.producers.deduplication.retries import (
     MAY_HAVE_EFFECT,
     Retries,
+    TriedCall,
     can_be_retry,
     can_fetch_result,
     find_retried_step,
@@ -70,6 +73,7 @@ from amends.producers.model.effects import (
     Recorded,
     Repeated,
     ReplayRollback,
+    ReportStillGone,
     StatusView,
 )
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
@@ -93,8 +97,12 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
-from amends.schemas.rules.jobs import NOT_REPLAYABLE
+from amends.schemas.rules.jobs import NOT_REPLAYABLE, follow_commits
+from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
+from amends.tools.arguments.secrets import has_secret
 from amends.tools.step import OWN_KEY
+
+logger = logging.getLogger(__name__)
 
 _MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
 _MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and the two may be the same call"
@@ -107,6 +115,11 @@ _MAY_BE_THAT_TRY = (
     "it is unknown whether this is that call or a new one"
 )
 _WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
+_SIMILAR = (
+    "workflow %r calls %s for the same item as before its resume, but with other arguments, so both calls take effect. "
+    "If they are one call, give them one call_id. If they are two, give each its own."
+)
+_UNCOMMITTED = "the same call was made earlier, but it wrote in a transaction that was not committed, and has no key"
 TRIES_MAX = 256
 """How many consecutive tries without effect a resumed agent searches to find the one that took effect."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
@@ -142,6 +155,8 @@ class CallLog:
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
+        self.earlier = EarlierInputs()
+        self.open_writes = OpenWrites()
         self.kept: KeptCalls | None = None  # set if the scope continues a job's earlier tries
 
     def __len__(self) -> int:
@@ -150,12 +165,14 @@ class CallLog:
     def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
+            follow_commits(self.open_writes.lost, event)
             if isinstance(event, StepEvent):
                 self._register_contract(decoded_contract(event.contract))
                 self._join(event, here=False, kept=True)
                 if event.status is STARTED:
                     self._remembered[event.call_digest] = holds_opaque(event.input_payload or b"")
                     self._own_keys.remember(self._steps[event.step_id])
+                    self.earlier.add(event)
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
                     continue  # a savepoint may lie between the request and the attempt's STARTED
@@ -177,9 +194,8 @@ class CallLog:
 
     def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
-        calls = list_calls([event for _, event in history if isinstance(event, StepEvent)])
-        steps = (self._steps[each.started.step_id] for each in calls)
-        self.kept = KeptCalls(calls, {it.step_id: it for it in steps if it.may_stand() and not it.marked(status)})
+        standing = {id: step for id, step in self._steps.items() if step.may_stand() and not step.marked(status)}
+        self.kept = KeptCalls([event for _, event in history], standing, self.open_writes.lost)
 
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
@@ -187,6 +203,9 @@ class CallLog:
 
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Assign a call to a step and an attempt, or return why it must not be made."""
+        if call.gone:
+            self._steps[call.gone].is_doubted = True
+            return self._begin(call, self._steps[call.gone].call_id, self._steps[call.gone], attempt, wall_ms)
         undone = self.replay.take_undone(call) if call.status.turns else None
         if undone is not None and SUCCEEDED in undone.attempts.values():
             return Recorded(undone.step_id, undone.payload)
@@ -197,19 +216,20 @@ class CallLog:
         identity, step = self._identify(call, resent)
         if step is not None and (step is resent or _retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made its objects anew
-        tool_name = call.contract.tool_name
         self._register_contract(call.contract)
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
+        if step is not None and not step.here:
+            self.earlier.met.add(step.step_id)
         if self.kept is not None:
             undos = self._self_undos
             is_reverted = step is not None and (undos.has_reverted(step, call) or undos.has_tried_to_revert(step, call))
             if isinstance(known := self.kept.decide(call, step, known, wall_ms, is_reverted=is_reverted), Diverged):
                 return known
-            if step is not None and call.contract.captures and self.kept.must_set_again(call, step):
-                identity += f"/{attempt}"  # its before-image needs a new step
-                step = None
+        if step is not None and step.is_doubted and call.contract.captures and known is None:
+            identity += f"/{attempt}"  # its before-image needs a new step
+            step = None
         if step is not None and known is not None:
             self._own_keys.record(call, step)
             self.replay.note(step)
@@ -222,16 +242,66 @@ class CallLog:
             elif isinstance(known, Pending) and retried is None and not step.present:
                 self._retries.expect(call, step)
             return known
+        is_new_write = undone is None and call.contract.effect is not Effect.NONE
+        if is_new_write and self.replay.misleading and call.status.phase is Phase.RUNNING:
+            return Diverged()
+        if retried is not None and retried.may_double(call, step if continues_step(call, step) else resent):
+            attempt = retry_attempt(attempt, retried.first_step_id)
+        elif step is None and self._remembered and self.kept is None:
+            attempt = self._mark_if_reworded(call, attempt)
+        return self._begin(call, identity, step, attempt, wall_ms, retried)
+
+    def _list_like(self, call: Admit) -> Iterator[tuple[KnownStep, Likeness]]:
+        """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
+        is_by_code = can_be_retry(call) and call.own_key is None and not self._prefix
+        for id, likeness in self.earlier.list_like(call) if is_by_code else ():
+            step = self._steps.get(id)
+            if step is None or not step.may_stand() or step.marked(call.status):
+                continue
+            if not self._self_undos.has_reverted(step, call):
+                yield step, likeness
+
+    def _find_with_other_secret(self, call: Admit) -> KnownStep | None:
+        """Return the step that a call repeats with a new token. Without a resource, the secret may name the item."""
+        if not (call.touches and has_secret(call.arguments)):
+            return None
+        return next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
+
+    def _mark_if_reworded(self, call: Admit, attempt: str) -> str:
+        """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
+
+        An incident then opens if both take effect. The workflow may continue from a checkpoint, and pay the rest of an
+        order whose deposit it paid earlier. So a similar call counts only if the first got no answer, or if this scope
+        has shown that it runs from the top.
+        """
+        is_similar = False
+        for step, likeness in self._list_like(call):
+            if likeness is Likeness.DISGUISED or self.earlier.met or SUCCEEDED not in step.attempts.values():
+                return retry_attempt(attempt, step.step_id)
+            is_similar = True
+        if is_similar:
+            logger.warning(_SIMILAR, self._workflow_id, call.contract.tool_name)
+        return attempt
+
+    def _begin(
+        self,
+        call: Admit,
+        identity: str,
+        step: KnownStep | None,
+        attempt: str,
+        wall_ms: int,
+        retried: TriedCall | None = None,
+    ) -> Admission:
+        """Begin an attempt of `step`, or of a new step if the service could apply the two attempts twice."""
         if call.status.phase is not Phase.RUNNING:
             return Closed()
-        is_new_write = undone is None and call.contract.effect is not Effect.NONE
-        if is_new_write and self.replay.misleading:
-            return Diverged()
+        tool_name = call.contract.tool_name
         epoch = call.status.epoch
-        continues = continues_step(call, step)
-        if retried is not None and retried.may_double(call, step if continues else resent):
-            attempt = retry_attempt(attempt, retried.first_step_id)
-        keyed = call.contract.call.idempotency is not Idempotency.NEITHER and not needs_own_step(call, step)
+        continues = False
+        keyed = call.contract.call.idempotency is not Idempotency.NEITHER
+        if step is not None:
+            continues = continues_step(call, step)
+            keyed = keyed and not needs_own_step(call, step)
         past = step is not None and call.contract.captures and not (step.open() or step.unknown())
         if step is None or ((not keyed or past) and not continues and not _is_first(step, call.contract)):
             own = attempt if call.repeatable or not keyed else None
@@ -244,7 +314,8 @@ class CallLog:
             if call.own_key and call.own_key != forward_key(named):
                 step.key = call.own_key
                 step.kept = True
-        self._own_keys.record(call, step)
+        if call.own_key is not None:
+            self._own_keys.record(call, step)
         if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
         if self._savepoints.has_any and (call.status.superseded or not call.status.own):  # it takes a second scope
@@ -266,6 +337,15 @@ class CallLog:
         after = call.after and self._step_ids(call.after)
         deciding = self._self_undos.deciding(tool_name)
         return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
+
+    def judge_still_gone(self, report: ReportStillGone) -> NotMade | None:
+        """Answer `ReportStillGone`."""
+        assert self.kept is not None
+        if self.open_writes.is_open(report.step_id):  # `verify` may read through another connection
+            return None
+        if report.step_id != report.first_step_id:
+            return self.kept.diverge_unseen(report.tool_name)
+        return self.kept.note_still_gone(report.step_id)
 
     def remembers(self, call_digest: str | None) -> bool:
         """Return whether another scope made the call with this digest or, without one, any call."""
@@ -300,6 +380,11 @@ class CallLog:
                 return Repeated(step.step_id, step.payload)
             if refuses and not step.unsent():
                 return Pending(step.step_id, open=step.open(), why="" if is_like else _MAY_BE_ANOTHER)
+        if step.present and step.step_id in self.open_writes.lost:
+            if can_send_again(call.contract, wall_ms - step.first_wall_ms) or sets_value(call.contract, call.touches):
+                step.is_doubted = True
+                return None
+            return Pending(step.step_id, open=False, why=_UNCOMMITTED)
         return None if can_fetch_result(call, step, wall_ms) else result_for_repeat(call, step, wall_ms)
 
     def admit_again(self, again: AdmitAgain) -> Admission:
@@ -316,7 +401,7 @@ class CallLog:
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
             same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
-            if not same or step.marked(call.status) or self._self_undos.has_reverted(step, call):
+            if not same or step.is_doubted or step.marked(call.status) or self._self_undos.has_reverted(step, call):
                 continue
             own = step.step_id == admitted.step_id
             statuses = step.statuses_before(again.offset, admitted.attempt) - WITHOUT_EFFECT
@@ -325,7 +410,7 @@ class CallLog:
             once = once and not read_late
             if own and read_late and not statuses:  # the step's before-image is stale, so the next try is a new step
                 return Pending(step.step_id, open=True)
-            fetches_result = self.kept is not None and step.payload is None
+            fetches_result = (self.kept is not None and step.payload is None) or step.step_id in self.open_writes.lost
             if not statuses or (once and (fetches_result or not step.present)):
                 continue
             self._matched_as[admitted.call_id] = step.step_id
@@ -490,7 +575,7 @@ class CallLog:
     def _identify(self, call: Admit, resent: KnownStep | None) -> tuple[str, KnownStep | None]:
         """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
         asked = self._find_unsent_request(call) if call.approval else None
-        if (same_key := self._own_keys.find(call)) is not None:
+        if call.own_key and (same_key := self._own_keys.find(call)) is not None:
             identity = same_key
             step = self._find_step(same_key, call.status)
             if self._own_keys.take_inherited(call) and can_be_retry(call):
@@ -513,6 +598,9 @@ class CallLog:
             if is_met_before and not (step and step.may_stand()) and (later := self._find_later_try(call)):
                 identity = later.call_id
                 step = later
+            elif step is None and self._remembered:
+                step = self._find_with_other_secret(call)
+                identity = identity if step is None else step.call_id
         if self._matched_early and step is not None and step.may_stand():
             self._doubt_early_matches(step)
         if call.tool_call_id is None:
@@ -615,6 +703,7 @@ class CallLog:
             step.payload = _unless_cut(event.output_payload) if whole else None
         if event.status is SUCCEEDED:
             step.present = True
+            step.is_doubted = False
             step.makes = event.makes
             step.images.clear()
         if event.status is STARTED:

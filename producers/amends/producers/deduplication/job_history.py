@@ -4,28 +4,42 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
-from amends.producers.deduplication.known_steps import decoded_contract
-from amends.schemas.contract import Contract, Effect, Idempotency, find_reads, stays_after_undo
-from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.rules.data_flow import RECORD
+from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, decoded_contract
+from amends.schemas.contract import Contract, Effect, Idempotency, stays_after_undo
+from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.rules.jobs import NAMED, is_run_again
+from amends.schemas.rules.repeats import Write, is_same_item, sets_value
 
 Value = tuple[str, ...]
 
+_OUTCOMES = {SUCCEEDED, StepStatus.UNKNOWN, *WITHOUT_EFFECT}
+ALIKE_FAILURES = 3
+_DATA_ERRORS = frozenset(
+    f"builtins.{kind.__name__}"
+    for kind in (KeyError, IndexError, LookupError, AttributeError, TypeError, FileNotFoundError)
+)
+"""An outage also fails every try alike, so only these errors count."""
 
-class EarlierCall(NamedTuple):
+
+@dataclass(eq=False)
+class EarlierCall(Write):
     """One attempt at a side effect.
 
     Attributes:
         progress: Grows whenever the job sets a value or commits a transaction.
     """
 
-    started: StepEvent
-    contract: Contract
-    progress: int
-    is_refused: bool
+    progress: int = 0
+
+    @property
+    def is_refused(self) -> bool:
+        return self.outcome is not None and self.outcome.status is StepStatus.FAILED
+
+    @property
+    def has_result(self) -> bool:
+        return self.outcome is not None and self.outcome.output_payload not in (None, b"null")
 
     @property
     def value(self) -> Value:
@@ -38,13 +52,12 @@ class EarlierCall(NamedTuple):
 
     def is_for(self, tool_name: str, touches: tuple[str, ...]) -> bool:
         """Whether it is a call of this tool, and no declared resource tells the two apart."""
-        own = self.started.touches
-        return self.started.tool_name == tool_name and (own == touches or not own or not touches)
+        return self.started.tool_name == tool_name and is_same_item(self.started.touches, touches)
 
 
 def list_calls(events: Sequence[StepEvent]) -> list[EarlierCall]:
     """Return the attempts that a retry can repeat."""
-    refused = {each.attempt for each in events if each.status is StepStatus.FAILED}
+    outcomes = {each.attempt: each for each in events if each.status in _OUTCOMES}
     calls = []
     progress = 0
     for event in events:
@@ -52,7 +65,7 @@ def list_calls(events: Sequence[StepEvent]) -> list[EarlierCall]:
         if is_run_again(event.tool_name):
             progress += 1
         elif contract is not None and contract.effect is not Effect.NONE:
-            calls.append(EarlierCall(event, contract, progress, event.attempt in refused))
+            calls.append(EarlierCall(contract, event, outcomes.get(event.attempt), progress))
             progress += sets_value(contract, event.touches)
     return calls
 
@@ -73,14 +86,27 @@ def find_fallbacks(calls: Iterable[EarlierCall]) -> dict[str, set[str]]:
 
 
 def name_value(contract: Contract, touches: tuple[str, ...]) -> Value:
-    """Name what a call writes. All tools that overwrite one resource may write the same value."""
-    return touches if touches and contract.captures else (contract.tool_name, *touches)
+    """Name what a call writes. All tools that set one resource may write the same value, as lock and unlock do."""
+    overwrites = contract.captures or contract.call.idempotency is Idempotency.NATURAL
+    return touches if touches and overwrites else (contract.tool_name, *touches)
 
 
-def sets_value(contract: Contract, touches: tuple[str, ...]) -> bool:
-    """Whether a call is declared to set a value. A before-image does not say so, as the call may add to it."""
-    if contract.tool_name.endswith((".update", ".replace")) and any(key.startswith(RECORD) for key in touches):
-        return True  # `catalog.rest` gives its contracts these names
-    reads = find_reads(contract, contract.writes)
-    is_absolute = bool(contract.writes) and not (reads.output or reads.captured)
-    return is_absolute or contract.call.idempotency is Idempotency.NATURAL
+def list_doubted(history: Sequence[Fact], calls: Sequence[EarlierCall]) -> set[str]:
+    """Return the steps that a retry sends again if they have a key, although nothing shows that they are gone.
+
+    A tool that a kill has cut off may have done only its first half, even if a probe has found that. And if the last
+    tries have failed alike on their data without getting further, a recorded result may be stale: its scratch file is
+    gone, or it lacks a field that the new code reads.
+    """
+    last_attempts = {each.started.step_id: each for each in calls}
+    doubted = {id for id, each in last_attempts.items() if each.outcome is None}
+    errors: list[str] = []
+    for event in history:
+        if isinstance(event, WorkflowEvent) and event.error is not None:
+            errors.append(event.error.type)
+        elif isinstance(event, StepEvent) and event.status is SUCCEEDED and event.step_id in last_attempts:
+            errors.clear()
+    last = errors[-ALIKE_FAILURES:]
+    if len(last) == ALIKE_FAILURES and len(set(last)) == 1 and last[0] in _DATA_ERRORS:
+        doubted.update(id for id, each in last_attempts.items() if each.has_result)
+    return doubted

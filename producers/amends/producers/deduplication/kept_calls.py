@@ -10,23 +10,38 @@ a call from after the job's next recorded progress. Progress alone proves nothin
 
 A call that sets a value is like SQL: the retry may set another, as it does to move its cursor on. If a try has set a
 status to "active" and then to "failed", a replay of "active" would be untrue, so such a value is set again.
+
+**Only what still stands is replayed.** A call is sent again under its key if its transaction was not committed
+(`open_writes`), if `verify` does not find it (`flows.missing_effects`), or if `list_doubted` names it. Without a key,
+the first kind makes the retry diverge, the second is made anew, and the third is replayed.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
-from amends.producers.deduplication.job_history import EarlierCall, find_fallbacks, name_value, sets_value
-from amends.producers.deduplication.known_steps import KnownStep, is_key_expired
+from amends.producers.deduplication.job_history import find_fallbacks, list_calls, list_doubted, name_value
+from amends.producers.deduplication.kept_choices import find_kept_choices
+from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas.contract import Contract, Idempotency, is_restorable
+from amends.schemas.facts import Fact, StepEvent
+from amends.schemas.rules.jobs import IN_CHOICES
+from amends.schemas.rules.repeats import can_send_again, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
 _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
 _NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
 _UNKNOWN = "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe"
+_ROLLED_BACK = "{} wrote in a transaction that was not committed. Give the tool a key, or commit inside it"
+_CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that was not committed"
+_UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
+_STILL_GONE = (
+    "an earlier try has made this call, and its verify handler does not find the effect, even after it was sent again "
+    "under its key. Someone may have cancelled it, or verify may not see the job's open transaction"
+)
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
 
@@ -34,18 +49,37 @@ class KeptCalls:
     """The kept calls of one try. Not thread-safe: the caller holds the scope's lock.
 
     Args:
-        steps: Those of the earlier calls that may be in effect, by id.
+        history: The events of the earlier tries.
+        standing: Their steps that may be in effect, by id.
+        lost: See `OpenWrites`.
 
     Attributes:
         made: Those steps. The caller adds each step that this try sends.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
-    def __init__(self, calls: Sequence[EarlierCall], steps: Mapping[str, KnownStep]) -> None:
+    def __init__(self, history: Sequence[Fact], standing: Mapping[str, KnownStep], lost: set[str]) -> None:
+        calls = list_calls([event for event in history if isinstance(event, StepEvent)])
+        found = (standing[each.started.step_id] for each in calls if each.started.step_id in standing)
+        newest = {step.call_id: step for step in found}  # a call that was made anew has replaced the first one
+        steps = {step.step_id: step for step in newest.values()}
         self.divergence = ""
         self.step_ids = frozenset(steps)
         self.made = list(steps.values())
         kept = {each.started.step_id: each for each in calls if each.started.step_id in steps}
+        self._lost = lost
+        self._still_gone: dict[str, Pending] = {}  # by step id
+        self._choices = find_kept_choices(history)
+        self._inside: dict[str, list[str]] = defaultdict(list)  # the steps inside each choice
+        for id, call in kept.items():
+            for name in call.started.attributes.get(IN_CHOICES, "").splitlines():
+                self._inside[name].append(id)
+        self._doubted = list_doubted(history, calls)
+        built_on = list_built_on(list(kept.values()))
+        self._verified: set[str] = set()
+        self._verifiable = {
+            it.started.step_id: it for it in calls if it.has_succeeded and it.started.step_id not in built_on
+        }
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
         self._unrepeated = {id: each for id, each in kept.items() if each.is_work}
         self._ahead = dict(self._unrepeated)
@@ -57,12 +91,6 @@ class KeptCalls:
         self._replayed: dict[str, Admit] = {}  # by step, the calls that only their arguments have identified
         self._last_step_id = ""
         self._before_cursor: set[str] = set()  # the replayed steps that the cursor had passed, and has passed again
-
-    def must_set_again(self, call: Admit, step: KnownStep) -> bool:
-        """Return whether the call repeats a kept step whose value may have been overwritten since."""
-        is_overwritten = self._writes[name_value(call.contract, call.touches)] > 1
-        is_kept = step.present and step.step_id in self.step_ids
-        return is_kept and is_overwritten and sets_value(call.contract, call.touches)
 
     def decide(
         self, call: Admit, step: KnownStep | None, known: NotMade | None, wall_ms: int, *, is_reverted: bool
@@ -85,16 +113,40 @@ class KeptCalls:
         if step is not None and step.step_id in self.step_ids:
             if is_reverted:
                 self._diverge(_REVERTED, tool_name)
-            elif self.must_set_again(call, step):
+            elif step.step_id in self._still_gone:
+                known = self._still_gone[step.step_id]
+            elif self._must_set_again(call, step):
                 known = None
-                step.payload = None  # otherwise `admit_again` would replay it
+                step.is_doubted = True
             elif isinstance(known, Pending) and not step.here:
-                self._diverge(_UNKNOWN, tool_name)
+                self._diverge(_ROLLED_BACK if step.step_id in self._lost else _UNKNOWN, tool_name)
             elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):
                 known = None
                 if not _can_fetch_result(call.contract, step, wall_ms):
                     self._diverge(_NO_RESULT, tool_name)
+            elif isinstance(known, Recorded) and (step.is_doubted or not step.here):
+                known = self._check_replay(call, step, known, wall_ms)
         return Diverged(self.divergence) if self.divergence else known
+
+    def recall_choice(self, name: str) -> str:
+        """Return the payload of a kept choice, or "". The calls inside its function then count as repeated."""
+        if name not in self._choices:
+            return ""
+        for id in self._inside[name]:
+            self._unrepeated.pop(id, None)
+            self._ahead.pop(id, None)
+            if id in self._lost:
+                self._diverge(_CHOICE_ROLLED_BACK, name)
+        return self._choices[name]
+
+    def note_still_gone(self, step_id: str) -> Pending:
+        """Return what this try gets, however often it asks, for a call whose effect a re-send has not brought back."""
+        return self._still_gone.setdefault(step_id, Pending(step_id, open=False, why=_STILL_GONE))
+
+    def diverge_unseen(self, tool_name: str) -> Diverged:
+        """Give up a run whose `verify` has missed a call that was just made, and so may have missed the first too."""
+        self._diverge(_UNSEEN, tool_name)
+        return Diverged(self.divergence)
 
     def finish(self) -> None:
         """Check a try that is about to succeed. Only now is it known which calls it has skipped."""
@@ -110,6 +162,21 @@ class KeptCalls:
             is_behind_cursor = id in self._before_cursor and has_skipped
             if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
                 self._diverge(_AMBIGUOUS, tool_name)
+
+    def _must_set_again(self, call: Admit, step: KnownStep) -> bool:
+        """Return whether the call repeats a kept step whose value may have been overwritten since."""
+        is_overwritten = self._writes[name_value(call.contract, call.touches)] > 1
+        is_kept = step.present and step.step_id in self.step_ids
+        return is_kept and is_overwritten and sets_value(call.contract, call.touches)
+
+    def _check_replay(self, call: Admit, step: KnownStep, known: Recorded, wall_ms: int) -> Recorded | None:
+        if step.step_id in self._doubted and _can_fetch_result(call.contract, step, wall_ms):
+            step.is_doubted = True
+            return None
+        if step.step_id in self._verified and not step.is_doubted:  # this try may have used the effect up since
+            return known
+        self._verified.add(step.step_id)
+        return Recorded(step.step_id, known.payload, self._verifiable.get(step.step_id))
 
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)
@@ -140,5 +207,4 @@ def _needs_result(call: Admit) -> bool:
 
 
 def _can_fetch_result(contract: Contract, step: KnownStep, wall_ms: int) -> bool:
-    has_key = contract.call.idempotency is Idempotency.KEY and not is_key_expired(contract.call, step, wall_ms)
-    return has_key and not contract.captures  # a second before-image would need a new step, and so a new key
+    return contract.call.idempotency is Idempotency.KEY and can_send_again(contract, wall_ms - step.first_wall_ms)

@@ -61,6 +61,7 @@ class KnownStep(Struct):
     payload: bytes | None = None
     # Before-images by attempt, kept until the step is known to have succeeded.
     images: dict[str, bytes] = field(default_factory=dict)
+    is_doubted: bool = False  # it has succeeded, but is made again because its effect may be gone
     key: str = ""  # the caller's own idempotency key, if the first attempt had one
 
     @property

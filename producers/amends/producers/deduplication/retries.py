@@ -21,6 +21,7 @@ from amends.producers.model.effects import Admit
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, Contract, Effect, Idempotency
 from amends.schemas.facts import ACCEPTED, LATE, StepEvent, StepStatus
+from amends.schemas.rules.repeats import may_overlap
 from amends.tools.runner import Unrecorded
 
 _NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
@@ -174,8 +175,7 @@ def _may_take_back(later: KnownStep, step: KnownStep, contract: Contract, *, set
         return sets_value and later.touches == step.touches
     if contract.undo is not None and later.tool_name == contract.undo.agent_tool:
         return True
-    is_elsewhere = later.touches and step.touches and set(later.touches).isdisjoint(step.touches)
-    return later.may_destroy and not is_elsewhere
+    return later.may_destroy and may_overlap(later.touches, step.touches)
 
 
 def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:

@@ -100,16 +100,17 @@ class TreeUndos:
         others = (others | self._earlier_children.get(started.tool_name, frozenset())) - {own}
         call = RelativeCall(started.step_id, started.tool_name, started.timestamp_ms, started.uses)
         runs = (*sorted(others), own) if others else ()
-        return [replace(_build_heartbeat(run, started), relative_calls=(call,)) for run in runs]
+        return [replace(build_heartbeat(run, started), relative_calls=(call,)) for run in runs]
 
 
 def build_child_note(ancestor: _Run, started: StepEvent, undo: UndoTerms) -> WorkflowEvent:
     """Return the event that tells a workflow of a step below it that the `agent_tool` of `undo` can revert."""
     note = [started.workflow_id, started.workflow_offset, undo.agent_tool, sorted(deciding(undo.arguments))]
-    return replace(_build_heartbeat(ancestor, started), attributes={_UNDOABLE_CHILD: json.dumps(note)})
+    return replace(build_heartbeat(ancestor, started), attributes={_UNDOABLE_CHILD: json.dumps(note)})
 
 
-def _build_heartbeat(run: _Run, started: StepEvent) -> WorkflowEvent:
+def build_heartbeat(run: _Run, started: StepEvent) -> WorkflowEvent:
+    """Return a heartbeat that can carry news of a call to a run in any state."""
     return WorkflowEvent(
         run[0],
         _NO_EPOCH,

@@ -14,9 +14,11 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from amends.common.monitoring.tracing import Span
+from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result
+from amends.producers.execution.orm_transactions import await_watching_orms, call_watching_orms
 from amends.producers.execution.scope import EVENT_EFFECTS, Scope
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model.effects import (
@@ -35,6 +37,7 @@ from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import COMPARE, PYTHON
 from amends.schemas.facts import LATE, StepEvent
+from amends.schemas.payload.codec import canonical_digest
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.arguments.expressions import read_ahead
 from amends.tools.arguments.refusals import warn_once
@@ -342,6 +345,8 @@ class CallExecution:
 
     def _invoke(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
+        if self._scope.events.follows_transactions:
+            invoke = partial(call_watching_orms, partial(self._scope.events.begin_write, step.step_id), invoke)
         with running(step), self.span or _UNTRACED:
             if self._timeout_ms is None:
                 self.result = _result_of(invoke, effect.key, step)
@@ -391,6 +396,8 @@ class CallExecution:
 
     async def _invoke_async(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
+        if self._scope.events.follows_transactions:
+            invoke = partial(await_watching_orms, partial(self._scope.events.begin_write, step.step_id), invoke)
         with running(step), self.span or _UNTRACED:
             try:
                 if self._timeout_ms is None:
@@ -453,7 +460,21 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         given=bound.given,
         searchable=None if bound.given is None or contract.undo is None else read_ahead(contract, bound.given),
         checks=tool.checks,
+        verify=tool.verify if by_code else None,
+        added=_list_added_defaults(bound, scope) if scope.events.call_log.earlier.has_any else (),
+        choices=choosing.get(),
     )
+
+
+def _list_added_defaults(bound: BoundCall, scope: Scope) -> tuple[frozenset[str], ...]:
+    parameters = bound.tool.signature.parameters
+
+    def has_default(name: str) -> bool:
+        default = parameters[name].default if name in parameters else inspect.Parameter.empty
+        return canonical_digest(bound.arguments[name]) == canonical_digest(default)
+
+    added = scope.events.list_added(bound.tool.name, bound.arguments)
+    return tuple(names for names in added if all(map(has_default, names)))
 
 
 def _as_recorded_before(bound: BoundCall, scope: Scope) -> BoundCall:

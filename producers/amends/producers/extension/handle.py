@@ -13,19 +13,34 @@ from amends.producers.flows.call_identity import identify_call
 from amends.producers.flows.child_workflows import ReferenceFlow
 from amends.producers.flows.intent import ScopeConfig
 from amends.producers.flows.lifecycle import OnExisting
+from amends.producers.flows.savepoints import require_running
 from amends.producers.flows.tool_call import CallGuard, observed_flow
 from amends.producers.gating import find_gate, gated_reference_flow
-from amends.producers.model.effects import AwaitStatus, Effect, ListAbandoned, Raised, ReadHistory, Returned, StatusView
+from amends.producers.model.effects import (
+    AwaitStatus,
+    Effect,
+    Invoke,
+    ListAbandoned,
+    Raised,
+    ReadHistory,
+    Result,
+    Returned,
+    StatusView,
+)
 from amends.producers.model.error_messages import has_live_owner
 from amends.producers.model.interceptor import CallInterceptor
+from amends.producers.model.job_results import encode_result
 from amends.producers.model.ledger import History, filter_by_run
 from amends.producers.model.outcome import Call, build_outcome, not_executed
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
-from amends.schemas.facts import LATE, StepEvent, WorkflowEvent
+from amends.schemas.facts import LATE, StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.keys import forward_key
+from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.data_flow import call_digest
 from amends.tools.errors import AlreadyRunning, GateRejected
 from amends.tools.runner import Runner
+from amends.tools.step import OWN_KEY
 
 T = TypeVar("T")
 Flow = Generator[Effect, Any, T]
@@ -114,6 +129,19 @@ class WorkflowHandle:
     def queue(self, event: WorkflowEvent) -> None:
         """Write an event in the background, after those that are pending. Never waits."""
         self._scope.events.queue(event)
+
+    @property
+    def follows_transactions(self) -> bool:
+        """Whether a retry may replay this workflow's calls, so that `begin_write` matters."""
+        return self._scope.events.follows_transactions
+
+    def begin_write(self, step_id: str) -> Callable[[bool], None]:
+        """Note a running tool's write in a transaction. Tell the returned function whether it was committed."""
+        return self._scope.events.begin_write(step_id)
+
+    def encode_result(self, value: object) -> str:
+        """Return the payload of a JSON value, or "" if it is too large or has one of the workflow's secrets."""
+        return encode_result(value, decode_payload, self._scope.secrets)
 
     def guard_calls(self, guard: CallGuard) -> None:
         """Pass every later call of the workflow through `guard`."""
@@ -242,6 +270,20 @@ class WorkflowHandle:
             self._scope.events.queue(outcome)
         else:
             self._scope.events.queue_untracked(outcome)
+
+    def resend_flow(self, call: Call, started: StepEvent) -> Flow[tuple[Result, StepEvent]]:
+        """Run a call again as the attempt that `started` began in another workflow, and return how it has ended.
+
+        That step keeps the only undo of the effect, and gets the new result if there is one.
+        """
+        yield from require_running(self.config)
+        key = started.attributes.get(OWN_KEY) or forward_key(started.step_id)
+        result: Result = yield Invoke(key, started.step_id, started.attempt, self.config.lease_ms)
+        outcome = build_outcome(started, call, result, self.config.limits, clock.wall_ms())
+        if outcome.status is StepStatus.SUCCEEDED:
+            outcome = self._scope.events.mark_open_writes(outcome)
+            self.revise(outcome)
+        return result, outcome
 
     def handle_errors(self, step_ids: Iterable[str] | None = None) -> None:
         """Note that the program has handled the errors of these requests, or else of all in this block."""

@@ -1,7 +1,7 @@
 """The string by which a call is recognised when it is repeated, planned again or resumed. No I/O.
 
 Calls are equal if they have the same tool and arguments, ignoring argument order, number format, Unicode normalisation,
-time zones and explicit defaults. Two calls without ids are two calls, unless one is a retry.
+time zones and defaults, even new ones. Two calls without ids are two calls, unless one is a retry.
 
 The tool's options decide what happens to a repeat under a new `tool_call_id`:
 
@@ -42,6 +42,10 @@ def identify_call(call: Call, config: ScopeConfig) -> Generator[Effect, Any, str
     name = call.contract.tool_name
     compared = for_comparison(call.hints, call.arguments) if call.hints else call.arguments
     canonical = canonical_call(name, compared)
+    for added in call.added:
+        shorter = canonical_call(name, {each: value for each, value in compared.items() if each not in added})
+        if (yield KnowsCall(call_digest(shorter))):
+            return shorter
     live = call.arguments if call.hints is None else call.given  # the recorder's arguments are not copies
     if (live is None or is_plain(live)) and (compared is call.arguments or compared == call.arguments):
         return canonical

@@ -19,6 +19,7 @@ from amends.schemas.payload.codec import contains_not_kept, encode_payload
 from amends.schemas.payload.encrypted import EncryptionContext
 from amends.schemas.rules.amounts import AMOUNT, money_attributes, money_of
 from amends.schemas.rules.data_flow import RULES, bounded, call_digest, ids_in, values_in
+from amends.schemas.rules.jobs import IN_CHOICES
 from amends.tools.arguments.expressions import search
 from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.overrides.precedence import ContractSources
@@ -86,7 +87,7 @@ def build_admit(
         contract = dataclasses.replace(contract, call=dataclasses.replace(contract.call, idempotency=Idempotency.KEY))
     return Admit(
         contract,
-        canonical,
+        call.choices + canonical,  # a retry skips a kept choice's calls, which must not change the count of the others
         call.call_id,
         repeatable or declared,
         status,
@@ -99,6 +100,7 @@ def build_admit(
         call.is_key_shared,
         resource_digests(contract, call.arguments) if contract.resources else (),
         call.rebuilder,
+        call.arguments,
     )
 
 
@@ -154,6 +156,8 @@ def _attributes(call: Call, own_key: str, *, approved: bool) -> dict[str, str]:
         attributes |= call.attributes
     if AMOUNT in call.contract.attributes:
         attributes |= call.amount()
+    if call.choices:
+        attributes[IN_CHOICES] = call.choices
     if own_key:
         attributes[OWN_KEY] = own_key
     return attributes

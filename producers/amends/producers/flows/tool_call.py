@@ -4,6 +4,7 @@ The agent may be killed at any moment, so it records a call before it makes it. 
 may have had an effect. The flow yields these I/O requests, of which a plain call skips those in parentheses:
 
     AwaitStatus -> AwaitPendingWrites -> ReadClock -> Admit
+        -> (AskPreflight -> Admit)                                      see `missing_effects`
         -> (AskPreflight)                                               see `preflight`
         -> (WriteEvent(REQUESTED) -> AwaitApproval)                     see `approval`
         -> (ReadImage) -> WriteEvent(STARTED)
@@ -41,6 +42,7 @@ from amends.producers.flows.intent import (
     build_started,
     encrypt_undo_secrets,
 )
+from amends.producers.flows.missing_effects import is_gone_flow
 from amends.producers.flows.preflight import run_preflight
 from amends.producers.flows.signed_approval import confirm_approval
 from amends.producers.flows.spent_keys import unless_replayed
@@ -65,6 +67,7 @@ from amends.producers.model.effects import (
     ReadClock,
     Recorded,
     Repeated,
+    ReportStillGone,
     Result,
     Returned,
     StatusView,
@@ -86,6 +89,7 @@ from amends.schemas._record import replace
 from amends.schemas.facts import FENCE, LATE, ApprovalTerms, StepEvent, StepStatus
 from amends.schemas.keys import digest, forward_key
 from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
+from amends.schemas.rules import repeats
 from amends.schemas.rules.jobs import NAMED, ON_ERROR, UNDONE_IDS
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AmendsError, Rejected
@@ -120,6 +124,11 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         _require_approvable(call, subject)
     admit = build_admit(call, canonical, status, approval=approval_ms is not None)
     admission: Admission = yield admit
+    to_verify = admission.to_verify if type(admission) is Recorded else None
+    if to_verify is not None and (yield from is_gone_flow(call, to_verify)):
+        admit = replace(admit, gone=to_verify.started.step_id)
+        admission = yield admit
+        asked = yield ReadClock()  # a slow check must not count against the half lease
     if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
     probe_needs_own_key = admission.key and call.contract.probe is not None
@@ -182,6 +191,13 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         outcome = build_outcome(started, call, result, config.limits, asked.wall_ms)
         result = unless_replayed(result, outcome, call, started.call_digest, status.attributes[UNDONE_IDS])
     yield from _write_outcome(started, call, result, config, asked)
+    if admit.gone:  # a service that remembers the key answers with the booking that has been cancelled
+        now: Instant = yield ReadClock()
+        outcome = build_outcome(started, call, result, config.limits, now.wall_ms)
+        if (yield from is_gone_flow(call, repeats.Write(call.contract, started, outcome))):
+            refusal: NotMade | None = yield ReportStillGone(admit.gone, started.step_id, started.tool_name)
+            if refusal is not None:
+                return _result_without_call(refusal, call, subject, config, status)
     return result
 
 

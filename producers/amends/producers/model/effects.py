@@ -13,6 +13,7 @@ from amends.schemas._record import Record, field
 from amends.schemas.commands import EndedEpoch, Phase, ToldApproval, ToldStep
 from amends.schemas.contract import Contract
 from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
+from amends.schemas.rules import repeats
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
@@ -119,6 +120,7 @@ class Recorded(Record):
 
     step_id: str
     payload: bytes | None
+    to_verify: repeats.Write | None = None  # a job's earlier try has made it, and its effect may be gone by now
 
 
 class Pending(Record):
@@ -300,6 +302,8 @@ class Admit(Record):
     is_key_shared: bool = False  # the program chose `own_key`, so another workflow may use it too
     touches: tuple[str, ...] = ()  # digests of its declared resources
     rebuild: Callable[[bytes | None], object] | None = None  # see `Call.result`
+    arguments: Mapping[str, Any] = field(default_factory=dict)  # as they are recorded
+    gone: str = ""  # the step with which this call was just answered, and whose effect `verify` does not find
 
     @property
     def is_named(self) -> bool:
@@ -317,6 +321,17 @@ class AdmitAgain(Record):
     admitted: Admitted
     offset: int
     wall_ms: int  # when STARTED was written
+
+
+class ReportStillGone(Record):
+    """Report that `verify` does not find a call that was made again because it did not find the first one.
+
+    Result: what the job gets in place of the result, or None if that stands.
+    """
+
+    first_step_id: str
+    step_id: str
+    tool_name: str
 
 
 class ReadClock(Record):
@@ -443,6 +458,7 @@ Effect = (
     | ContinueInEpoch
     | Admit
     | AdmitAgain
+    | ReportStillGone
     | ReadClock
     | ReadStatus
     | WriteEvent

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from amends.producers.model.effects import Result, Returned
@@ -12,6 +12,7 @@ from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.schemas.rules.jobs import NOT_REPLAYABLE
+from amends.tools.arguments.secrets import redact_secrets
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -29,12 +30,13 @@ def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> St
     return outcome if is_replayable else replace(outcome, attributes={**outcome.attributes, NOT_REPLAYABLE: "true"})
 
 
-def encode_result(value: object, rebuild: Callable[[bytes], object]) -> str:
-    """Return the `RESULT` of a job's function, or "" if it is too large or would not come back as it is."""
+def encode_result(value: object, rebuild: Callable[[bytes], object], secrets: Collection[str]) -> str:
+    """Return the payload of a result, or "" if it is too large, has a secret or would not come back as it is."""
     with suppress(Exception):  # the job has succeeded regardless
         payload = encode_payload(value)
         if len(payload) <= RESULT_BYTES_MAX and _is_rebuilt(value, payload, rebuild):
-            return payload.decode()
+            text = payload.decode()
+            return text if redact_secrets(secrets, text) == text else ""
     return ""
 
 

@@ -116,6 +116,9 @@ class Call(SelectiveRecord):
         searchable: The input for the undo's expressions, if it differs from `arguments`.
         traceparent: The trace context of the call's span. If None, the workflow's is recorded.
         checks: What a pre-flight gate checks for the tool, by name.
+        verify: Reads whether the call's effect is there.
+        added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
+        choices: The call's `IN_CHOICES`.
         has_run: The call is recorded after it was made, so it does not start a pre-flight gate.
     """
 
@@ -149,6 +152,9 @@ class Call(SelectiveRecord):
     finds_existing: bool = False
     is_optional: bool = False
     attributes: Mapping[str, str] | None = None  # for its STARTED
+    verify: Handler | None = None
+    added: tuple[frozenset[str], ...] = ()
+    choices: str = ""
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 

@@ -21,7 +21,7 @@ from typing import Protocol
 
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import PAUSED
+from amends.schemas.facts import PAUSED, Fact, StepEvent, StepStatus, WorkflowEvent
 
 RETRY = "retry"
 """The value of `on_existing` in a job's STARTED. Processors treat it like `refuse`."""
@@ -52,6 +52,19 @@ NAMED = "named"
 
 ON_ERROR = "on_error"
 """Attribute of a job's call's STARTED: the program was handling an exception, so a good try need not make the call."""
+
+UNCOMMITTED = "uncommitted"
+"""Attribute of a call's outcome in a job or a chat: its tool has written in a transaction that is still open."""
+
+COMMITTED = "committed"
+"""Attribute of a HEARTBEAT: the id of a step with such an outcome, whose transaction has now been committed."""
+
+CHOICE = "choice"
+"""Attribute of a job's HEARTBEAT: the name that it has given to `once`. `CHOSEN` has the result's payload."""
+CHOSEN = "chosen"
+
+IN_CHOICES = "in_choices"
+"""Attribute of a job's call's STARTED: the choices inside whose functions it was made, one on each line."""
 
 RESULT = "job_result"
 """Attribute of a workflow's SUCCEEDED: the payload that the job's function has returned."""
@@ -92,6 +105,16 @@ def name_undone_call(generated_id: str, call_digest: str) -> str:
 def is_run_again(tool_name: str) -> bool:
     """Whether a retry runs such a step again. A transaction's SQL has run before amends could replay its COMMIT."""
     return tool_name in (POSTGRES_TRANSACTION, "postgres.unprotected")
+
+
+def follow_commits(uncommitted: set[str], event: Fact) -> None:
+    """Update the set of steps whose writes are not known to have been committed, for the ledger's next event."""
+    if isinstance(event, WorkflowEvent):
+        uncommitted.discard(event.attributes.get(COMMITTED, ""))
+    elif isinstance(event, StepEvent) and UNCOMMITTED in event.attributes:
+        uncommitted.add(event.step_id)
+    elif isinstance(event, StepEvent) and event.status is StepStatus.SUCCEEDED:
+        uncommitted.discard(event.step_id)
 
 
 def describe_skipped_work(undone_tools: str) -> str:

@@ -27,11 +27,14 @@ from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.rules.abandoned_calls import ABANDONED, steps_in
 from amends.schemas.rules.approvals import is_withdrawal
 from amends.schemas.rules.incident_decisions import ACCEPTED_RISK, decision_word, is_probe_request
+from amends.schemas.rules.jobs import CHOICE, CHOSEN
 from amends.schemas.rules.lane_reports import UNSERVED, WITHDRAWN
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.threads import parse_report
 from amends.schemas.rules.undo_requests import CONFIRM, FINDING, INTEND, UNDO_REQUEST, WITHDRAW
+
+CHOICE_CHARACTERS_MAX = 500
 
 _STEP = {
     StepStatus.REQUESTED: "is waiting for approval",
@@ -178,6 +181,10 @@ def _undo(event: UndoEvent) -> str:
 def _workflow(event: WorkflowEvent) -> str:
     if PAUSED in event.attributes:
         return f"paused for up to {spell_duration(event.lease_ms or 0)}: {event.attributes[PAUSED]}"
+    if CHOICE in event.attributes:
+        chosen = event.attributes.get(CHOSEN, "")
+        ellipsis = "…" if len(chosen) > CHOICE_CHARACTERS_MAX else ""
+        return f"chose {event.attributes[CHOICE]!r}: {chosen[:CHOICE_CHARACTERS_MAX]}{ellipsis}"
     line = _UNDO_REQUEST.get(event.attributes.get(UNDO_REQUEST, ""), _WORKFLOW[event.status])
     if abandoned := steps_in(event.attributes, ABANDONED):
         noun = "step" if len(abandoned) == 1 else "steps"

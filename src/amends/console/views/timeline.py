@@ -33,6 +33,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.jobs import CHOICE
 from amends.schemas.rules.parent_child import CHILD_STARTED_OFFSET, int_attribute
 from amends.schemas.rules.pauses import PAUSE_KIND, PauseKind
 from amends.schemas.rules.undo_requests import UNDO_REQUEST
@@ -182,7 +183,7 @@ def is_heartbeat(event: Fact | None) -> bool:
     return (isinstance(event, StepEvent) and event.status is StepStatus.HEARTBEAT) or (
         isinstance(event, WorkflowEvent)
         and event.status is WorkflowStatus.HEARTBEAT
-        and event.attributes.keys().isdisjoint((PAUSED, UNDO_REQUEST))
+        and event.attributes.keys().isdisjoint((PAUSED, UNDO_REQUEST, CHOICE))
     )
 
 

@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 from uuid import uuid4
 
@@ -14,7 +15,6 @@ from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.declarations import CALLED_AS
 from amends.integrations.agents.ending import INSTEAD, CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun, RolledBack
@@ -35,8 +35,9 @@ from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.subagents.foreign_agents import warn_of_loaded_frameworks
 from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
-from amends.producers.extension import handle_of, mark_as_run
+from amends.producers.extension import WorkflowHandle, handle_of, mark_as_run
 from amends.schemas.contract import ALLOW, Contract, Effect
+from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError, NotApproved, OutsideWorkflow
@@ -51,6 +52,7 @@ This layer only passes the run on. The layers above read it with `run.context.fi
 """
 
 _NAME_CHARACTERS_MAX = 64  # of a name that a model has made up
+_RESULT_CHARACTERS_MAX = 16 * 1024
 _ASK_USER = " If it is needed once more, ask the user to confirm that. It will run after their reply."
 
 
@@ -82,7 +84,6 @@ class Calls:
         self._invalid: tuple[str, str | None] = "", None  # the tool and the turn of `note_invalid`
         self._stopped: AmendsError | None = None
         self.must_wait = False  # the user has set how long a call waits for an approval
-        self.paused_calls = PausedCalls()
         self.parent_pauses = False  # the run is a child, and its parent pauses for an approval
         self.runner = runner
         self.handle = handle_of(opened)  # None in off mode
@@ -208,8 +209,6 @@ class Calls:
         self, mode: Mode, call: ToolCall, invoke: Invoke, adapter: Adapter, *, is_retry: bool = False
     ) -> ToolInvocation:
         tool, route, passing = self._begin(call, adapter)
-        if passing.is_repeat:
-            return passing
 
         async def framework(_: Mode, arguments: dict[str, Any]) -> Any:
             try:
@@ -268,7 +267,7 @@ class Calls:
             passing.note_end()
             if self.is_enforced:
                 client_hook.tool_ended(passing)
-                self.index.note_attempts(tool, passing.records)
+                self.index.note_pass(tool, passing.compared, has_steps=bool(passing.records))
         if self.index.returned_errors is not None and self.index.returned_errors.unsettled:
             await self.index.returned_errors.compare(mode)
         return self._end(tool, route, passing)
@@ -297,13 +296,9 @@ class Calls:
         if route is Route.BLOCKED:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
         passing = ToolInvocation(call, adapter, self.index, self.stop, self.handle, tool, self._toolbox.rules_of)
-        passing.paused_calls = self.paused_calls
         passing.is_chat = self._settings.is_chat and not self._settings.keep_open  # or else a reply is no new task
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
-        done = self.index.find_other(tool, passing.compared) if self.is_enforced else None
-        if done is not None:
-            passing.repeat(done)
-        elif self.is_enforced:
+        if self.is_enforced:
             client_hook.tool_began(passing)
         return tool, route, passing
 
@@ -375,8 +370,19 @@ class Calls:
         has_recorded_success = passing.records and passing.verdict is Verdict.OK and passing.refusal is None
         if self.is_enforced and has_recorded_success:
             value = passing.output() if route is Route.DECORATED else passing.value
-            self.index.of_task.note_success(tool, passing.compared, value, passing.records)
+            self.index.note_success(tool, passing.compared, value, passing.records)
+            if passing.made_steps and self.handle is not None:
+                save_notes(self.handle, partial(_note_result, self.handle, tool, passing))
         return passing
+
+
+def _note_result(handle: WorkflowHandle, tool: KnownTool, passing: ToolInvocation) -> list[Note]:
+    """Return the note from which a chat's Retry answers a tool whose code has made the steps."""
+    has_secrets = any(each.shape.secrets for each in (tool.entry.tool, *tool.tools))
+    if has_secrets or not all(each.succeeded for each in passing.records):
+        return []
+    payload = handle.encode_result(to_json_value(passing.output()))
+    return [Note(tool_result=(passing.made_steps, payload))] if 0 < len(payload) <= _RESULT_CHARACTERS_MAX else []
 
 
 def _needs_gate(tool: KnownTool) -> bool:
@@ -404,7 +410,12 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
     if last.has_replayed:
         advice = " That was for an interrupted request. If the user wants a further one, make it again."
     lacks_result = is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)
-    if last.refusal is not None and lacks_result:
+    # A tool's `except Exception` may tell the model to try again, and that try would count as insisting.
+    hides_question = bool(last.questioned) and last.verdict is Verdict.OK
+    if hides_question and last.made_steps:
+        note = f"A part of {last.call.name} was not run, because it may repeat an earlier call. The rest returned:"
+        return Answer(last.output(), note)
+    if last.refusal is not None and (lacks_result or hides_question):
         answer = answer_to_refusal(last.call.name, last.refusal)
         return replace(answer, note=answer.note + advice) if answer.is_error else Answer(answer.text + advice)
     if isinstance(last.error, RolledBack) and last.error.workflow_id in last.sub_agents:

@@ -13,6 +13,10 @@ def declared_effect(contract: Contract) -> Effect:
     return Effect(contract.attributes[DECLARED]) if DECLARED in contract.attributes else contract.effect
 
 
+MADE_BY = "made_by"
+"""Attribute of a STARTED: the name of the tool whose code has made the call, a space, and a digest of its arguments."""
+
+
 def called_as(contract: Contract) -> str:
     """Return a tool's name in the run's call records."""
     return contract.attributes.get(CALLED_AS, contract.tool_name)

@@ -23,17 +23,16 @@ from amends.integrations.agents.approvals.held_calls import ApprovalPending, Hel
 from amends.integrations.agents.approvals.requests import HeldStep
 from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.note_writer import save_notes
-from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
 from amends.integrations.agents.journal import build_note
 from amends.integrations.agents.observer import StepObserver, WrapperObserver, error_for_control, error_in_result
 from amends.integrations.agents.repeats.index import CallIndex
-from amends.integrations.agents.repeats.other_agents import DoneCall
 from amends.integrations.agents.repeats.reworded import (
     EarlierCallDone,
     EarlierCallUnknown,
+    ToolAnswered,
     find_reworded,
     reworded_flow,
 )
@@ -41,11 +40,10 @@ from amends.integrations.agents.subagents.credits import REPEAT
 from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call, CallFlow, CallInterceptor
-from amends.schemas.contract import REFUSE, Effect
+from amends.schemas.contract import Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.keys import MCP_CALL_MARK
 from amends.schemas.payload.codec import decode_payload, encode_payload, snapshot
-from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.approvals import ApprovalState
 from amends.tools.arguments.error_results import Source, reported_error
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
@@ -66,7 +64,7 @@ logger = logging.getLogger(__name__)
 
 NO_RESULT = object()
 
-_RESULT_NOT_KEPT = "result not kept"
+RESULT_NOT_KEPT = "result not kept"
 """The code in `Rejected.which` for a repeat of a successful call whose result is not available."""
 
 
@@ -88,9 +86,12 @@ class ToolInvocation(CallInterceptor):
         refusal: Why amends did not make a call, if the run can continue.
         is_repeatable: Whether every attempt with an unknown outcome can safely be sent again.
         is_repeat: Whether the tool is not run, because another agent of the task has made an equal call.
+        made_steps: In a chat, the steps with side effects that the tool's code has made under other names.
+        questioned: By `NewCall.identity`, the errors of its calls whose model must first hear of an earlier call.
         skipped: How many of its calls were not made because they repeat earlier ones.
         is_chat: Whether a person reads the run's answer.
         doubt: Why a result that was taken from the record may be out of date, or "".
+        doubt_if_repeat: What `doubt` will be if the call that is being made is answered from the record.
         running: The attempts that have started and not ended.
         may_wait: Whether a call waits in place for an operator's approval.
         pending: The error for the steps and child workflows that wait for an operator, if any do.
@@ -114,6 +115,7 @@ class ToolInvocation(CallInterceptor):
         self.index = index
         self.journal = index.journal
         self._handle = handle
+        self.known = known
         self.tool = known.entry.tool
         self._has_contract = known.entry.has_contract
         self._rules_of = rules_of
@@ -136,17 +138,18 @@ class ToolInvocation(CallInterceptor):
         self.refusal: AmendsError | None = None
         self.is_repeatable = True
         self.is_blocked = self.is_repeat = False
+        self.made_steps: list[str] = []
+        self.questioned: dict[str, AmendsError] = {}
         self.skipped = 0
         self.has_replayed = False  # one of those repeats the call of an interrupted turn
         self.public_arguments = partial(omit_secrets, call, known)
         self.is_chat = False
-        self.doubt = self._doubt_if_repeat = ""
+        self.doubt = self.doubt_if_repeat = ""
         self.running: set[str] = set()
         self.children = 0
         self.sub_agents: set[str] = set()
         self.stop = stop
         self.may_wait = True
-        self.paused_calls: PausedCalls | None = None
         self.pending: ApprovalPending | None = None
         self._holds: list[Held] = []  # appending is thread-safe
         self._reworded: dict[str, CallRecord] = {}  # by a call's digest, the unanswered call that it may retry
@@ -295,7 +298,6 @@ class ToolInvocation(CallInterceptor):
         rules = self._rules_of(bound.tool)
         if self.is_wrapper and bound.tool is self.tool:
             return WrapperObserver(bound, self, self._handle, rules)
-        self._check_other_tasks(bound)
         options = bound.options
         number = len(self._steps)
         equal = next((each for each in reversed(self._steps) if _is_equal(each.bound, bound)), None) if number else None
@@ -314,29 +316,9 @@ class ToolInvocation(CallInterceptor):
         self._steps.append(step)
         return step
 
-    def _check_other_tasks(self, bound: BoundCall) -> None:
-        conflict = None if self.paused_calls is None else self.paused_calls.find_conflict(bound)
-        if conflict is not None:
-            self.stop(conflict)
-            raise conflict
-
-    def _after_start(self, handle: WorkflowHandle, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
-        """Start a run that has gone ahead. Only then does it know the calls of its thread's other tasks."""
-        yield from handle.start_flow()
-        for step in list(self._steps):
-            self._check_other_tasks(step.bound)
-        return (yield from self.flow(call, proceed))
-
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
-        """Let a repeat run again if the effect of the earlier call is gone, and check a retry with other arguments."""
-
-        def make(checked: Call, doubt: str) -> CallFlow:
-            self._doubt_if_repeat = doubt
-            return proceed(checked)
-
+        """Check a retry with other arguments. `run.side_effects` checks any other repeat."""
         handle = self._handle
-        if handle is not None and handle.is_unstarted:
-            return self._after_start(handle, call, proceed)
         journal = self.journal
         is_checked = call.contract.resources and call.tool_call_id and (journal.inherited or journal.has_failed_call())
         if is_checked and handle is not None and handle.is_enforced:
@@ -345,7 +327,14 @@ class ToolInvocation(CallInterceptor):
             if earlier := self._reworded.get(digest) or find_reworded(call, others, digest, journal.inherited):
                 self._reworded[digest] = earlier
                 return reworded_flow(call, earlier, handle, proceed)
-        return self.index.check_effect(call, make)
+        return proceed(call)
+
+    def require_going_on(self, identity: str) -> None:
+        """Refuse what the tool's own retry or clean-up does after amends has stopped it. Only a model may insist."""
+        if self.has_replayed and self._recorded is not NO_RESULT:
+            raise ToolAnswered(f"{self.call.name} was stopped, because an interrupted request has already run it.")
+        if identity in self.questioned:
+            raise self.questioned[identity]
 
     def withdraw_own_step(self, reason: str) -> None:
         """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
@@ -376,21 +365,11 @@ class ToolInvocation(CallInterceptor):
             self.stop(pending)
         return pending
 
-    def repeat(self, done: DoneCall) -> None:
-        """Answer the call with the result of another agent's equal call."""
-        self.is_repeat = True
-        contract = self.tool.contract
-        message = f"{self.tool.name} has already succeeded with these arguments in workflow {done.maker!r}"
-        if contract.duplicates == REFUSE:
-            self.refusal = AlreadyDone(message)
-        elif done.arguments is None:
-            self.refusal = Rejected(message, which=_RESULT_NOT_KEPT)
-        else:
-            self.value = to_json_value(done.value)
-            self.doubt = "another agent made that call, and amends has not checked whether it still holds"
-        self.note_skipped(called_as(contract))
-        step_id = f"{REPEAT}{done.tool}/{done.find_key()}"
-        record = CallRecord(called_as(contract), True, True, "", Effect.NONE, step_id, step_id)
+    def _note_other_agents_call(self, call: Call, digest: str) -> None:
+        """Count a call that was answered with the result of another agent's equal call."""
+        self.note_skipped(called_as(call.contract))
+        step_id = f"{REPEAT}{call.contract.tool_name}/{digest}"
+        record = CallRecord(called_as(call.contract), True, True, "", Effect.NONE, step_id, step_id)
         record._turn = self.call.turn
         record._call_id = self.call.id or ""
         self.journal.add(record)
@@ -410,6 +389,14 @@ class ToolInvocation(CallInterceptor):
 
     def not_made(self, call: Call, handle: WorkflowHandle, error: AmendsError | None) -> None:
         """Note a call that amends rejected with `error`, or answered from the record."""
+        if isinstance(error, ToolAnswered):
+            self.skipped = len(self.records) + 1
+            error = None
+        if self.is_repeat:
+            self.refusal = error
+            self.doubt = self.doubt_if_repeat
+            self._note_other_agents_call(call, handle.digest(call))
+            return
         if isinstance(error, AlreadyRunning) and error.step in self.journal.inherited:
             error = OutcomeUnknown(error.message, step=error.step)  # its process has probably died
         is_taken_over = isinstance(error, AlreadyRunning) and not error.step  # it concerns the workflow, not one call
@@ -447,7 +434,7 @@ class ToolInvocation(CallInterceptor):
         if isinstance(error, EarlierCallDone):
             digest = self._reworded[digest]._digest if digest in self._reworded else digest
             self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
-        self.doubt = self._doubt_if_repeat if error is None else ""
+        self.doubt = self.doubt_if_repeat if error is None else ""
         is_done = error is None or is_already_done(error)
         is_repeat = is_done and call.tool_call_id and self.journal.is_repeat(digest, self.call.id or call.tool_call_id)
         if is_repeat:
@@ -470,7 +457,7 @@ class ToolInvocation(CallInterceptor):
 
 def is_already_done(error: AmendsError) -> bool:
     """Return whether a call was rejected because an equal one has succeeded."""
-    return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == _RESULT_NOT_KEPT)
+    return isinstance(error, AlreadyDone) or (isinstance(error, Rejected) and error.which == RESULT_NOT_KEPT)
 
 
 def _find_waiting_step(handle: WorkflowHandle, error: NotApproved) -> HeldStep | None:

@@ -31,12 +31,11 @@ def build_note(call: CallRecord) -> Note:
 
 
 class AttemptListener(Protocol):
-    """Receives a journal's attempts with side effects, and its notes. `repeats.own_calls.Changes` implements it."""
+    """Receives a journal's attempts with side effects. `repeats.index.CallIndex` implements it."""
 
-    def begin(self, event: StepEvent, contract: Contract) -> None: ...
+    def begin(self, event: StepEvent, contract: Contract, record: CallRecord) -> None: ...
     def end(self, event: StepEvent) -> None: ...
     def drop(self, attempt: str) -> None: ...
-    def load(self, note: Note) -> None: ...
 
 
 class Journal:
@@ -85,7 +84,6 @@ class Journal:
 
     def _load_heartbeat(self, event: WorkflowEvent, name_turn: Callable[[str], str | None]) -> None:
         note = read_note(event)
-        self._listener.load(note)
         if note.call_without_step is not None:
             tool, succeeded, effect, digest, step_id, call_id = note.call_without_step
             why = "" if succeeded else "it was rejected"  # the reason is not saved, because it may quote a secret
@@ -122,7 +120,7 @@ class Journal:
         self._attempts.setdefault(event.attempt, record)
         if effect is not Effect.NONE:
             self.starts[event.step_id] = event
-            self._listener.begin(event, contract)
+            self._listener.begin(event, contract, self._attempts[event.attempt])
 
     def end(self, event: StepEvent) -> CallRecord | None:
         """Apply a later event of an attempt. Return the attempt if the event is its outcome and it was made."""

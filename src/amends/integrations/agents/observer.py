@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending
+from amends.integrations.agents.declarations import MADE_BY
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, Interrupted, NotRun, Refused, ToolError
 from amends.integrations.agents.journal import Journal
@@ -52,6 +53,7 @@ class Invocation(Protocol):
     index: CallIndex
     journal: Journal
     running: set[str]
+    made_steps: list[str]
     records: list[CallRecord]
     own_step: StepEvent | None
     pending: ApprovalPending | None
@@ -98,6 +100,8 @@ def note_event(
     """Apply an event of one of a tool call's steps. Return the attempt if the event is its outcome."""
     if event.status is StepStatus.STARTED:
         invocation.running.add(event.attempt)
+        if MADE_BY in event.attributes:
+            invocation.made_steps.append(event.step_id)
         invocation.journal.begin(event, contract, invocation.call.turn)
         return None
     invocation.running.discard(event.attempt)

@@ -11,7 +11,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -33,12 +33,16 @@ class State:
         lock: Held for a whole flow, so that no other thread or task sends a statement under this one's tag.
         is_installed: The database is known to have the schema `amends`.
         writes_in_queries: A query may have written, as through a function, so none is taken for a read any more.
+        tool_writes: The writes of tools in the open transaction, oldest first. See `tool_writes`.
+        last_writer: The step that has made the last of them, unless a savepoint may have taken that back.
     """
 
     lock: Any
     transaction: Transaction | None = None
     is_installed: bool = False
     writes_in_queries: bool = False
+    tool_writes: list[Callable[[bool], None]] = field(default_factory=list)
+    last_writer: str = ""
 
 
 _states: WeakKeyDictionary[Any, State] = WeakKeyDictionary()

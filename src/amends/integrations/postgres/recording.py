@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.postgres import tool_writes
 from amends.integrations.postgres.link import Action, Flow, Link, SendAfter, sqlstate_of
 from amends.integrations.postgres.statements import Control, find_control, find_controls, is_likely_read, is_maintenance
 from amends.integrations.postgres.steps import record_commit, record_unprotected
@@ -127,8 +128,10 @@ def _commit_if_unwritten(link: Link) -> Flow[None]:
 def pass_control(link: Link, send: Action, *, ends: bool) -> Flow[Any]:
     """Send something that may take back the tag. If it `ends` the transaction, it is a rollback."""
     yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
+    link.state.last_writer = ""
     if ends or not link.in_transaction():
         link.state.transaction = None
+        tool_writes.end_writes(link, committed=0)
     elif link.state.transaction is not None:
         link.state.transaction.setting = None
     return (yield send)
@@ -220,6 +223,7 @@ def fail_statement(link: Link) -> Flow[Transaction | None]:
 
 def end_statement(link: Link, text: str) -> Flow[None]:
     """Commit the transaction of a successful statement if amends began it."""
+    yield from tool_writes.note_statement(link, text)
     transaction = link.state.transaction
     if transaction is None:
         return
@@ -244,6 +248,13 @@ def end_statement(link: Link, text: str) -> Flow[None]:
 
 def commit(link: Link, send: Action, *, is_two_phase: bool = False) -> Flow[Any]:
     """Record the transaction if it has written, and commit it with `send`. If that fails, roll it back."""
+    remaining = yield from tool_writes.count_remaining(link)
+    result = yield from _record_and_commit(link, send, is_two_phase=is_two_phase)
+    tool_writes.end_writes(link, committed=remaining)
+    return result
+
+
+def _record_and_commit(link: Link, send: Action, *, is_two_phase: bool) -> Flow[Any]:
     if (transaction := link.state.transaction) is None:
         return (yield send)
     try:

@@ -268,11 +268,11 @@ def test_sub_agents_repeat_a_call_whose_contract_allows_duplicates(box):
     assert desk.seats == ["1A", "1A"]
 
 
-def test_a_call_that_the_model_has_taken_back_is_made_again_by_another_sub_agent(box, caplog):
+def test_a_call_that_the_model_has_taken_back_is_made_again_by_another_sub_agent(box):
     desk = Desk(undo={"agent_tool": "give_back"})
     holding, giving_back = [delegating(hold("1A"))], [("give_back", {"seat": "1A"}, "call_0")]
     answer(desk.protect(), "Done.", holding, holding, giving_back, holding)
-    assert (desk.seats, caplog.text.count("cannot tell whether this is a repeat")) == (["1A"], 1)
+    assert desk.seats == ["1A"]
 
 
 # --- observe mode -----------------------------------------------------------------------------------------------------

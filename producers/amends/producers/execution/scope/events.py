@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Protocol
 
 from amends.producers.deduplication.call_log import CallLog
@@ -14,6 +14,7 @@ from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
+from amends.producers.execution.orm_transactions import EndWrite
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
@@ -45,6 +46,7 @@ from amends.producers.model.effects import (
     Recorded,
     Repeated,
     ReplayRollback,
+    ReportStillGone,
     StatusView,
     Withdraw,
     Write,
@@ -93,6 +95,8 @@ class EventTracker:
         deletion_before: Such a call that the parent knew of when this workflow started.
         is_disowned: The scope queues nothing more, because another process may have continued its calls.
         has_child_work: A nested child has left something to undo, or another process may have started a child.
+        follows_transactions: A retry may replay this workflow's calls, so it must know of their open writes.
+        choice_names: The names that this try has given to `once`.
         has_written_success: Kafka has acknowledged the report of success for which the scope has waited.
     """
 
@@ -110,6 +114,10 @@ class EventTracker:
         self.acknowledged_to = -1
         self.savepoints_written = 0
         self.deletion = self.deletion_before = ""
+        self.follows_transactions = not opening.observe and bool(
+            opening.terms.retry_within_ms or opening.keeps_finished
+        )
+        self.choice_names: set[str] = set()
         self._opening = opening
         self._terms = opening.terms
         self._process = process
@@ -134,7 +142,7 @@ class EventTracker:
             admission = self.call_log.admit(call, attempt, clock.wall_ms())
         if type(admission) is Admitted and admission.attempt != attempt:  # it names the step that it retries
             logger.warning(
-                "workflow %r: %s is called again although an equal call (step %s) may have taken effect. The two "
+                "workflow %r: %s is called again although such a call (step %s) may have taken effect. The two "
                 "cannot share an idempotency key, so the effect may happen twice, which opens an incident. Pass "
                 "repeatable=True if they are separate calls, or give them one call_id if they are not.",
                 self._terms.workflow_id,
@@ -270,6 +278,8 @@ class EventTracker:
         """Perform an effect that only reads or changes what is known of the calls. The caller holds the lock."""
         if isinstance(effect, Withdraw):
             return self.call_log.withdraw(effect.admitted)
+        if isinstance(effect, ReportStillGone):
+            return self.call_log.judge_still_gone(effect)
         if isinstance(effect, KnowsCall):
             return self.call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):
@@ -302,6 +312,38 @@ class EventTracker:
         """Return whether another scope of this workflow made the call with this digest or, without one, any call."""
         with self._lock:
             return self.call_log.remembers(call_digest)
+
+    def list_added(self, tool_name: str, parameters: Collection[str]) -> list[frozenset[str]]:
+        """See `EarlierInputs.list_added`."""
+        with self._lock:
+            return self.call_log.earlier.list_added(tool_name, parameters)
+
+    def recall_choice(self, name: str) -> str:
+        """Return the payload of a choice on which an earlier try has acted, or "". Raises ValueError."""
+        with self._lock:
+            if name in self.choice_names:
+                raise ValueError(f"this job has already made the choice {name!r}. Give each choice a name of its own")
+            self.choice_names.add(name)
+            return "" if self.call_log.kept is None else self.call_log.kept.recall_choice(name)
+
+    def begin_write(self, step_id: str) -> EndWrite:
+        """Note that a running tool has written in a transaction, and return the function that reports its end."""
+        writes = self.call_log.open_writes
+
+        def end(is_committed: bool) -> None:
+            with self._lock:
+                event = writes.end(step_id, is_committed=is_committed)
+            if event is not None:
+                self.queue_untracked(event)
+
+        with self._lock:
+            writes.begin(step_id)
+        return end
+
+    def mark_open_writes(self, outcome: StepEvent) -> StepEvent:
+        """See `OpenWrites.mark`."""
+        with self._lock:
+            return self.call_log.open_writes.mark(outcome)
 
     def read_others(self, effect: ReadOthers) -> History:
         """Read what other agents of this workflow have written, if there may be any. Blocks."""
@@ -363,6 +405,8 @@ class EventTracker:
             return event
         if self._withdrawn:
             event = self._withdrawn.get(event.attempt, event)
+        if self.follows_transactions and event.status is not STARTED:
+            event = self.mark_open_writes(event)
         if event.generated_id:
             attempt = heartbeats.attempts.get(event.attempt)
             event = self._made_ids.with_origin(event, None if attempt is None else attempt.started)
@@ -438,6 +482,7 @@ class EventTracker:
     def adopt(self, child: EventTracker) -> None:
         """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
+        child.follows_transactions |= self.follows_transactions
         child._made_ids = self._made_ids
         child._tree_undos = self._tree_undos
         if self._terms.is_upgrading:

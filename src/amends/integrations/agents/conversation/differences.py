@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from amends.integrations.agents.declarations import MADE_BY
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over, read_label
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import Effect
@@ -31,8 +32,6 @@ PAUSED_NOTE = (
 REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. The other calls are still in effect."
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
-MADE_BY = "made_by"
-"""Attribute of a STARTED: the name of the tool whose code has made the call, a space, and a digest of its arguments."""
 
 ListParameters = Callable[[str, Collection[str]], Collection[str]]
 """Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""

@@ -37,11 +37,13 @@ from amends.integrations.agents.conversation.differences import (
 from amends.integrations.agents.conversation.lost_calls import LostCalls
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.open_tasks import end_stopped_task
-from amends.integrations.agents.conversation.paused_calls import PausedCalls, read_calls
+from amends.integrations.agents.conversation.paused_calls import PausedCalls
+from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.conversation.task_state import ACTIVE, ROLLED_BACK, TaskState
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks, is_recent
 from amends.integrations.agents.errors import EarlierTaskOpen, build_busy_error
 from amends.integrations.agents.options import Settings
+from amends.integrations.agents.task_writes import TaskWrites
 from amends.producers import Story
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
@@ -94,6 +96,7 @@ class EarlierTasks:
 
     Args:
         handle: The run's own workflow.
+        writes: Receives the calls of the other tasks.
 
     Attributes:
         ahead_since_ms: When the run began, if that was before its workflow's start.
@@ -106,7 +109,13 @@ class EarlierTasks:
     """
 
     def __init__(
-        self, handle: WorkflowHandle, tasks: ThreadTasks, arrival: Arrival, decision: Decision, settings: Settings
+        self,
+        handle: WorkflowHandle,
+        tasks: ThreadTasks,
+        arrival: Arrival,
+        decision: Decision,
+        settings: Settings,
+        writes: TaskWrites,
     ) -> None:
         self._handle = handle
         self._ledger = tasks.ledger
@@ -130,9 +139,9 @@ class EarlierTasks:
         self.has_withdrawn_request = False
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
-        self.paused_calls = PausedCalls()
+        self.paused_calls = PausedCalls(writes, self._id)
         self.results = Shown()
-        self.lost = LostCalls(decision.continues)
+        self.lost = LostCalls(writes, self._id, decision.continues)
         self.put_off: set[str] = set()
         self._may_put_off = False
         self._settling = threading.Lock()
@@ -228,7 +237,7 @@ class EarlierTasks:
 
     def list_kept(self) -> list[StepEvent]:
         """Return the lost calls that stay."""
-        return [each.event for each in self.lost.news if each.stays]
+        return [each.started for each in self.lost.news if each.stays]
 
     def continues_children(self) -> bool:
         """Return whether the run begins a task in place of an interrupted one that had sub-agents."""

@@ -29,7 +29,14 @@ class CallWithoutStep(NamedTuple):
 
 
 class SavedCall(NamedTuple):
-    """A `DoneCall`, without its arguments and its result."""
+    """A successful call of a model, without its arguments and its result.
+
+    Attributes:
+        key: A digest of the model's arguments that are not secret.
+        is_in_doubt: A later call may have taken it back.
+        is_vague: An equal `key` does not prove a repeat, or a later call could take it back unnoticed.
+        is_unshared: It was made by an agent with its own `protect`.
+    """
 
     tool: str
     key: str
@@ -85,6 +92,7 @@ class Note(msgspec.Struct, omit_defaults=True):
         interruption: See `schemas.rules.interrupted_turns`.
         continues, objection: See `schemas.rules.undo_requests`.
         paused_at: The response of each call that waits, by its id, for a conversation that cannot name its task.
+        tool_result: The steps that the code of a chat's tool has made, and the payload that the tool has returned.
     """
 
     kept_open: bool = False
@@ -105,6 +113,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     continues: str = ""
     objection: str = ""
     paused_at: dict[str, str] = {}
+    tool_result: tuple[list[str], str] | None = None
 
     def to_attributes(self) -> dict[str, str]:
         """Return the attributes of the heartbeat."""

@@ -1,7 +1,4 @@
-"""Keeps a new task from repeating a call of its thread's other tasks, or making one that their rollback would revert.
-
-A task that was running when the new one began overlaps it, even if it has succeeded since. The new task's model has
-not seen its calls, so an equal call is taken for a duplicate.
+"""Keeps a new task from making a call that the rollback of another task of its thread would revert.
 
 A paused task is rolled back when its pause expires, and a running one can still fail. If a newer task had set the same
 value or held the same seat in the meantime, that rollback would take its work back without a word. So the newer task
@@ -20,116 +17,82 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Literal
 
-from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
-from amends.integrations.agents.toolbox import declares_effects
-from amends.producers.extension.model import NEWEST, TURNED_PHASES, HistoryGone, Ledger, filter_by_run
-from amends.schemas._record import replace
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.contract import ALLOW, COMPARE, HANDLER, Contract, Effect
-from amends.schemas.facts import (
-    ACCEPTED,
-    INTERRUPTED,
-    Decision,
-    Resolution,
-    StepEvent,
-    StepStatus,
-    UndoEvent,
-    UndoStatus,
-    WorkflowEvent,
-)
-from amends.schemas.payload.codec import UnreadablePayload, decode_payload, encode_payload
-from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+from amends.integrations.agents.conversation.task_calls import read_calls
+from amends.integrations.agents.errors import EarlierTaskOpen
+from amends.integrations.agents.task_writes import OpenWrite, Progress, TaskWrites
+from amends.producers.extension.model import Call, Ledger, decoded_contract
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.contract import COMPARE, HANDLER, Contract
+from amends.schemas.payload.codec import decode_payload, encode_payload
+from amends.schemas.payload.placeholders import SecretDigest
 from amends.tools.arguments.expressions import paths_read
-from amends.tools.runner import BoundCall
 
 logger = logging.getLogger(__name__)
 
-Progress = Literal["running", "paused", "finished"]
-
-
-@dataclass(frozen=True, slots=True)
-class _EarlierCall:
-    task: str
-    progress: Progress
-    overlaps: bool
-    tool: str
-    arguments: Mapping[str, Any]
-    target: list[Any]
-
-    def has(self, tool: str, arguments: Mapping[str, Any], names: Iterable[str]) -> bool:
-        return tool == self.tool and all(arguments.get(name) == self.arguments.get(name) for name in names)
-
 
 class PausedCalls:
-    """The calls that may be in effect in a thread's paused and running tasks, as of their latest `read`.
+    """Checks a task's calls against those of its thread's open tasks, as of their latest `read`.
 
     Attributes:
         how_to_name: What the user can do if the framework has generated the thread's id for this task, or "".
     """
 
-    def __init__(self) -> None:
+    def __init__(self, writes: TaskWrites, workflow_id: str) -> None:
         self.how_to_name = ""
-        self._calls: dict[str, list[_EarlierCall]] = {}  # by task
+        self._writes = writes
+        self._id = workflow_id
         self._paused: set[str] = set()
         self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
         self._reported_unchecked: set[tuple[str, str]] = set()
 
     def read(self, ledger: Ledger, task: WorkflowEcho, progress: Progress, *, overlaps: bool) -> None:
         """Read the calls of a task and of its child workflows that have not been rolled back. Blocks."""
-        calls: list[_EarlierCall] = []
-        for step in read_calls(ledger, task):
-            with suppress(UnreadablePayload):
-                arguments = decode_payload(step.input_payload or b"{}")
-                target = _find_target(step, arguments)
-                calls.append(_EarlierCall(task.workflow_id, progress, overlaps, step.tool_name, arguments, target))
-        self._calls[task.workflow_id] = calls
+        writes = [
+            OpenWrite(contract, event, task_id=task.workflow_id, reader=self._id, progress=progress, overlaps=overlaps)
+            for event in read_calls(ledger, task)
+            if (contract := decoded_contract(event.contract))
+        ]
+        self._writes.replace(self._list(task.workflow_id), writes)
         if progress == "paused":
             self._paused.add(task.workflow_id)
 
     def forget(self, task: str) -> None:
         """Drop the calls of a task that has ended."""
-        self._calls.pop(task, None)
+        self._writes.replace(self._list(task), ())
 
-    def find_conflict(self, call: BoundCall) -> EarlierTaskOpen | None:
+    def _list(self, task: str | None = None) -> list[OpenWrite]:
+        return [it for it in self._writes.list_of(OpenWrite) if it.reader == self._id and task in (None, it.task_id)]
+
+    def find_conflict(self, call: Call) -> EarlierTaskOpen | None:
         """Return the error for a call that an open task's rollback would revert, or None. Warn of one that it might."""
-        tool = call.tool
-        if not (self._calls or self.how_to_name):
+        # A finished task has no rollback ahead that could revert this call.
+        earlier = [each for each in self._list() if each.progress != "finished"]
+        if not (earlier or self._paused or self.how_to_name):
             return None
-        earlier = [each for calls in list(self._calls.values()) for each in calls]
+        tool = call.contract.tool_name
         # The earlier calls come from the ledger, so this one is compared in the form that it would have there.
         arguments = decode_payload(encode_payload(dict(call.arguments)))
-        contract = tool.contract
-        visible = arguments.keys() - set(tool.shape.secrets)
-        is_once = declares_effects(contract) and contract.duplicates != ALLOW and not contract.repeatable
-        for each in earlier if is_once else ():
-            if each.overlaps and each.has(tool.name, arguments, visible):
-                return _build_duplicate_error(each)
-        # A finished task has no rollback ahead that could revert this call.
-        earlier = [each for each in earlier if each.progress != "finished"]
-        names = _find_target_names(contract, visible)
-        for each in earlier:
-            if names is not None and each.has(tool.name, arguments, names):
+        visible = {name for name, value in arguments.items() if not isinstance(value, SecretDigest)}
+        names = _find_target_names(call.contract, visible)
+        for each in earlier if names is not None else ():
+            has_same_target = all(arguments.get(name) == each.arguments.get(name) for name in names or ())
+            if each.contract.tool_name == tool and has_same_target:
                 return _build_error(each)
-        for each in earlier if tool.contract.effect is not Effect.NONE else ():
-            is_on_target = each.target and all(value in arguments.values() for value in each.target)
-            may_be_reverted = each.tool != tool.name and is_on_target
-            key = (each.task, tool.name)
-            if may_be_reverted and key not in self._reported:
-                self._reported.add(key)
+        for each in earlier:
+            target = [each.arguments[name] for name in _find_target_names(each.contract, set(each.arguments)) or ()]
+            is_on_target = target and all(value in arguments.values() for value in target)
+            if is_on_target and each.contract.tool_name != tool and (each.task_id, tool) not in self._reported:
+                self._reported.add((each.task_id, tool))
                 logger.warning(
                     "%s acts on the same target as a call of %s in the thread's unfinished task %r. If that task is "
                     "rolled back, its undo could revert this call too. Finish that task, or check the target then.",
-                    tool.name,
-                    each.tool,
-                    each.task,
+                    tool,
+                    each.contract.tool_name,
+                    each.task_id,
                 )
         if names is not None:
-            self._warn_of_unchecked(tool.name)
+            self._warn_of_unchecked(tool)
         return None
 
     def _warn_of_unchecked(self, tool: str) -> None:
@@ -146,59 +109,6 @@ class PausedCalls:
                 )
 
 
-def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
-    """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks.
-
-    If the call has given a result, or was found to have taken effect,
-    the event has the status SUCCEEDED and that output.
-    """
-    statuses = [task]
-    seen = {task.workflow_id}
-    started: dict[str, StepEvent] = {}  # by attempt
-    undone: set[str] = set()
-    for status in statuses:  # The list grows.
-        first = status.workflow_offset
-        last = status.folded_to if status.phase is Phase.SUCCEEDED else NEWEST
-        try:
-            history = filter_by_run(ledger.history(status.workflow_id, first, last), first)
-        except HistoryGone:
-            continue
-        for _, event in history:
-            if isinstance(event, StepEvent):
-                if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
-                    started[event.attempt] = event
-                elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
-                    started.pop(event.attempt, None)
-                elif event.attempt in started:
-                    started[event.attempt] = _with_outcome(started[event.attempt], event)
-            elif isinstance(event, Resolution) and event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
-                started = {attempt: each for attempt, each in started.items() if attempt not in event.attempts}
-            elif isinstance(event, Resolution) and event.decision is Decision.PRESENT:
-                for attempt, each in started.items():
-                    if each.step_id == event.step_id and each.status is not StepStatus.SUCCEEDED:
-                        started[attempt] = _as_success(each, event.output_payload)
-            elif isinstance(event, UndoEvent) and event.status in (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO):
-                undone.add(event.step_id)
-            elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
-                seen.add(id)
-                child = ledger.last_status(id)
-                if child is not None and child.phase not in TURNED_PHASES:
-                    statuses.append(child)
-    return [step for step in started.values() if step.step_id not in undone]
-
-
-def _as_success(started: StepEvent, output: bytes | None) -> StepEvent:
-    return replace(started, status=StepStatus.SUCCEEDED, output_payload=output, optional=False)
-
-
-def _with_outcome(started: StepEvent, event: StepEvent) -> StepEvent:
-    error = event.error and event.error.type
-    started = replace(started, undo_arguments=event.undo_arguments or started.undo_arguments)
-    if event.status is StepStatus.SUCCEEDED or error == ACCEPTED:
-        return _as_success(started, None if event.payload_digest else event.output_payload)
-    return replace(started, optional=True) if error == INTERRUPTED else started  # it has only paused its run
-
-
 @functools.lru_cache(maxsize=1_024)
 def _warn_of_generated_id(tool: str, how_to_name: str) -> None:
     logger.warning(
@@ -209,19 +119,12 @@ def _warn_of_generated_id(tool: str, how_to_name: str) -> None:
     )
 
 
-def _build_duplicate_error(earlier: _EarlierCall) -> EarlierTaskOpen:
-    error = EarlierTaskOpen(
-        f"{earlier.tool} was not called, because the thread's {earlier.progress} task {earlier.task!r} has just made "
-        "the same call, so this request looks like a duplicate."
-    )
-    return with_advice(error, "Don't send it again: that task gives the answer.")
-
-
-def _build_error(earlier: _EarlierCall) -> EarlierTaskOpen:
-    task = earlier.task
+def _build_error(earlier: OpenWrite) -> EarlierTaskOpen:
+    task = earlier.task_id
     state = earlier.progress
+    tool = earlier.contract.tool_name
     error = EarlierTaskOpen(
-        f"{earlier.tool} was not called, because the thread's {state} task {task!r} has made that call too, and a "
+        f"{tool} was not called, because the thread's {state} task {task!r} has made that call too, and a "
         "rollback of that task would revert both."
     )
     error.what_to_do = (
@@ -230,15 +133,6 @@ def _build_error(earlier: _EarlierCall) -> EarlierTaskOpen:
         else f"Resume that task or end it with `protection.roll_back({task!r})`, and send the request again."
     )
     return error
-
-
-def _find_target(step: StepEvent, arguments: Mapping[str, Any]) -> list[Any]:
-    """Return the values by which a step's undo finds what it reverts, if they come from the step's arguments."""
-    try:
-        contract = decode_as(Contract, step.contract or b"")
-    except UnreadableRecord:
-        return []
-    return [arguments[name] for name in _find_target_names(contract, set(arguments)) or ()]
 
 
 def _find_target_names(contract: Contract, names: set[str]) -> set[str] | None:

@@ -21,6 +21,7 @@ from amends.integrations.agents.ending import CallRecord
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallFlow, resolve_flow
 from amends.schemas.contract import ALLOW, Idempotency
+from amends.schemas.rules.repeats import may_overlap, sets_value
 from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.errors import AlreadyDone, OutcomeUnknown, Rejected
 
@@ -30,6 +31,10 @@ _IF_MEANT = "If this call was not meant as its retry, make it again."
 
 class EarlierCallDone(AlreadyDone):
     """An unanswered call for the same resource has taken effect."""
+
+
+class ToolAnswered(AlreadyDone):
+    """Stops the code of a tool whose model gets the result of an interrupted turn's equal call."""
 
 
 class EarlierCallUnknown(OutcomeUnknown):
@@ -44,14 +49,14 @@ def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str, inherite
     contract = call.contract
     # Setting a value twice does no harm. The resources of a request with an undo can stand for a whole service.
     is_undoable_request = call.own_key is not None and contract.undo is not None
-    if contract.call.idempotency is Idempotency.NATURAL or contract.captures or is_undoable_request:
+    touches = resource_digests(contract, call.arguments)
+    if not touches or sets_value(contract, touches) or is_undoable_request:
         return None
-    touches = set(resource_digests(contract, call.arguments))
     answered = {each._step_id for each in calls if each.succeeded and not each.error}
     is_deduplicated = contract.duplicates != ALLOW or contract.call.idempotency is Idempotency.KEY
     found = None
     for each in calls:
-        is_related = each.tool == called_as(contract) and touches.intersection(each._touches)
+        is_related = each.tool == called_as(contract) and each._touches and may_overlap(touches, each._touches)
         if not is_related or each.took_effect is False:
             continue
         if each._digest == digest and (is_deduplicated or each._call_id == call.tool_call_id):

@@ -1,6 +1,7 @@
-"""What a chat does before each side effect, whether a tool, a node, a request or a transaction makes it.
+"""What a protected run does before each side effect, whether a tool, a node, a request or a transaction makes it.
 
-It waits for the undos that its start has put off, and it does not repeat a lost call (`conversation.lost_calls`).
+A chat waits for the undos that its start has put off. Every run then asks the list of its task's writes, once, whether
+the call repeats an earlier one (`task_writes`), and acts on the answer.
 """
 
 from __future__ import annotations
@@ -10,70 +11,82 @@ from dataclasses import replace
 from functools import partial
 
 from amends.integrations.agents.conversation.call_ids import digest
-from amends.integrations.agents.conversation.differences import MADE_BY
-from amends.integrations.agents.declarations import called_as
+from amends.integrations.agents.declarations import MADE_BY
+from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
 from amends.integrations.agents.invocation import ToolInvocation
-from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
+from amends.integrations.agents.repeats.index import build_key
+from amends.integrations.agents.repeats.own_calls import check_own_repeat
 from amends.integrations.agents.run.context import RunContext, find_position
+from amends.integrations.agents.run.repeated_calls import answer_lost, answer_other_agents
+from amends.integrations.agents.task_writes import LostWrite, NewCall, OpenWrite, RunWrite
 from amends.producers.extension import WorkflowHandle, unwrap_result
-from amends.producers.extension.model import AskPreflight, Call, CallFlow, Returned
+from amends.producers.extension.model import AskPreflight, Call, CallFlow
 from amends.schemas.contract import Effect
 from amends.schemas.rules.labels import LABEL, fill_label
-from amends.tools.arguments.expressions import MISSING
+
+Proceed = Callable[[Call], CallFlow]
 
 
-def guard_flow(root: RunContext, handle: WorkflowHandle, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
-    """Make a call of the chat's run `root` or of one of its sub-agents."""
+def guard_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
+    """Make a call of a run."""
     if call.contract.effect is Effect.NONE:
-        return (yield from proceed(call))
+        return proceed(call)
+    return (_chat_flow if run.root.settings.is_chat else _check_flow)(run, handle, call, proceed)
+
+
+def _chat_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
+    root = run.root
+    assert root.earlier is not None
     effect = object()
     try:
         if root.undo_gate is not None:
             unwrap_result((yield AskPreflight(partial(root.undo_gate.enter, effect))))
-        return (yield from _side_effect_flow(root, handle, call, proceed))
+        if handle.is_unstarted:
+            yield from handle.start_flow()
+        if root.earlier.put_off:
+            unwrap_result((yield AskPreflight(root.settle)))
+            if root.stopped is not None:
+                raise root.stopped
+        _, invocation = find_position()
+        if invocation is not None and invocation.tool.name != call.contract.tool_name:
+            call = replace(call, attributes=_describe_maker(invocation))
+        return (yield from _check_flow(run, handle, call, proceed))
     finally:
         if root.undo_gate is not None:
             root.undo_gate.leave(effect)
 
 
-def _side_effect_flow(
-    root: RunContext, handle: WorkflowHandle, call: Call, proceed: Callable[[Call], CallFlow]
-) -> CallFlow:
-    assert root.earlier is not None
-    if handle.is_unstarted:
+def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
+    if handle.is_unstarted:  # only a run that has started knows the calls of its thread's other tasks
         yield from handle.start_flow()
-    if root.earlier.put_off:
-        unwrap_result((yield AskPreflight(root.settle)))
-        if root.stopped is not None:
-            raise root.stopped
+    index = run.open_calls().index
     _, invocation = find_position()
-    if invocation is not None and invocation.tool.name != call.contract.tool_name:
-        call = replace(call, attributes=_describe_maker(invocation))
-    if not root.earlier.lost.calls:
-        return (yield from proceed(call))
-    own_digest = handle.digest(call)
-    lost = root.earlier.lost.take(call, own_digest)
-    if lost is None:
-        return (yield from proceed(call))
-    why = f"{called_as(call.contract)} was not run, because an interrupted request"
-    if not lost.stays:
-        raise EarlierCallUnknown(f"{why} may have made that call. Ask the user before you make it again.")
-    result = call.result(lost.event.output_payload)
-    may_be_outdated = root.earlier.lost.may_be_outdated(lost, call)
-    is_same = lost.is_news and lost.event.call_digest == own_digest
-    if may_be_outdated or result is MISSING or not is_same:
-        label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments) or (call.attributes or {}).get(
-            LABEL
-        )
-        root.notice.held_back[called_as(call.contract)] = label or called_as(call.contract)
-        condition = "a later call has reverted that" if may_be_outdated else "the user wants a further one"
-        message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
-        raise EarlierCallDone(message, None if result is MISSING else result)
-    root.note_continued(lost.task_id)
+    is_models_tool = invocation is not None and invocation.tool.name == call.contract.tool_name
+    key = build_key(invocation.known, invocation.compared) if invocation and is_models_tool else ""
+    new = NewCall(call, handle.digest(call), index.member, key)
     if invocation is not None:
-        invocation.skipped += 1
-        invocation.has_replayed = True
-    return Returned(result)
+        invocation.doubt_if_repeat = ""
+        invocation.require_going_on(new.identity)
+    found = index.writes.find(new)
+    write = found and found.write
+    if isinstance(write, OpenWrite):
+        raise _build_duplicate_error(write)
+    assert run.root.earlier is not None
+    if invocation is not None and (conflict := run.root.earlier.paused_calls.find_conflict(call)):
+        raise conflict
+    if found is None:
+        return (yield from proceed(call))
+    if isinstance(write, LostWrite):
+        return (yield from answer_lost(run.root, handle, new, write, found, invocation))
+    assert isinstance(write, RunWrite)
+    if invocation is None:
+        return (yield from proceed(call))
+    if write.maker != index.member.id:
+        return answer_other_agents(new, write, found, invocation)
+    bytes_max = handle.config.limits.captured_bytes_max
+    checked = check_own_repeat(new, index.list_equal(new.digest), found.fate, index.journal.inherited, bytes_max)
+    call, invocation.doubt_if_repeat = yield from checked
+    return (yield from proceed(call))
 
 
 def _describe_maker(invocation: ToolInvocation) -> dict[str, str]:
@@ -81,3 +94,11 @@ def _describe_maker(invocation: ToolInvocation) -> dict[str, str]:
     arguments = invocation.public_arguments()
     label = fill_label(invocation.tool.contract.attributes.get(LABEL, ""), arguments)
     return {MADE_BY: f"{invocation.call.name} {digest(arguments)}", LABEL: label}
+
+
+def _build_duplicate_error(earlier: OpenWrite) -> EarlierTaskOpen:
+    error = EarlierTaskOpen(
+        f"{earlier.contract.tool_name} was not called, because the thread's {earlier.progress} task "
+        f"{earlier.task_id!r} has just made the same call, so this request looks like a duplicate."
+    )
+    return with_advice(error, "Don't send it again: that task gives the answer.")

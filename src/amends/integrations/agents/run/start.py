@@ -256,14 +256,13 @@ def _set_up(run: RunContext, arrival: Arrival) -> None:
     run.calls = calls = Calls(run, run.workflow, runner, index, run.adapter, run.settings, run.toolbox)
     run.names.handle = handle
     if runtime is not None and handle is not None:
-        run.earlier = EarlierTasks(handle, run.read_thread(runtime), arrival, run.decision, run.settings)
+        run.earlier = EarlierTasks(handle, run.read_thread(runtime), arrival, run.decision, run.settings, index.writes)
         run.earlier.shown = run.reports.shown
         run.earlier.results = run.reports.results
-        if run.root.settings.is_chat and handle.is_enforced:
-            handle.guard_calls(partial(guard_flow, run.root, handle))
+        if handle.is_enforced:
+            handle.guard_calls(partial(guard_flow, run, handle))
         run.held = HeldCalls(handle, runtime.ledger, run.settings)
         calls.must_wait = "approval_within_ms" in runtime.settings.model_fields_set
-        calls.paused_calls = above.paused_calls if above and run.is_child else run.earlier.paused_calls
         may_lose_id = run.is_new_task and not isinstance(run.settings.workflow_id, str)
         if may_lose_id and handle.is_enforced:
             run.earlier.paused_calls.how_to_name = run.reports.how_to_name
@@ -319,7 +318,7 @@ def _read_history(run: RunContext) -> None:
         starts = {it.step_id: it for it in events if isinstance(it, StepEvent) and it.input_payload}
         lost = [it for id, it in starts.items() if id in made and not shown.has_call(it.call_id)]
         run.note = join_note([describe_standing(lost, run.toolbox.list_parameters)])
-    calls.index.of_task.load(events)
+    calls.index.load(events)
     if calls.index.returned_errors is not None:
         calls.index.returned_errors.load(events)
     held = {step.child for call in run.held.calls().values() for step in call.steps}

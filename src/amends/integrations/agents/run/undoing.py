@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from amends.integrations.agents.conversation.paused_calls import read_calls
+from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.run.context import RunContext, find_position
 from amends.producers import Receipt
 from amends.producers.extension import clock, perform

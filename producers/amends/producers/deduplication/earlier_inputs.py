@@ -1,0 +1,54 @@
+"""Compares a new call with the recorded arguments of the calls that other scopes of its workflow have made. No I/O."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection
+
+from amends.producers.deduplication.known_steps import decoded_contract
+from amends.producers.model.effects import Admit
+from amends.schemas.contract import Effect, stays_after_undo
+from amends.schemas.facts import StepEvent
+from amends.schemas.rules.repeats import Likeness, Write, digest_work, sets_value
+
+
+class EarlierInputs:
+    """The calls of other scopes. Not thread-safe: the caller holds the scope's lock.
+
+    Attributes:
+        met: The steps that this scope has repeated.
+    """
+
+    def __init__(self) -> None:
+        self.has_any = False
+        self.met: set[str] = set()
+        self._by_item: dict[tuple[str, frozenset[str]], list[Write]] = defaultdict(list)  # by tool and resources
+        self._unread: dict[str, list[Write]] = defaultdict(list)  # by tool, those that `_parameters` lacks
+        self._parameters: dict[str, set[frozenset[str]]] = defaultdict(set)  # by tool
+
+    def add(self, started: StepEvent) -> None:
+        if (contract := decoded_contract(started.contract)) is not None:
+            self.has_any = True
+            write = Write(contract, started)
+            self._by_item[started.tool_name, frozenset(started.touches)].append(write)
+            self._unread[started.tool_name].append(write)
+
+    def list_added(self, tool_name: str, parameters: Collection[str]) -> list[frozenset[str]]:
+        """Return the parameters that a deployment has added to a tool, for each of its earlier signatures."""
+        signatures = self._parameters[tool_name]
+        signatures.update(frozenset(each.arguments) for each in self._unread.pop(tool_name, ()))
+        names = frozenset(parameters)
+        return [names - each for each in sorted(signatures, key=sorted) if each < names]
+
+    def list_like(self, call: Admit) -> list[tuple[str, Likeness]]:
+        """Return the steps that this scope has not repeated, and that a new call may stand for in other words."""
+        contract = call.contract
+        if contract.effect is Effect.NONE or stays_after_undo(contract) or sets_value(contract, call.touches):
+            return []
+        writes = self._by_item.get((contract.tool_name, frozenset(call.touches)), ())
+        others = [
+            it for it in writes if it.started.step_id not in self.met and it.started.call_digest != call.call_digest
+        ]
+        work = digest_work(contract, call.arguments) if others else ""
+        disguised = [(it.started.step_id, Likeness.DISGUISED) for it in others if it.work == work]
+        return disguised + [(it.started.step_id, Likeness.SIMILAR) for it in others if call.touches]

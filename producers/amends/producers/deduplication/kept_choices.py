@@ -1,0 +1,46 @@
+"""The choices on which a job's earlier tries have acted. No I/O.
+
+A choice on which nothing was done may be why its try has failed, as with a model's malformed answer or an offer that is
+sold out. The retry makes such a choice again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextvars import ContextVar
+
+from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
+from amends.schemas.contract import Effect
+from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
+from amends.schemas.keys import is_attempt_of
+from amends.schemas.rules.jobs import CHOICE, CHOSEN, IN_CHOICES
+
+choosing: ContextVar[str] = ContextVar("amends_choosing", default="")
+"""The `IN_CHOICES` of the calls that are made here."""
+
+
+def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
+    """Return, by name, the payload of each choice inside or after which a side effect was not refused.
+
+    Only a call of the same try counts as coming after a choice, because a replaced worker may go on writing. If it
+    acts on a choice of its own, the one that was acted on first stays.
+    """
+    kept: dict[str, str] = {}
+    inside: set[str] = set()
+    undecided: list[WorkflowEvent] = []
+    refused = {it.attempt for it in history if isinstance(it, StepEvent) and it.status in WITHOUT_EFFECT}
+    for event in history:
+        if isinstance(event, WorkflowEvent) and event.attributes.get(CHOICE) in inside:
+            kept.setdefault(event.attributes[CHOICE], event.attributes[CHOSEN])
+        elif isinstance(event, WorkflowEvent) and CHOICE in event.attributes:
+            undecided.append(event)
+        elif isinstance(event, StepEvent) and event.attempt not in refused and _starts_side_effect(event):
+            inside.update(event.attributes.get(IN_CHOICES, "").splitlines())
+            for choice in [each for each in undecided if is_attempt_of(event.attempt, each.instance)]:
+                kept.setdefault(choice.attributes[CHOICE], choice.attributes[CHOSEN])
+                undecided.remove(choice)
+    return kept
+
+
+def _starts_side_effect(event: StepEvent) -> bool:
+    return event.status is STARTED and event.side_effect_classification is not Effect.NONE

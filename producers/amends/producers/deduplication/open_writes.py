@@ -1,0 +1,64 @@
+"""Follows the calls whose tools have written in a database transaction that outlives them. No I/O.
+
+A job opens a transaction, and a tool inserts a row in it. The job then fails, and the database rolls the row back. If
+the retry got the tool's recorded result, nothing would insert the row again. So the outcome of such a call is marked
+`UNCOMMITTED`, and a later event says when its transaction has been committed. A mark without that event makes the
+call's result unfit for a replay, whether the transaction was rolled back or its process was killed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
+from amends.producers.deduplication.tree_undos import build_heartbeat
+from amends.schemas._record import replace
+from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.rules.jobs import COMMITTED, UNCOMMITTED
+
+
+class OpenWrites:
+    """The open writes of one scope's calls. Not thread-safe: the caller holds the scope's lock.
+
+    Attributes:
+        lost: The steps with a write that was rolled back, or that another scope has not seen committed.
+    """
+
+    def __init__(self) -> None:
+        self.lost: set[str] = set()
+        self._open = Counter[str]()  # by step id
+        self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
+
+    def is_open(self, step_id: str) -> bool:
+        return step_id in self._open
+
+    def begin(self, step_id: str) -> None:
+        """Note that a running tool has written in a transaction."""
+        self._open[step_id] += 1
+
+    def mark(self, outcome: StepEvent) -> StepEvent:
+        """Return a call's outcome, with `UNCOMMITTED` if one of its writes is still open."""
+        step_id = outcome.step_id
+        if outcome.status is StepStatus.SUCCEEDED:
+            self.lost.discard(step_id)
+        if step_id not in self._open or outcome.status not in MAY_HAVE_EFFECT:
+            return outcome
+        self._marked[step_id] = outcome
+        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
+
+    def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | None:
+        """Note what has become of a write. Return the event that lifts the step's mark, if that is due."""
+        self._open[step_id] -= 1
+        if not self._open[step_id]:
+            del self._open[step_id]
+        if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
+            return None
+        if not is_committed:
+            del self._marked[step_id]
+            self.lost.add(step_id)
+        if not is_committed or step_id in self._open:
+            return None
+        outcome = self._marked.pop(step_id)
+        self.lost.discard(step_id)
+        beat = build_heartbeat((outcome.workflow_id, outcome.workflow_offset), outcome)
+        return replace(beat, attributes={COMMITTED: step_id})

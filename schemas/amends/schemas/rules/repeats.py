@@ -1,0 +1,190 @@
+"""The rule for a call that may repeat an earlier one. No I/O.
+
+Jobs, resumed workflows, chats, sub-agents and single tasks share these definitions, and `decide` is the table:
+
+1. An equal call gets the earlier result.
+2. If the agent has cancelled that very booking, or overwritten that very value, the call runs again.
+3. If the first call got no answer, it is sent under the same key, or waits.
+4. A similar call, which has the same tool and item, is questioned if its caller has not seen the first result. So is an
+   equal call if rule 2 may apply.
+5. A model that is questioned may insist. A job cannot answer, so it starts afresh.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, IntEnum, auto
+from functools import cached_property
+from typing import Any
+
+from amends.schemas.contract import Contract, Idempotency, find_reads
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.payload.codec import canonical_digest, decode_payload, decoded_form
+from amends.schemas.payload.placeholders import SecretDigest, UnreadablePayload
+from amends.schemas.rules.data_flow import RECORD, UNKNOWN_ID, deciding, newly_made, target_of, values_in
+
+
+class Likeness(IntEnum):
+    """How much a call resembles an earlier call of its tool."""
+
+    NONE = 0
+    SIMILAR = 1  # it is for the same item, as a booking with a new memo is
+    DISGUISED = 2  # it differs only in what says nothing of the work, as a renewed token does
+    EQUAL = 3
+
+
+class Fate(IntEnum):
+    """What later calls have done to a call's effect. Of two findings, the greater holds."""
+
+    IN_EFFECT = 0
+    IN_DOUBT = 1
+    TAKEN_BACK = 2
+
+
+class Verdict(Enum):
+    """What a call gets."""
+
+    RUN = auto()
+    REPLAY = auto()
+    WAIT = auto()
+    QUESTION = auto()
+
+
+def decide(likeness: Likeness, fate: Fate, *, is_answered: bool, is_seen: bool, counts_calls: bool) -> Verdict:
+    """Return what a call gets, given one earlier call.
+
+    Args:
+        is_answered: The earlier call is known to have taken effect.
+        is_seen: The caller has been given its result, or has been questioned about it.
+        counts_calls: The caller means a further effect by an equal call, as code does. A model's equal calls are one.
+    """
+    if likeness is Likeness.NONE or fate is Fate.TAKEN_BACK:
+        return Verdict.RUN
+    if not is_answered:
+        return Verdict.WAIT
+    if likeness is Likeness.EQUAL and fate is Fate.IN_EFFECT:
+        return Verdict.RUN if is_seen and counts_calls else Verdict.REPLAY
+    return Verdict.RUN if is_seen else Verdict.QUESTION
+
+
+@dataclass(eq=False)
+class Write:
+    """An attempt of a call that may have side effects."""
+
+    contract: Contract
+    started: StepEvent
+    outcome: StepEvent | None = None
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.outcome is not None and self.outcome.status is StepStatus.SUCCEEDED
+
+    @cached_property
+    def arguments(self) -> Mapping[str, Any]:
+        """The recorded arguments, which have no secrets."""
+        with suppress(UnreadablePayload):
+            if isinstance(recorded := decode_payload(self.started.input_payload or b"{}"), dict):
+                return recorded
+        return {}
+
+    @cached_property
+    def work(self) -> str:
+        """See `digest_work`."""
+        return digest_work(self.contract, self.arguments)
+
+
+def sets_value(contract: Contract, touches: Collection[str]) -> bool:
+    """Whether a call is declared to set a value. A before-image does not say so, because a debit has one too."""
+    if contract.tool_name.endswith((".update", ".replace")) and any(key.startswith(RECORD) for key in touches):
+        return True  # `catalog.rest` gives its contracts these names
+    reads = find_reads(contract, contract.writes)
+    is_absolute = bool(contract.writes) and not (reads.output or reads.captured)
+    return is_absolute or contract.call.idempotency is Idempotency.NATURAL
+
+
+def is_same_item(one: Collection[str], other: Collection[str]) -> bool:
+    """Whether one call's resources include the other's, in any order. Two invoices of one account are two items."""
+    return set(one).issubset(other) or set(other).issubset(one)
+
+
+def may_overlap(one: Collection[str], other: Collection[str]) -> bool:
+    """Whether two calls may have written the same record, judged by their resources."""
+    if not one or not other or UNKNOWN_ID in (*one, *other):
+        return True
+    return not set(one).isdisjoint(other)
+
+
+def digest_work(contract: Contract, arguments: Mapping[str, Any]) -> str:
+    """Return a digest that ignores secrets and, if the tool declares resources, the order within a list."""
+    work = {}
+    for name, value in decoded_form(dict(arguments)).items():
+        if isinstance(value, list) and contract.resources:
+            work[name] = sorted(map(canonical_digest, value))
+        elif not isinstance(value, SecretDigest):
+            work[name] = value
+    return canonical_digest(work)
+
+
+def can_send_again(contract: Contract, age_ms: int) -> bool:
+    """Whether the service applies a call once if it gets it again under its key, this long after the first time."""
+    terms = contract.call
+    if contract.captures or terms.idempotency is Idempotency.NEITHER:  # a new before-image needs a new step and key
+        return False
+    return terms.idempotency is Idempotency.NATURAL or terms.key_reusable_ms is None or age_ms < terms.key_reusable_ms
+
+
+def find_fate(write: Write, later: Write, covering: Sequence[Write] = ()) -> Fate:
+    """Return what a later call has done to a write, if it has taken effect. Booking again takes back a cancellation.
+
+    Args:
+        covering: The earlier calls whose undos revert the write too, as deleting a cart removes its items.
+    """
+    fates = [_find_undoing(write, later), _find_undoing(later, write)]
+    for cover in covering:
+        fates.append(min(_find_undoing(cover, later), _compare_with_target(cover, write)))
+    is_overwrite = write.contract.captures and later.contract.captures
+    if is_overwrite and may_overlap(write.started.touches, later.started.touches):
+        fates.append(Fate.TAKEN_BACK if sets_value(write.contract, write.started.touches) else Fate.IN_DOUBT)
+    return max(fates)
+
+
+def list_built_on(calls: Sequence[Write]) -> set[str]:
+    """Return the steps whose id or resource a later call of another tool has named.
+
+    That call may have used the effect up, as a booking does with its hold, so `verify` would miss it for a good reason.
+    """
+    built_on = set()
+    tools_naming: dict[str, set[str]] = defaultdict(set)
+    for call in reversed(calls):
+        started = call.started
+        made = newly_made(call.outcome.makes, started.uses) if call.outcome else ()
+        if any(tools_naming[name] - {started.tool_name} for name in (*made, *started.touches)):
+            built_on.add(started.step_id)
+        for name in (*started.uses, *started.touches):
+            tools_naming[name].add(started.tool_name)
+    return built_on
+
+
+def _find_undoing(write: Write, other: Write) -> Fate:
+    """Return whether `other` calls the `agent_tool` of the write's undo on its target."""
+    undo = write.contract.undo
+    if undo is None or undo.agent_tool != other.contract.tool_name:
+        return Fate.IN_EFFECT
+    return _compare_with_target(write, other)
+
+
+def _compare_with_target(write: Write, other: Write) -> Fate:
+    """Return TAKEN_BACK if the arguments of `other` name the target of the write's undo, and IN_DOUBT if they may."""
+    undo = write.contract.undo
+    outcome = write.outcome
+    if undo is None or outcome is None or not write.has_succeeded:
+        return Fate.IN_DOUBT
+    undo_arguments = outcome.undo_arguments or write.started.undo_arguments or b"{}"
+    target = target_of(undo_arguments, undo.arguments, newly_made(outcome.makes, write.started.uses))
+    named = (*other.started.uses, *values_in(other.arguments, deciding(undo.arguments)))
+    if target.is_named_by(named):
+        return Fate.TAKEN_BACK
+    return Fate.IN_DOUBT if target.may_be_meant_by(named) else Fate.IN_EFFECT

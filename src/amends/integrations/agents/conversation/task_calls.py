@@ -1,0 +1,107 @@
+"""Reads the calls of another task of the thread from the ledger."""
+
+from __future__ import annotations
+
+from amends.integrations.agents.conversation.notes import read_note
+from amends.producers.extension.model import NEWEST, TURNED_PHASES, History, HistoryGone, Ledger, filter_by_run
+from amends.schemas._record import replace
+from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.contract import Effect
+from amends.schemas.facts import (
+    ACCEPTED,
+    INTERRUPTED,
+    Decision,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+)
+from amends.schemas.rules.jobs import UNCOMMITTED, follow_commits
+
+MAKER_RESULT = "maker_result"
+"""An attribute that `read_calls` adds to the calls that a tool's code has made, if the tool has returned.
+
+It has the id of the tool's first step, a space, and the tool's result.
+"""
+
+
+def read_calls(ledger: Ledger, task: WorkflowEcho) -> list[StepEvent]:
+    """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks.
+
+    If the call has given a result, or was found to have taken effect, the event has the status SUCCEEDED and that
+    output. It has the attribute `UNCOMMITTED` if the call's transaction is not known to have been committed.
+    """
+    statuses = [task]
+    seen = {task.workflow_id}
+    started: dict[str, StepEvent] = {}  # by attempt
+    undone: set[str] = set()
+    uncommitted: set[str] = set()
+    maker_results: dict[str, str] = {}  # by step id
+    for status in statuses:  # The list grows.
+        for _, event in _read_history(ledger, status):
+            follow_commits(uncommitted, event)
+            if isinstance(event, StepEvent):
+                if event.status is StepStatus.STARTED and event.side_effect_classification is not Effect.NONE:
+                    started[event.attempt] = event
+                elif event.status in (StepStatus.FAILED, StepStatus.NOT_EXECUTED):
+                    started.pop(event.attempt, None)
+                elif event.attempt in started:
+                    started[event.attempt] = _with_outcome(started[event.attempt], event)
+            elif isinstance(event, Resolution) and event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
+                started = {attempt: each for attempt, each in started.items() if attempt not in event.attempts}
+            elif isinstance(event, Resolution) and event.decision is Decision.PRESENT:
+                for attempt, each in started.items():
+                    if each.step_id == event.step_id and each.status is not StepStatus.SUCCEEDED:
+                        started[attempt] = _as_success(each, event, event.output_payload)
+            elif isinstance(event, UndoEvent) and event.status in (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO):
+                undone.add(event.step_id)
+            elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
+                seen.add(id)
+                child = ledger.last_status(id)
+                if child is not None and child.phase not in TURNED_PHASES:
+                    statuses.append(child)
+            elif isinstance(event, WorkflowEvent) and (returned := read_note(event).tool_result):
+                step_ids, payload = returned
+                maker_results |= dict.fromkeys(step_ids, f"{step_ids[0]} {payload}")
+    calls = []
+    for step in started.values():
+        found = {UNCOMMITTED: "true"} if step.step_id in uncommitted else {}
+        if step.step_id in maker_results:
+            found[MAKER_RESULT] = maker_results[step.step_id]
+        calls.append(replace(step, attributes={**step.attributes, **found}))
+    return [step for step in calls if step.step_id not in undone]
+
+
+def _read_history(ledger: Ledger, status: WorkflowEcho) -> History:
+    """Read a run's events. After its success, only a commit or a Retry's re-send can add news of its calls."""
+    first = status.workflow_offset
+    has_succeeded = status.phase is Phase.SUCCEEDED
+    try:
+        history = ledger.history(status.workflow_id, first, status.folded_to if has_succeeded else NEWEST)
+        if has_succeeded and any(isinstance(it, StepEvent) and UNCOMMITTED in it.attributes for _, it in history):
+            history = ledger.history(status.workflow_id, first, NEWEST)
+    except HistoryGone:
+        return ()
+    return filter_by_run(history, first)
+
+
+def _as_success(started: StepEvent, outcome: StepEvent | Resolution, output: bytes | None) -> StepEvent:
+    return replace(
+        started,
+        status=StepStatus.SUCCEEDED,
+        output_payload=output,
+        optional=False,
+        makes=outcome.makes,
+        undo_arguments=outcome.undo_arguments or started.undo_arguments,
+        external_resource_ids=outcome.external_resource_ids,
+    )
+
+
+def _with_outcome(started: StepEvent, event: StepEvent) -> StepEvent:
+    error = event.error and event.error.type
+    started = replace(started, undo_arguments=event.undo_arguments or started.undo_arguments)
+    if event.status is StepStatus.SUCCEEDED or error == ACCEPTED:
+        return _as_success(started, event, None if event.payload_digest else event.output_payload)
+    return replace(started, optional=True) if error == INTERRUPTED else started  # it has only paused its run

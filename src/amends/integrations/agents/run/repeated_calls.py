@@ -1,0 +1,150 @@
+"""Answers a call that repeats one of another workflow: of an interrupted turn, or of another agent of the task.
+
+The call gets the earlier result, or its model is questioned: it hears of the earlier call, and may make its own again.
+A lost call whose effect may be gone is sent again under its first key. A new key could book twice, because `verify` may
+only be lagging.
+"""
+
+from __future__ import annotations
+
+from typing import NoReturn
+
+from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
+from amends.integrations.agents.declarations import called_as
+from amends.integrations.agents.invocation import RESULT_NOT_KEPT, ToolInvocation
+from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
+from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.task_writes import Finding, LostWrite, NewCall, RunWrite
+from amends.producers.extension import WorkflowHandle, clock
+from amends.producers.extension.model import CallFlow, Result, Returned, is_gone_flow
+from amends.schemas.contract import REFUSE
+from amends.schemas.facts import StepStatus
+from amends.schemas.payload.codec import decode_payload
+from amends.schemas.rules.jobs import UNCOMMITTED
+from amends.schemas.rules.labels import LABEL, fill_label
+from amends.schemas.rules.repeats import Fate, Likeness, Verdict, Write, can_send_again, list_built_on
+from amends.tools.arguments.expressions import MISSING
+from amends.tools.errors import AlreadyDone, AmendsError, Rejected
+
+_INTERRUPTED = "an interrupted request"
+_ASK_USER = "Ask the user before you make it again."
+
+
+def answer_other_agents(new: NewCall, write: RunWrite, found: Finding, invocation: ToolInvocation) -> Result:
+    """Return the result of another agent's call, or raise what the model must hear of it."""
+    call = new.call
+    result = write.value if write.key and not write.is_summary else MISSING
+    if result is MISSING and write.has_succeeded and write.outcome is not None and not write.outcome.payload_digest:
+        result = call.result(write.outcome.output_payload)
+    if found.verdict is not Verdict.REPLAY:
+        _question(new, "another agent of this task", found, result, invocation)
+    invocation.is_repeat = True
+    message = f"{call.contract.tool_name} has already succeeded with these arguments in workflow {write.maker!r}"
+    if call.contract.duplicates == REFUSE:
+        raise AlreadyDone(message)
+    if result is MISSING:
+        raise Rejected(message, which=RESULT_NOT_KEPT)
+    invocation.doubt_if_repeat = "another agent made that call, and amends has not checked whether it still holds"
+    return Returned(result)
+
+
+def answer_lost(
+    root: RunContext,
+    handle: WorkflowHandle,
+    new: NewCall,
+    write: LostWrite,
+    found: Finding,
+    invocation: ToolInvocation | None,
+) -> CallFlow:
+    """Return the result of an interrupted turn's call, or raise what the model must hear of it."""
+    call = new.call
+    is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
+    if is_repeat and not write.is_doubted and call.verify is not None:
+        lost = root.open_calls().index.writes.list_of(LostWrite)
+        if write.started.step_id not in list_built_on(lost):
+            write.is_doubted = yield from is_gone_flow(call, write)
+    if write.is_doubted and found.verdict is not Verdict.WAIT:
+        return (yield from _resend(root, handle, new, write, invocation, is_repeat=is_repeat))
+    result = call.result(write.started.output_payload)
+    if is_repeat and write.is_news and result is not MISSING:
+        _note_replay(root, write, invocation)
+        return Returned(result)
+    if found.verdict is not Verdict.WAIT:
+        if invocation is not None and found.likeness is not Likeness.SIMILAR:
+            _answer_whole_tool(root, new, write, invocation)
+        label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
+        label = label or (call.attributes or {}).get(LABEL, "")
+        root.notice.held_back[called_as(call.contract)] = label or called_as(call.contract)
+    _question(new, _INTERRUPTED, found, result, invocation)
+
+
+def _resend(
+    root: RunContext,
+    handle: WorkflowHandle,
+    new: NewCall,
+    write: LostWrite,
+    invocation: ToolInvocation | None,
+    *,
+    is_repeat: bool,
+) -> CallFlow:
+    """Send a doubted call again under its key, or else tell the model."""
+    call = new.call
+    is_uncommitted = UNCOMMITTED in write.started.attributes
+    if is_repeat and can_send_again(call.contract, clock.wall_ms() - write.started.timestamp_ms):
+        root.note_continued(write.task_id)
+        result, outcome = yield from handle.resend_flow(call, write.started)
+        if outcome.status is not StepStatus.SUCCEEDED:
+            root.open_calls().index.writes.forget_repeat(write)  # its next try must use this key too
+            return result
+        if is_uncommitted or not (yield from is_gone_flow(call, Write(call.contract, write.started, outcome))):
+            write.renew(outcome)
+            if invocation is not None:
+                invocation.not_made(call, handle, None)
+            return result
+    why = f"{called_as(call.contract)} was not run, because {_INTERRUPTED} has made such a call"
+    if is_uncommitted and not can_send_again(call.contract, 0):
+        root.open_calls().index.writes.replace((write,), ())  # the model may insist
+        advice = "Anything that it did elsewhere remains. If it only writes to the database, make it again."
+        _stop(new, EarlierCallUnknown(f"{why}, whose transaction was not committed. {advice}"), invocation)
+    if not is_repeat:
+        advice = f"To complete that call, make it with its own arguments. {_ASK_USER}"
+        _stop(new, EarlierCallUnknown(f"{why}, which may not be in effect. {advice}"), invocation)
+    root.open_calls().index.writes.forget_repeat(write)
+    _stop(new, EarlierCallUnknown(f"{why}, whose effect cannot be found any more. {_ASK_USER}"), invocation)
+
+
+def _answer_whole_tool(root: RunContext, new: NewCall, write: LostWrite, invocation: ToolInvocation) -> None:
+    """Stop a tool whose code has finished in the interrupted turn, and give the model what it returned then."""
+    returned = write.started.attributes.get(MAKER_RESULT)
+    if not (returned and write.is_news and write.maker == new.maker):
+        return
+    writes = root.open_calls().index.writes
+    steps = [each for each in writes.list_of(LostWrite) if each.started.attributes.get(MAKER_RESULT) == returned]
+    if all(each.stays and writes.find_fate(each, new.run) is Fate.IN_EFFECT for each in steps):
+        for each in steps:
+            writes.note_repeated(each)
+        _note_replay(root, write, invocation)
+        invocation.answer_from_record(decode_payload(returned.partition(" ")[2].encode()))
+        invocation.require_going_on(new.identity)
+
+
+def _note_replay(root: RunContext, write: LostWrite, invocation: ToolInvocation | None) -> None:
+    root.note_continued(write.task_id)
+    if invocation is not None:
+        invocation.skipped += 1
+        invocation.has_replayed = True
+
+
+def _question(new: NewCall, maker: str, found: Finding, result: object, invocation: ToolInvocation | None) -> NoReturn:
+    why = f"{called_as(new.call.contract)} was not run, because {maker}"
+    if found.verdict is Verdict.WAIT:
+        _stop(new, EarlierCallUnknown(f"{why} may have made that call. {_ASK_USER}"), invocation)
+    condition = "a later call has reverted that" if found.fate else "the user wants a further one"
+    message = f"{why} has already made such a call. If {condition}, make it again. Its result:"
+    _stop(new, EarlierCallDone(message, None if result is MISSING else result), invocation)
+
+
+def _stop(new: NewCall, error: AmendsError, invocation: ToolInvocation | None) -> NoReturn:
+    if invocation is not None:
+        invocation.questioned[new.identity] = error
+    raise error
