@@ -13,8 +13,10 @@ from tests.frameworks.driver import selected_frameworks
 
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.run import context
+from amends.integrations.agents.task_writes import OpenWrite
 from amends.producers.flows import verdict
 from amends.schemas.facts import Resolution, Timeout
+from amends.schemas.rules.repeats import Likeness
 
 pytestmark = pytest.mark.sampled
 
@@ -60,6 +62,7 @@ if names := sorted(APPS.keys() & set(selected_frameworks())):
         for seed in range(300):
             with monkeypatch.context() as without:
                 without.setattr(PausedCalls, "find_conflict", lambda *_: None)
+                without.setattr(OpenWrite, "compare", lambda *_: Likeness.NONE)
                 is_doubled = any("shop has [2" in story for _, story in find_problems(unnamed, [seed], **events))
             if is_doubled and not any(find_problems(unnamed, [seed], **events)):
                 return

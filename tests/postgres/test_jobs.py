@@ -3,13 +3,16 @@
 from asyncio import CancelledError
 from contextlib import suppress
 
+import psycopg
 import pytest
+from tests.postgres.clients import DRIVERS, ENGINES, connect
 from tests.postgres.databases import column, commit
+from tests.services.transaction_cases import CASES, play
 
-from amends.integrations import answering
+from amends.integrations import answering, intercept
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
-from amends.tools import contract
+from amends.tools import KEY, compensable, contract
 
 
 @pytest.mark.parametrize("is_given_up", [False, True])
@@ -46,3 +49,76 @@ def test_a_chats_retry_does_not_commit_a_stopped_tools_transaction_again(databas
             task.call_tools([("book", {}, "call")])
             task.finish("Booked.")
     assert (column(database, "select id from trips"), sandbox.incidents()) == ([1], [])
+
+
+@pytest.mark.parametrize("answer", ["That failed. Try again.", None])
+def test_a_chats_retry_gets_the_first_result_whatever_the_tool_catches(database, sandbox, answer):
+    database.run("create table tasks (id serial primary key)")
+    database.install()
+
+    def add_task():
+        try:
+            commit(database, "insert into tasks default values")
+        except Exception:
+            return answer
+        return f"Saved as task {column(database, 'select id from tasks')[-1]}."
+
+    tools = protect([add_task], contracts=[contract("add_task", effect="none")], chat="keep")
+    for id in ("lost", "again"):
+        with answering("first"), suppress(ConnectionError), tools.task(thread="chat") as task:
+            (told,) = task.call_tools([("add_task", {}, id)])
+            if id == "lost":
+                raise ConnectionError
+            task.finish("Saved.")
+    assert (column(database, "select id from tasks"), "Saved as task 1." in told.text) == ([1], True)
+
+
+class Psycopg:
+    def __init__(self, connection):
+        self.run = connection.execute
+        self.transaction = self.savepoint = connection.transaction
+
+    def store(self, name):
+        self.run("insert into accounts values (%s)", [name])
+
+    def look(self):
+        self.run("select name from accounts")
+
+    def take_rows(self):
+        return sorted(name for (name,) in self.run("select name from accounts"))
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_tools_write_is_replayed_only_if_it_was_committed(database, case):
+    database.run("create table accounts (name text primary key)")
+    database.install()
+    with intercept(contracts=["postgres"]), psycopg.connect(database.url, autocommit=True) as connection:
+        assert play(case, Psycopg(connection), contracts=["postgres"]) == CASES[case]
+
+
+@pytest.mark.parametrize("name", DRIVERS + ENGINES)
+async def test_each_client_reports_which_of_the_tools_writes_it_has_committed(database, sandbox, name):
+    database.run("create table accounts (name text primary key)")
+    database.install()
+    async with connect(name, database.url) as client:
+
+        @compensable("accounts.open", resources=["input.owner"])
+        async def open_account(owner: str, key: str = KEY) -> None:
+            await client.run(f"insert into accounts values ('{owner}')")
+
+        open_account.undo(idempotency="natural", commutes=True)(lambda: None)
+        with suppress(TimeoutError):
+            async with workflow("job", retry_within="30m"):
+                async with client.transaction():
+                    await open_account("ada")
+                    with suppress(KeyError):
+                        async with client.savepoint():
+                            await open_account("bob")
+                            raise KeyError
+                async with client.transaction():
+                    await open_account("cy")
+                    raise TimeoutError
+        async with workflow("job", retry_within="30m"), client.transaction():
+            for owner in ("ada", "bob", "cy"):
+                await open_account(owner)
+    assert (column(database, "select name from accounts"), sandbox.incidents()) == (["ada", "bob", "cy"], [])

@@ -680,10 +680,6 @@ def uncommitted_calls_are_replayed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(OpenWrites, "mark", lambda writes, outcome: outcome)
 
 
-def cut_off_calls_are_replayed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(kept_calls, "list_doubted", lambda history, calls: set())
-
-
 def retries_do_not_ask_verify(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(kept_calls, "list_built_on", lambda calls: {each.started.step_id for each in calls})
 

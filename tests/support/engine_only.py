@@ -31,6 +31,7 @@ MIXED_TESTS = (
     "scenarios/test_late_requests.py",
     "scenarios/test_ledger_copies.py",
     "scenarios/test_misfitting_conditions.py",
+    "scenarios/test_missing_effects.py",
     "unit/common/config/test_secret_files.py",
     "unit/common/config/test_spellings.py",
     "unit/compensators/declarative/test_allowed_requests.py",

@@ -16,7 +16,8 @@ from amends.schemas._record import replace
 from amends.schemas.rules.jobs import CHOICE, CHOSEN
 from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.dispatch import current_runner
-from amends.tools.definition.signature import inspect_callable
+from amends.tools.definition.signature import Shape, inspect_callable
+from amends.tools.errors import ContractError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -45,7 +46,7 @@ def once(name: str, choose: Callable[P, R], /, *arguments: P.args, **keywords: P
     if scope is None:
         return choose(*arguments, **keywords)
     if kept := scope.events.recall_choice(name):
-        return cast("R", inspect_callable(choose).result(kept.encode()))
+        return cast("R", _inspect(choose).result(kept.encode()))
     with _making(scope, name):
         return _record(scope, name, choose, choose(*arguments, **keywords))
 
@@ -56,7 +57,7 @@ async def once_async(name: str, choose: Callable[P, Awaitable[R]], /, *arguments
     if scope is None:
         return await choose(*arguments, **keywords)
     if kept := scope.events.recall_choice(name):
-        return cast("R", inspect_callable(choose).result(kept.encode()))
+        return cast("R", _inspect(choose).result(kept.encode()))
     with _making(scope, name):
         return _record(scope, name, choose, await choose(*arguments, **keywords))
 
@@ -69,6 +70,13 @@ def _find_job(name: str) -> Scope | None:
         return None
     runner.scope.require_open()
     return runner.scope
+
+
+def _inspect(choose: Callable[..., Any]) -> Shape:
+    try:
+        return inspect_callable(choose)
+    except ContractError:  # a class, or a built-in such as `time.time`, counts as not annotated
+        return inspect_callable(lambda: None)
 
 
 @contextmanager
@@ -86,12 +94,12 @@ def _making(scope: Scope, name: str) -> Iterator[None]:
 def _record(scope: Scope, name: str, choose: Callable[..., Any], value: R) -> R:
     """Queue the choice. The job's next call waits until it is in the ledger."""
     scope.require_open()
-    shape = inspect_callable(choose)
+    shape = _inspect(choose)
     payload = "" if is_secret(shape.returns) else encode_result(value, shape.result, scope.secrets)
     if not payload:
         raise TypeError(
             f"the choice {name!r} cannot be recorded, so a retry could not repeat it. Return up to 64 KiB without "
-            f"secrets: plain data, or the type that the function is annotated with. It returned a "
+            f"secrets: plain data, or the type that the function is annotated with. Its type is "
             f"{type(value).__name__}. For an async function, use once_async"
         )
     assert scope.latest_status is not None  # a job waits for its status on entry

@@ -1,0 +1,196 @@
+"""An effect is gone, or half done, when a job or a chat is retried. The theatre's books judge the result."""
+
+import uuid
+from contextlib import suppress
+
+import pytest
+
+from amends.integrations import answering
+from amends.integrations.tool_loop import protect
+from amends.producers import workflow
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import KEY, Absent, OutcomeUnknown, Present, Step, StillThere, Undone, compensable, current_step
+
+
+class Theatre:
+    def __init__(self, *, has_keys=True, remembers_keys=False):
+        self.holds = {}  # by id, the seat
+        self.ids = {}  # by key
+        self.requests = []  # their keys
+        self.released = []
+        self.reads = 0
+        self.is_down = False
+
+        @compensable("seats.hold", resources=["input.seat"], settles_in="1ms")
+        def hold(seat: str, key: str = KEY if has_keys else "") -> dict:
+            key = key or current_step().key
+            self.requests.append(key)
+            is_known = has_keys and key in self.ids and (remembers_keys or self.ids[key] in self.holds)
+            if not is_known:
+                self.ids[key] = str(uuid.uuid4())
+                self.holds[self.ids[key]] = seat
+            return {"id": self.ids[key]}
+
+        @hold.undo(arguments={"id": "output.id"}, idempotency="natural")
+        def release(id: str) -> None:
+            if id in self.holds:
+                self.released.append(self.holds.pop(id))
+
+        @hold.probe
+        def find(step: Step):
+            return Present({"id": self.ids[step.key]}, evidence=step.key) if step.key in self.ids else Absent()
+
+        @hold.verify
+        def check(id: str):
+            self.reads += 1
+            if self.is_down:
+                raise ConnectionError
+            return StillThere() if id in self.holds else Undone()
+
+        @compensable("seats.buy")
+        def buy(hold_id: str, key: str = KEY) -> None:
+            del self.holds[hold_id]
+
+        buy.undo(idempotency="natural", commutes=True)(lambda: None)
+        self.hold, self.buy = hold, buy
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+def job():
+    return workflow("job", retry_within="30m")
+
+
+def fail_after(sandbox, work, error=ConnectionError):
+    with suppress(error, AgentKilled), job():
+        work()
+        raise error
+    sandbox.advance("2m")
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_a_job_holds_again_what_has_lapsed(sandbox, has_keys):
+    theatre = Theatre(has_keys=has_keys)
+    fail_after(sandbox, lambda: theatre.hold("7A"))
+    theatre.holds.clear()
+    fail_after(sandbox, lambda: theatre.hold("7A"))
+    with job():
+        assert theatre.holds == {theatre.hold("7A")["id"]: "7A"}
+    assert (len(theatre.requests), len(set(theatre.requests)) == 1, sandbox.incidents()) == (2, has_keys, [])
+
+
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_the_new_hold_is_released_if_the_job_is_given_up(sandbox, has_keys):
+    theatre = Theatre(has_keys=has_keys)
+    fail_after(sandbox, lambda: theatre.hold("7A"))
+    theatre.holds.clear()
+    fail_after(sandbox, lambda: theatre.hold("7A"))
+    sandbox.advance("45m")
+    assert (theatre.holds, theatre.released, sandbox.incidents()) == ({}, ["7A"], [])
+
+
+@pytest.mark.parametrize("is_down", [True, False])
+def test_an_outage_costs_one_read_for_each_retry_and_nothing_else(sandbox, is_down):
+    theatre = Theatre()
+    theatre.is_down = is_down
+    for _ in range(25):
+        fail_after(sandbox, lambda: theatre.hold("7A"))
+    with job():
+        theatre.hold("7A")
+    assert (len(theatre.requests), theatre.reads, theatre.released, sandbox.incidents()) == (1, 25, [], [])
+
+
+def test_a_hold_that_the_job_has_used_up_is_replayed(sandbox):
+    theatre = Theatre()
+    fail_after(sandbox, lambda: theatre.buy(theatre.hold("7A")["id"]))
+    with job():
+        theatre.buy(theatre.hold("7A")["id"])
+    assert (theatre.holds, len(theatre.requests)) == ({}, 1)
+
+
+@pytest.mark.parametrize("is_resend_lost", [False, True])
+def test_a_hold_that_a_colleague_has_cancelled_is_never_replayed_or_made_anew(sandbox, is_resend_lost):
+    theatre = Theatre(remembers_keys=True)
+    hold = theatre.hold.options(call_id="the seat")
+    fail_after(sandbox, lambda: hold("7A"))
+    theatre.holds.clear()
+    with job():
+        if is_resend_lost:
+            sandbox.lose_request(theatre.hold)
+            with pytest.raises(OSError):
+                hold("7A")
+        for _ in range(2):  # a retry decorator around the call
+            with pytest.raises(OutcomeUnknown, match="Someone may have cancelled it"):
+                hold("7A")
+    assert (theatre.holds, len(set(theatre.requests))) == ({}, 1)
+
+
+@pytest.mark.parametrize(("has_keys", "requests"), [(True, 2), (False, 1)])
+def test_a_call_that_a_kill_has_cut_off_is_finished_under_its_key(sandbox, has_keys, requests):
+    theatre = Theatre(has_keys=has_keys)
+    sandbox.kill_in(theatre.hold)
+    for _ in range(3):
+        fail_after(sandbox, lambda: theatre.hold("7A"))
+    assert (len(theatre.requests), list(theatre.holds.values())) == (requests, ["7A"])
+
+
+@pytest.mark.parametrize(
+    ("has_keys", "error", "requests"), [(True, KeyError, 2), (True, TimeoutError, 1), (False, KeyError, 1)]
+)
+def test_a_keyed_result_is_fetched_again_after_three_failures_on_data(sandbox, has_keys, error, requests):
+    theatre = Theatre(has_keys=has_keys)
+    for _ in range(3):
+        fail_after(sandbox, lambda: theatre.hold("7A"), error)
+    assert len(theatre.requests) == 1
+    with job():
+        theatre.hold("7A")
+    assert (len(theatre.requests), list(theatre.holds.values()), theatre.released) == (requests, ["7A"], [])
+
+
+@pytest.mark.parametrize(("given", "charges"), [({}, ["+7"]), ({"express": True}, ["+7", "-7", "+7"])])
+def test_a_deployment_adds_an_optional_argument(sandbox, given, charges):
+    statement = []
+
+    def declare(function):
+        tool = compensable("bank.charge", resources=["input.order"])(function)
+        tool.undo(arguments={"order": "input.order"})(lambda order, key=KEY: statement.append(f"-{order}"))
+        return tool
+
+    old = declare(lambda order, key=KEY: statement.append(f"+{order}"))
+    fail_after(sandbox, lambda: old(7))
+    new = declare(lambda order, express=False, key=KEY: statement.append(f"+{order}"))
+    for _ in range(2):
+        fail_after(sandbox, lambda: new(7, **given), Exception)
+    assert statement == charges
+
+
+def retry_chat(theatre, sandbox, asks=1):
+    tools = protect([theatre.hold], chat="keep")
+    with suppress(ConnectionError), answering("first"), tools.task(thread="chat") as task:
+        task.call_tools([("hold", {"seat": "7A"}, "lost")])
+        raise ConnectionError
+    sandbox.advance("2m")
+    theatre.holds.clear()
+    with answering("first"), tools.task(thread="chat") as task:
+        told = [task.call_tools([("hold", {"seat": "7A"}, f"call-{n}")])[0].text for n in range(asks)]
+        task.finish("Done.")
+    return told
+
+
+def test_a_chats_retry_holds_again_under_the_first_key(sandbox):
+    theatre = Theatre()
+    (told,) = retry_chat(theatre, sandbox)
+    (id,) = theatre.holds
+    assert (id in told, len(set(theatre.requests)), sandbox.incidents()) == (True, 1, [])
+
+
+@pytest.mark.parametrize("options", [{"has_keys": False}, {"remembers_keys": True}])
+def test_a_chat_that_cannot_send_a_doubted_call_again_tells_its_model_and_uses_no_new_key(sandbox, options):
+    theatre = Theatre(**options)
+    told = retry_chat(theatre, sandbox, asks=2)
+    assert all("cannot be found any more" in each for each in told)
+    assert (theatre.holds, len(set(theatre.requests))) == ({}, 1)

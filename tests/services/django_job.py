@@ -1,0 +1,39 @@
+"""Runs the cases of `transaction_cases.py` with Django, which can be set up only once in a process."""
+
+import json
+import sys
+from contextlib import closing
+
+import django
+from django.conf import settings
+from django.db import connection, transaction
+from tests.services.transaction_cases import CASES, play
+
+
+class Django:
+    def __init__(self, path):
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": path}})
+        django.setup()
+        self.run("create table accounts (name text)")
+
+    def run(self, sql, *values):
+        with closing(connection.cursor()) as cursor:
+            return cursor.execute(sql, values).fetchall()
+
+    transaction = savepoint = staticmethod(transaction.atomic)
+
+    def store(self, name):
+        self.run("insert into accounts values (%s)", name)
+
+    def look(self):
+        self.run("select name from accounts")
+
+    def take_rows(self):
+        rows = self.run("select name from accounts order by name")
+        self.run("delete from accounts")
+        return [name for (name,) in rows]
+
+
+if __name__ == "__main__":
+    database = Django(sys.argv[1])
+    print(json.dumps({case.__name__: play(case, database) for case in CASES}))

@@ -1,0 +1,67 @@
+"""A retry gets no recorded result for a tool whose row Django or SQLAlchemy has rolled back."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from sqlalchemy import create_engine, delete, insert, select, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from tests.services.transaction_cases import CASES, play
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "accounts"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str]
+
+
+def add_and_flush(session, name):
+    session.add(Account(name=name))
+    session.flush()
+
+
+STORES = {
+    "add": lambda session, name: session.add(Account(name=name)),
+    "add and flush": add_and_flush,
+    "insert": lambda session, name: session.execute(insert(Account).values(name=name)),
+    "text": lambda session, name: session.execute(text("insert into accounts (name) values (:name)"), {"name": name}),
+}
+
+
+class SqlAlchemy:
+    def __init__(self, session, store):
+        self.session = session
+        self.transaction = session.begin
+        self.savepoint = session.begin_nested
+        self.store = lambda name: store(session, name)
+
+    def look(self):
+        self.session.scalars(select(Account)).all()
+
+    def take_rows(self):
+        with self.transaction():
+            return sorted(self.session.scalars(delete(Account).returning(Account.name)))
+
+
+@pytest.mark.parametrize("store", STORES.values(), ids=STORES)
+@pytest.mark.parametrize("case", CASES)
+def test_sqlalchemy(tmp_path, case, store):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        found = play(case, SqlAlchemy(session, store))
+    engine.dispose()
+    assert found == CASES[case]
+
+
+def test_django(tmp_path):
+    command = [sys.executable, "-m", "tests.services.django_job", tmp_path / "shop.db"]
+    ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stderr
+    assert json.loads(ran.stdout) == {case.__name__: expected for case, expected in CASES.items()}

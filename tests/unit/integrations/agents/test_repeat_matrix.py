@@ -1,0 +1,291 @@
+"""The same work is tried twice, in each way that amends knows. The office's books must be the same in all of them."""
+
+import uuid
+from collections import Counter
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+import pytest
+from tests.support.fake_framework import Agent, Ask, FakeAdapter
+
+from amends.integrations import answering
+from amends.integrations.tool_loop import protect
+from amends.producers import workflow
+from amends.testing import Sandbox
+from amends.tools import KEY, Absent, Present, Rejected, Secret, Step, compensable, contract, irreversible, reversible
+
+
+class Office:
+    def __init__(self):
+        self.ids = {}  # by key
+        self.records = {"R-5550000": "attic"}  # by id
+        self.values = {"budget": 100, "sign": "free", "gate": "open"}
+
+        @compensable("reserve", resources=["input.room"])
+        def reserve(room: str, hours: int = 1, topic: str = "", key: str = KEY) -> dict:
+            return self.add(key, room)
+
+        @compensable("order", resources=["input.dishes"])
+        def order(dishes: list[str], key: str = KEY) -> dict:
+            return self.add(key, "lunch")
+
+        @compensable("subscribe", resources=["input.paper"])
+        def subscribe(paper: str, token: Annotated[str, Secret], key: str = KEY) -> dict:
+            return self.add(key, paper)
+
+        @irreversible("donate", resources=["input.charity"], destroys_data=False)
+        def donate(charity: str, topic: str = "", key: str = KEY) -> dict:
+            return self.add(key, charity)
+
+        @irreversible("release", destroys_data=False, pivot=False)
+        def release(id: str, key: str = KEY) -> None:
+            self.records.pop(id, None)
+
+        @reversible("spend", resources=["input.name"])
+        def spend(name: str, amount: int) -> dict:
+            self.values[name] -= amount
+            return {"left": self.values[name]}
+
+        @reversible("put", resources=["input.name"])
+        def put(name: str, value: str) -> None:
+            self.values[name] = value
+
+        self.declare_handlers(reserve, order, subscribe, donate, spend, put)
+        gate = [self.declare_gate("close", "closed", "open"), self.declare_gate("reopen", "open", "closed")]
+        self.tools = {each.__name__: each for each in (reserve, order, subscribe, donate, release, spend, put, *gate)}
+
+    def declare_handlers(self, reserve, order, subscribe, donate, spend, put):
+        def find(step: Step):
+            return Present({"id": self.ids[step.key]}, evidence=step.key) if step.key in self.ids else Absent()
+
+        def remove(id: str, key: str = KEY) -> None:
+            self.records.pop(id, None)
+
+        def read(name: str):
+            return self.values[name]
+
+        def restore(name: str, value) -> None:
+            self.values[name] = value
+
+        for tool in (reserve, order, subscribe, donate):
+            tool.probe(find)
+        reserve.undo(arguments={"id": "output.id"}, agent_tool="release")(remove)
+        for tool in (order, subscribe):
+            tool.undo(arguments={"id": "output.id"})(remove)
+        for tool, writes in ((spend, "output.left"), (put, "input.value")):
+            tool.capture(writes=writes)(read)
+            tool.restore(arguments={"name": "input.name", "value": "captured"})(restore)
+
+    def declare_gate(self, verb, after, before):
+        def move(name: str) -> None:
+            self.values[name] = after
+
+        move.__name__ = verb
+        tool = compensable(verb, idempotency="natural", resources=["input.name"])(move)
+
+        @tool.undo(arguments={"name": "input.name"}, idempotency="natural", commutes=True)
+        def move_back(name: str) -> None:
+            self.values[name] = before
+
+        return tool
+
+    def add(self, key, what):
+        if key not in self.ids:
+            self.ids[key] = f"R-555{len(self.ids) + 1:04}"
+            self.records[self.ids[key]] = what
+        return {"id": self.ids[key]}
+
+    def read(self, name):
+        return self.values.get(name, Counter(self.records.values())[name])
+
+    def run_code(self, calls):
+        for name, arguments in calls:
+            with suppress(TimeoutError):
+                self.tools[name](**arguments)
+
+    def protect(self, *more):
+        return protect([*self.tools.values(), *more], contracts=[contract("delegate", effect="none")], chat="keep")
+
+
+def ask(task, calls):
+    for name, arguments in calls:
+        task.call_tools([(name, arguments, uuid.uuid4().hex)])
+
+
+# --- the ways ---------------------------------------------------------------------------------------------------------
+
+
+def one_task(office, sandbox, first, second):
+    with office.protect().task(thread="chat") as task:
+        ask(task, first + second)
+        task.finish("Done.")
+
+
+def resumed_task(office, sandbox, first, second):
+    tools = office.protect()
+    with tools.task(thread="chat") as task:
+        ask(task, first)
+        task.pause()
+    with tools.task(thread="chat", resume=task.state) as task:
+        ask(task, second)
+        task.finish("Done.")
+
+
+def sub_agents(office, sandbox, first, second):
+    def delegate(number: int) -> None:
+        agent = Agent()
+        agent.tools = office.tools
+        agent.protection = tools.protection.for_child()
+        agent.protection._adapter = FakeAdapter()
+        agent.invoke(*(Ask(name, arguments, id=uuid.uuid4().hex) for name, arguments in (first, second)[number]))
+
+    tools = office.protect(delegate)
+    with tools.task(thread="chat") as task:
+        ask(task, [("delegate", {"number": 0}), ("delegate", {"number": 1})])
+        task.finish("Done.")
+
+
+def chat_retry(office, sandbox, first, second, message="first"):
+    tools = office.protect()
+    with suppress(ConnectionError), answering("first"), tools.task(thread="chat") as task:
+        ask(task, first)
+        raise ConnectionError
+    with answering(message), tools.task(thread="chat") as task:
+        ask(task, second)
+        task.finish("Done.")
+
+
+def chat_retyped(office, sandbox, first, second):
+    chat_retry(office, sandbox, first, second, "second")
+
+
+def job(office, sandbox, first, second):
+    with suppress(ConnectionError), workflow("job", retry_within="30m"):
+        office.run_code(first)
+        raise ConnectionError
+    with suppress(Rejected), workflow("job", retry_within="30m"):
+        return office.run_code(second)
+    sandbox.advance("2m")
+    with workflow("job", retry_within="30m"):
+        return office.run_code(second)
+
+
+def resumed_workflow(office, sandbox, first, second):
+    with workflow("flow") as opened:
+        office.run_code(first)
+        opened.pause("30m")
+    with workflow("flow", on_existing="resume_only"):
+        office.run_code(second)
+
+
+WAYS = (one_task, resumed_task, sub_agents, chat_retry, chat_retyped, job, resumed_workflow)
+
+# --- the situations ---------------------------------------------------------------------------------------------------
+
+
+class Situation(NamedTuple):
+    first: list
+    second: list
+    name: str
+    expected: object
+    exceptions: tuple = ()  # each has ways, what they leave in the books, and their incidents
+    is_answer_lost: bool = False
+
+
+def call(name, /, **arguments):
+    return name, arguments
+
+
+HALL = call("reserve", room="hall")
+REWORDED = call("reserve", room="hall", topic="party")
+LOFT = call("reserve", room="loft")
+SPEND = call("spend", name="budget", amount=10)
+BUSY = call("put", name="sign", value="busy")
+CLOSE = call("close", name="gate")
+GIFT = call("donate", charity="zoo")
+OTHER_RELEASE = call("release", id="R-5550000")
+
+MEANT = (one_task, resumed_task), 2, []  # the model has seen the first result
+REPORTED = (resumed_workflow,), 2, ["duplicate_effect"]  # it may continue from a checkpoint, so it questions nothing
+ABANDONED = (sub_agents, chat_retry, chat_retyped), 1, ["abandoned_call"]  # an interrupted call cannot be undone
+
+SITUATIONS = {
+    "equal": Situation([HALL], [HALL], "hall", 1),
+    "in another order": Situation([HALL, LOFT], [LOFT, HALL], "hall", 1),
+    "with a default spelt out": Situation([HALL], [call("reserve", room="hall", hours=1)], "hall", 1),
+    "reworded": Situation([HALL], [REWORDED], "hall", 1, (MEANT, ((resumed_workflow,), 2, []))),
+    "with a reordered list": Situation(
+        [call("order", dishes=["soup", "pie"])], [call("order", dishes=["pie", "soup"])], "lunch", 1, (MEANT, REPORTED)
+    ),
+    "with an overlapping list": Situation(
+        [call("order", dishes=["soup", "pie"])], [call("order", dishes=["soup", "tea"])], "lunch", 2
+    ),
+    "with a renewed token": Situation(
+        [call("subscribe", paper="daily", token="old")],
+        [call("subscribe", paper="daily", token="new")],
+        "daily",
+        1,
+        (MEANT,),
+    ),
+    "rebooking": Situation([OTHER_RELEASE, HALL], [OTHER_RELEASE, HALL], "hall", 1),
+    "after cancelling another": Situation([HALL, OTHER_RELEASE], [HALL], "hall", 1),
+    # In these three, a resumed workflow is still replaying its first try.
+    "after cancelling it": Situation(
+        [HALL, call("release", id="R-5550001")], [HALL], "hall", 1, (((resumed_workflow,), 0, []),)
+    ),
+    "after an overwrite": Situation(
+        [BUSY, call("put", name="sign", value="away")], [BUSY], "sign", "busy", (((resumed_workflow,), "away", []),)
+    ),
+    "after its opposite": Situation(
+        [CLOSE, call("reopen", name="gate")], [CLOSE], "gate", "closed", (((resumed_workflow,), "open", []),)
+    ),
+    "debit": Situation([SPEND], [SPEND], "budget", 90),
+    "debit before another write": Situation([SPEND, BUSY], [SPEND], "budget", 90),
+    "unanswered": Situation([HALL], [HALL], "hall", 1, is_answer_lost=True),
+    "unanswered and reworded": Situation([HALL], [REWORDED], "hall", 1, (REPORTED,), is_answer_lost=True),
+    "irreversible and unanswered": Situation([GIFT], [GIFT], "zoo", 1, (ABANDONED,), is_answer_lost=True),
+}
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("situation", SITUATIONS.values(), ids=SITUATIONS)
+def test_a_second_try(sandbox, situation, way):
+    office = Office()
+    if situation.is_answer_lost:
+        sandbox.lose_answer(office.tools[situation.first[0][0]])
+    way(office, sandbox, situation.first, situation.second)
+    sandbox.advance("15m")
+    expected = next((rest for ways, *rest in situation.exceptions if way in ways), [situation.expected, []])
+    assert [office.read(situation.name), sorted({each.kind for each in sandbox.incidents()})] == expected
+
+
+def test_a_resumed_workflow_warns_of_a_call_that_may_be_reworded_or_a_further_one(sandbox, caplog):
+    resumed_workflow(Office(), sandbox, [HALL], [REWORDED])
+    assert "calls reserve for the same item as before its resume" in caplog.text
+
+
+def test_a_reworded_call_is_reported_once_a_resumed_workflow_has_shown_that_it_runs_from_the_top(sandbox):
+    resumed_workflow(Office(), sandbox, [LOFT, HALL], [LOFT, REWORDED])
+    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"]
+
+
+@pytest.mark.parametrize("way", [sub_agents, chat_retry, chat_retyped])
+def test_a_questioned_model_may_insist(sandbox, way):
+    office = Office()
+    way(office, sandbox, [HALL], [REWORDED, REWORDED])
+    assert (office.read("hall"), sandbox.incidents()) == (2, [])
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_call_whose_request_was_lost_is_made_by_the_second_try(sandbox, way):
+    office = Office()
+    sandbox.lose_request(office.tools["reserve"])
+    way(office, sandbox, [HALL], [HALL])
+    sandbox.advance("15m")
+    assert (office.read("hall"), sandbox.incidents()) == (1, [])
