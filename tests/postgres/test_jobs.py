@@ -85,7 +85,7 @@ class Psycopg:
         self.run("select name from accounts")
 
     def take_rows(self):
-        return sorted(name for (name,) in self.run("select name from accounts"))
+        return sorted(name for (name,) in self.run("delete from accounts returning name"))
 
 
 @pytest.mark.parametrize("case", CASES)

@@ -119,6 +119,32 @@ def test_a_refused_offer_does_not_block_the_job(sandbox, agency):
     assert finish(sandbox, agency, agency.plan) == ["+train"]
 
 
+def test_a_call_in_an_error_handler_does_not_keep_the_choice(sandbox, agency):
+    def plan():
+        try:
+            agency.plan()
+        except SoldOutError:
+            agency.book("waiting list")
+            raise
+
+    agency.sold_out.add("flight")
+    fail_after(plan)
+    assert finish(sandbox, agency, plan) == ["+waiting list", "+train"]
+
+
+def test_fail_on_lets_a_job_choose_again_after_it_has_acted(sandbox, agency):
+    def plan():
+        offer = once("offer", agency.ask_model).name
+        agency.book(f"insurance for {offer}")
+        agency.book(offer)
+
+    agency.sold_out.add("flight")
+    with pytest.raises(SoldOutError), workflow("job", retry_within="30m", fail_on=(SoldOutError,)):
+        plan()
+    expected = ["+insurance for flight", "-insurance for flight", "+insurance for train", "+train"]
+    assert finish(sandbox, agency, plan) == expected
+
+
 def test_a_job_that_was_given_up_chooses_again(sandbox, agency):
     fail_after(agency.plan)
     sandbox.advance("45m")

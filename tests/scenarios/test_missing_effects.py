@@ -112,6 +112,16 @@ def test_a_hold_that_the_job_has_used_up_is_replayed(sandbox):
     assert (theatre.holds, len(theatre.requests)) == ({}, 1)
 
 
+def test_a_later_call_for_the_same_item_does_not_hide_a_lapse(sandbox):
+    theatre = Theatre()
+    charge = compensable("bank.charge", resources=["input.seat"])(lambda seat, key=KEY: None)
+    charge.undo(idempotency="natural", commutes=True)(lambda: None)
+    fail_after(sandbox, lambda: (theatre.hold("7A"), charge("7A")))
+    theatre.holds.clear()
+    with job():
+        assert theatre.hold("7A")["id"] in theatre.holds
+
+
 @pytest.mark.parametrize("is_resend_lost", [False, True])
 def test_a_hold_that_a_colleague_has_cancelled_is_never_replayed_or_made_anew(sandbox, is_resend_lost):
     theatre = Theatre(remembers_keys=True)
@@ -194,3 +204,7 @@ def test_a_chat_that_cannot_send_a_doubted_call_again_tells_its_model_and_uses_n
     told = retry_chat(theatre, sandbox, asks=2)
     assert all("cannot be found any more" in each for each in told)
     assert (theatre.holds, len(set(theatre.requests))) == ({}, 1)
+    with answering("Yes, hold it again."), protect([theatre.hold], chat="keep").task(thread="chat") as task:
+        task.call_tools([("hold", {"seat": "7A"}, "confirmed")])
+        task.finish("Done.")
+    assert list(theatre.holds.values()) == ["7A"]

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 
 import django
 from django.conf import settings
@@ -20,7 +20,14 @@ class Django:
         with closing(connection.cursor()) as cursor:
             return cursor.execute(sql, values).fetchall()
 
-    transaction = savepoint = staticmethod(transaction.atomic)
+    savepoint = staticmethod(transaction.atomic)
+
+    @contextmanager
+    def transaction(self):
+        """The application's own callback fails after each commit, as while its broker is down."""
+        with suppress(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            yield
 
     def store(self, name):
         self.run("insert into accounts values (%s)", name)

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 from sqlalchemy import create_engine, delete, insert, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-from tests.services.transaction_cases import CASES, play
+from tests.services.transaction_cases import CASES, Service, play, retry
+
+from amends.producers import workflow
+from amends.testing import Sandbox
 
 
 class Base(DeclarativeBase):
@@ -30,6 +33,8 @@ STORES = {
     "add": lambda session, name: session.add(Account(name=name)),
     "add and flush": add_and_flush,
     "insert": lambda session, name: session.execute(insert(Account).values(name=name)),
+    "connection": lambda session, name: session.connection().execute(insert(Account).values(name=name)),
+    "bulk": lambda session, name: session.bulk_insert_mappings(Account, [{"name": name}]),
     "text": lambda session, name: session.execute(text("insert into accounts (name) values (:name)"), {"name": name}),
 }
 
@@ -58,6 +63,44 @@ def test_sqlalchemy(tmp_path, case, store):
         found = play(case, SqlAlchemy(session, store))
     engine.dispose()
     assert found == CASES[case]
+
+
+@pytest.mark.parametrize(
+    ("change", "names", "requests"),
+    [
+        (lambda session, account: setattr(account, "name", "by the tool"), ["by the tool"], 2),
+        (lambda session, account: session.delete(account), [], 2),
+        (lambda session, account: None, ["by the job"], 1),
+    ],
+)
+def test_a_change_to_an_object_that_the_job_has_loaded(tmp_path, change, names, requests):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session, Sandbox() as sandbox:
+        database = SqlAlchemy(session, lambda session, _: change(session, session.get(Account, 1)))
+        service = Service(database)
+        with session.begin():
+            session.add(Account(id=1, name="new"))
+
+        def work(stumble):
+            with session.begin():
+                account = session.get(Account, 1)
+                account.name = "by the job"
+                service.with_key("ada")
+                stumble()
+
+        retry(sandbox, work)
+        assert (database.take_rows(), len(service.requests)) == (names, requests)
+    engine.dispose()
+
+
+def test_a_job_warns_if_it_ends_before_its_transaction(caplog):
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session, Sandbox(), session.begin(), workflow("job", retry_within="30m"):
+        Service(SqlAlchemy(session, add_and_flush)).with_key("ada")
+    engine.dispose()
+    assert "ends before the transaction in which open_account has written" in caplog.text
 
 
 def test_django(tmp_path):

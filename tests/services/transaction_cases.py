@@ -10,7 +10,7 @@ from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, Rejected, compensable, current_step
+from amends.tools import KEY, OutcomeUnknown, Rejected, StillThere, Undone, compensable, current_step
 
 
 class Service:
@@ -20,6 +20,8 @@ class Service:
         self.database = database
         self.with_key = self.declare("open_account", KEY, database.store)
         self.without_key = self.declare("open_legacy", "", database.store)
+        self.verified = self.declare("open_verified", KEY, database.store)
+        self.verified.verify(lambda name: Undone() if f"-{name}" in self.statement else StillThere())
         self.reading = self.declare("open_unstored", KEY, lambda name: database.look())
 
     def declare(self, tool_name, default_key, use_database):
@@ -32,7 +34,7 @@ class Service:
             return name
 
         open_account.__name__ = tool_name
-        tool = compensable(tool_name, resources=["input.name"])(open_account)
+        tool = compensable(tool_name, resources=["input.name"], settles_in="1ms")(open_account)
         tool.undo(arguments={"name": "input.name"})(lambda name, key=KEY: self.statement.append(f"-{name}"))
         return tool
 
@@ -117,12 +119,46 @@ def savepoint_released_and_rolled_back(sandbox, service):
     retry(sandbox, work)
 
 
-def chat_rolled_back(sandbox, service, *, is_committed=False):
+def tried_again_within_a_try(sandbox, service):
+    def work(stumble):
+        for _ in range(2):
+            with suppress(ConnectionError), service.database.transaction():
+                service.with_key("ada")
+                service.with_key("bob")
+                return stumble()
+        raise AssertionError("the transaction has not been committed")
+
+    retry(sandbox, work)
+
+
+def cancelled_by_a_colleague(sandbox, service):
+    """No retry may restore the row of an account that was closed, and whose key the service remembers."""
+    with suppress(ConnectionError), workflow("job", retry_within="30m"):
+        with service.database.transaction():
+            service.verified("ada")
+        raise ConnectionError
+    service.statement.append("-ada")
+    service.database.take_rows()
+    for _ in range(2):
+        sandbox.advance("1m")
+        with suppress(OutcomeUnknown), workflow("job", retry_within="30m"), service.database.transaction():
+            service.verified("ada")
+    with workflow("job", retry_within="30m"):
+        pass  # the job now reads that the account is closed
+
+
+def chat_retyped(sandbox, service):
+    chat_rolled_back(sandbox, service, message="second")
+
+
+def chat_rolled_back(sandbox, service, *, is_committed=False, message="first"):
     tools = protect([service.with_key], chat="keep")
     for number in (1, 2):
-        with suppress(ConnectionError), answering("first"), tools.task(thread="chat") as task:
+        turn = answering("first" if number == 1 else message)
+        with suppress(ConnectionError), turn, tools.task(thread="chat") as task:
             with service.database.transaction():
-                task.call_tools([("open_account", {"name": "ada"}, f"call-{number}")])
+                for id in ("first", "repeated"):
+                    task.call_tools([("open_account", {"name": "ada"}, f"{id}-{number}")])
                 if number == 1 and not is_committed:
                     raise ConnectionError
             if number == 1:
@@ -144,6 +180,9 @@ CASES = {
     half_committed: [BOTH, OPENED, 3],
     savepoint_rolled_back: [BOTH, OPENED, 3],
     savepoint_released_and_rolled_back: [BOTH, OPENED, 4],
+    tried_again_within_a_try: [BOTH, OPENED, 4],
+    cancelled_by_a_colleague: [[], ["+ada", "-ada"], 3],
+    chat_retyped: [["ada"], ["+ada"], 2],
     chat_rolled_back: [["ada"], ["+ada"], 2],
     chat_committed: [["ada"], ["+ada"], 1],
 }

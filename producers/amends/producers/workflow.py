@@ -43,6 +43,11 @@ from amends.tools.runner import Runner
 
 logger = logging.getLogger(__name__)
 
+_OPEN_TRANSACTION = (
+    "job %r ends before the transaction in which %s has written. If that is rolled back, the job still counts as "
+    "finished, and no retry restores its rows. Open and commit the transaction inside the workflow."
+)
+
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -603,7 +608,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
-        if error is not None and is_replacement(error):
+        if is_replacement(error):
             error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
         try:
@@ -641,7 +646,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._deactivate()
         session = self._session
         rejection = self._close_gate()
-        if error is not None and is_replacement(error):
+        if is_replacement(error):
             error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
         try:
@@ -680,6 +685,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if live is None or self._has_failed:
             return None
         calls = live.scope.events.call_log
+        if live.scope.terms.retry_within_ms and (tools := calls.open_writes.list_awaiting_commit()):
+            logger.warning(_OPEN_TRANSACTION, self.id, ", ".join(tools))
         if calls.kept is not None:
             if self._session.leave_lease_ms is None:
                 calls.kept.finish()

@@ -299,7 +299,7 @@ MOVED: dict[str, str] = {
     "amends.integrations.agents.subagents.child_steps": "amends.integrations.agents.repeats.own_calls",
     "amends.integrations.agents.subagents.methods": "amends.integrations._patching",
     "amends.integrations.agents.subagents.open_children": "amends.integrations.agents.run.children",
-    "amends.integrations.agents.subagents.repeats": "amends.integrations.agents.repeats.other_agents",
+    "amends.integrations.agents.subagents.repeats": "amends.integrations.agents.task_writes",
     "amends.integrations.agents.subagents.reporting": "amends.integrations.agents.repeats.index",
     "amends.integrations.outgoing.clients.patching": "amends.integrations._patching",
     "amends.integrations.check": "amends.inspection.check",

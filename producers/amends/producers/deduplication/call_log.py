@@ -15,7 +15,8 @@ has marked its step for compensation, or if its step is absent and has a before-
 rollback to a savepoint, the call counts are reset to their values at the savepoint, so that an agent resumed later
 derives the same ids. For an agent that is resumed from the top, see `rollback_replay`.
 
-A call without an id is not counted if it retries one whose caller got no result: see `retries`.
+A call without an id is not counted if it retries one whose caller got no result (see `retries`), or one whose
+transaction was rolled back. A PRESENT step whose effect is in doubt is sent again: see `open_writes` and `kept_calls`.
 
 A model that plans again gives the same call a new id, so calls with a `tool_call_id` are also matched by tool and
 arguments. If an equal call is PRESENT, OPEN or UNKNOWN, the new call maps to its step or is rejected, as the tool's
@@ -77,6 +78,7 @@ from amends.producers.model.effects import (
     StatusView,
 )
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
 from amends.schemas.facts import (
@@ -119,7 +121,11 @@ _SIMILAR = (
     "workflow %r calls %s for the same item as before its resume, but with other arguments, so both calls take effect. "
     "If they are one call, give them one call_id. If they are two, give each its own."
 )
-_UNCOMMITTED = "the same call was made earlier, but it wrote in a transaction that was not committed, and has no key"
+_UNCOMMITTED = "the same call has written in a transaction that was not committed, and cannot be sent again under a key"
+_MAY_BE_RENEWED = (
+    "the same call was made before the resume with another secret, and it is unknown whether this one repeats it. "
+    "Give the two calls one call_id if it does, and otherwise one each"
+)
 TRIES_MAX = 256
 """How many consecutive tries without effect a resumed agent searches to find the one that took effect."""
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
@@ -262,10 +268,26 @@ class CallLog:
                 yield step, likeness
 
     def _find_with_other_secret(self, call: Admit) -> KnownStep | None:
-        """Return the step that a call repeats with a new token. Without a resource, the secret may name the item."""
+        """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
+
+        A workflow that continues from a checkpoint may instead be redeeming a second voucher, so its call is refused.
+        """
         if not (call.touches and has_secret(call.arguments)):
             return None
-        return next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
+        step = next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
+        if step is not None and self.kept is None and not self.earlier.met:
+            self._doubts[step.step_id] = _MAY_BE_RENEWED
+        return step
+
+    def _find_rolled_back(self, call: Admit) -> KnownStep | None:
+        """Return the step that a call makes again because its transaction was rolled back, as after a deadlock."""
+        if call.repeatable or call.contract.call.idempotency is not Idempotency.KEY or call.contract.captures:
+            return None
+        for step in filter(None, map(self._steps.get, self.open_writes.rolled_back)):
+            is_equal = step.call_digest == call.call_digest and call.unrecorded.is_like(step.unrecorded)
+            if is_equal and not step.open() and not step.marked(call.status):
+                return step
+        return None
 
     def _mark_if_reworded(self, call: Admit, attempt: str) -> str:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
@@ -336,13 +358,13 @@ class CallLog:
         step.positions[attempt] = LedgerPosition(epoch, IN_FLIGHT)
         after = call.after and self._step_ids(call.after)
         deciding = self._self_undos.deciding(tool_name)
-        return Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
+        admitted = Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
+        was_gone = step.step_id if self.kept is not None and step.step_id in self.kept.lost_again else call.gone
+        return replace(admitted, was_gone=was_gone) if was_gone else admitted
 
-    def judge_still_gone(self, report: ReportStillGone) -> NotMade | None:
+    def judge_still_gone(self, report: ReportStillGone) -> NotMade:
         """Answer `ReportStillGone`."""
         assert self.kept is not None
-        if self.open_writes.is_open(report.step_id):  # `verify` may read through another connection
-            return None
         if report.step_id != report.first_step_id:
             return self.kept.diverge_unseen(report.tool_name)
         return self.kept.note_still_gone(report.step_id)
@@ -524,7 +546,7 @@ class CallLog:
         step = self._steps.get(event.step_id)
         if step is None or step.kept or self._self_undos.needs(step) or self._retries.needs(step):
             return
-        if not step.open() and not step.unsent():
+        if not step.open() and not step.unsent() and not self.open_writes.is_open(step.step_id):
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
             self._newest.pop(step.call_id, None)
@@ -591,6 +613,8 @@ class CallLog:
         elif asked is not None and asked.here:  # this scope has already counted it
             identity = asked.call_id
             step = asked
+        elif self.open_writes.rolled_back and (step := self._find_rolled_back(call)) is not None:
+            identity = step.call_id
         else:
             identity = self._next_counted_id(call.canonical)
             step = self._find_step(identity, call.status)

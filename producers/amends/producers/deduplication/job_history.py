@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, decoded_contract
 from amends.schemas.contract import Contract, Effect, Idempotency, stays_after_undo
 from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
-from amends.schemas.rules.jobs import NAMED, is_run_again
+from amends.schemas.rules.jobs import COMMITTED, NAMED, UNCOMMITTED, is_run_again
 from amends.schemas.rules.repeats import Write, is_same_item, sets_value
 
 Value = tuple[str, ...]
@@ -91,6 +91,13 @@ def name_value(contract: Contract, touches: tuple[str, ...]) -> Value:
     return touches if touches and overwrites else (contract.tool_name, *touches)
 
 
+def list_committed(history: Sequence[Fact]) -> set[str]:
+    """Return the steps that have at some time been in effect with no write left open."""
+    successes = (it for it in history if isinstance(it, StepEvent) and it.status is SUCCEEDED)
+    committed = {it.step_id for it in successes if UNCOMMITTED not in it.attributes}
+    return committed.union(it.attributes.get(COMMITTED, "") for it in history if isinstance(it, WorkflowEvent))
+
+
 def list_doubted(history: Sequence[Fact], calls: Sequence[EarlierCall]) -> set[str]:
     """Return the steps that a retry sends again if they have a key, although nothing shows that they are gone.
 
@@ -99,7 +106,8 @@ def list_doubted(history: Sequence[Fact], calls: Sequence[EarlierCall]) -> set[s
     gone, or it lacks a field that the new code reads.
     """
     last_attempts = {each.started.step_id: each for each in calls}
-    doubted = {id for id, each in last_attempts.items() if each.outcome is None}
+    doubted = {each.started.step_id for each in calls if each.outcome is None}
+    doubted -= {each.started.step_id for each in calls if each.has_succeeded}
     errors: list[str] = []
     for event in history:
         if isinstance(event, WorkflowEvent) and event.error is not None:

@@ -21,7 +21,13 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
-from amends.producers.deduplication.job_history import find_fallbacks, list_calls, list_doubted, name_value
+from amends.producers.deduplication.job_history import (
+    find_fallbacks,
+    list_calls,
+    list_committed,
+    list_doubted,
+    name_value,
+)
 from amends.producers.deduplication.kept_choices import find_kept_choices
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
@@ -35,7 +41,10 @@ _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs 
 _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
 _NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
 _UNKNOWN = "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe"
-_ROLLED_BACK = "{} wrote in a transaction that was not committed. Give the tool a key, or commit inside it"
+_ROLLED_BACK = (
+    "{} wrote in a transaction that was not committed, and cannot be sent again. That needs a key within its "
+    "`key_ttl`, and no capture. Otherwise commit inside the tool"
+)
 _CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that was not committed"
 _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
 _STILL_GONE = (
@@ -55,6 +64,7 @@ class KeptCalls:
 
     Attributes:
         made: Those steps. The caller adds each step that this try sends.
+        lost_again: Those that were once committed, and whose re-send was not. That re-send may have found nothing.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
@@ -68,6 +78,7 @@ class KeptCalls:
         self.made = list(steps.values())
         kept = {each.started.step_id: each for each in calls if each.started.step_id in steps}
         self._lost = lost
+        self.lost_again = lost & list_committed(history)
         self._still_gone: dict[str, Pending] = {}  # by step id
         self._choices = find_kept_choices(history)
         self._inside: dict[str, list[str]] = defaultdict(list)  # the steps inside each choice

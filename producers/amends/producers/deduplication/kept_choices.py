@@ -13,7 +13,7 @@ from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
-from amends.schemas.rules.jobs import CHOICE, CHOSEN, IN_CHOICES
+from amends.schemas.rules.jobs import CHOICE, CHOSEN, IN_CHOICES, ON_ERROR
 
 choosing: ContextVar[str] = ContextVar("amends_choosing", default="")
 """The `IN_CHOICES` of the calls that are made here."""
@@ -43,4 +43,6 @@ def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
 
 
 def _starts_side_effect(event: StepEvent) -> bool:
-    return event.status is STARTED and event.side_effect_classification is not Effect.NONE
+    """A call in an `except` block, such as one that marks the order as delayed, does not act on the choice."""
+    is_side_effect = event.status is STARTED and event.side_effect_classification is not Effect.NONE
+    return is_side_effect and (ON_ERROR not in event.attributes or IN_CHOICES in event.attributes)

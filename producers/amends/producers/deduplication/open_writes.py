@@ -22,12 +22,18 @@ class OpenWrites:
 
     Attributes:
         lost: The steps with a write that was rolled back, or that another scope has not seen committed.
+        rolled_back: Those of them that this scope has seen rolled back, oldest first.
     """
 
     def __init__(self) -> None:
         self.lost: set[str] = set()
+        self.rolled_back: dict[str, None] = {}
         self._open = Counter[str]()  # by step id
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
+
+    def list_awaiting_commit(self) -> list[str]:
+        """Return the tools whose calls have returned, and whose transactions are still open."""
+        return sorted({each.tool_name for each in self._marked.values()})
 
     def is_open(self, step_id: str) -> bool:
         return step_id in self._open
@@ -41,6 +47,7 @@ class OpenWrites:
         step_id = outcome.step_id
         if outcome.status is StepStatus.SUCCEEDED:
             self.lost.discard(step_id)
+            self.rolled_back.pop(step_id, None)
         if step_id not in self._open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
         self._marked[step_id] = outcome
@@ -56,6 +63,7 @@ class OpenWrites:
         if not is_committed:
             del self._marked[step_id]
             self.lost.add(step_id)
+            self.rolled_back[step_id] = None
         if not is_committed or step_id in self._open:
             return None
         outcome = self._marked.pop(step_id)

@@ -11,7 +11,7 @@ import re
 import sys
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -21,8 +21,17 @@ EndWrite = Callable[[bool], None]
 _WRITE = re.compile(r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call)\b|^\s*replace\b", re.IGNORECASE)
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
 
-_sessions: ContextVar[dict[Any, bool] | None] = ContextVar("amends_sessions", default=None)
-"""The SQLAlchemy sessions that the running tool has used, and whether it has changed anything in each."""
+_open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
+"""The SQLAlchemy sessions that have begun a transaction in this thread or task."""
+_written: ContextVar[set[Any] | None] = ContextVar("amends_written_sessions", default=None)
+"""The sessions in which the running tool has added an object or executed a write."""
+_session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()  # by connection
+
+
+def listen_to_orms() -> None:
+    """Begin to follow SQLAlchemy's sessions, before a job opens the transaction in which its tools may write."""
+    if "sqlalchemy.orm" in sys.modules:
+        _listen_to_sessions()
 
 
 def call_watching_orms(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
@@ -44,7 +53,8 @@ def _watch_orms(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
             stack.enter_context(_watch_sessions(begin_write))
         django = sys.modules.get("django.db")
         if django is not None and sys.modules["django.conf"].settings.configured:
-            for connection in django.connections.all(initialized_only=True):
+            options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
+            for connection in django.connections.all(**options):
                 if connection.in_atomic_block:
                     stack.enter_context(_watch_atomic_block(connection, begin_write))
         yield
@@ -81,6 +91,7 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
     finally:
         if has_written:
             connection.on_commit(_OnCommit(begin_write()))
+            connection.run_on_commit.insert(0, connection.run_on_commit.pop())  # an error in one drops those after it
 
 
 # --- SQLAlchemy -----------------------------------------------------------------------------------------------------
@@ -90,39 +101,63 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
 def _watch_sessions(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
     """A session sends its changes only when it is flushed, which may be after the tool has returned."""
     _listen_to_sessions()
-    used: dict[Any, bool] = {}
-    token = _sessions.set(used)
+    before = {session: _list_unflushed(session) for session in _list_open()}
+    written: set[Any] = set()
+    token = _written.set(written)
     try:
         yield
     finally:
-        _sessions.reset(token)
-        for session, has_changed in used.items():
-            if session.in_transaction() and (has_changed or session.dirty or session.deleted):
-                transaction = session.get_nested_transaction() or session.get_transaction()
+        _written.reset(token)
+        written.update(it for it in _list_open() if _list_unflushed(it) - before.get(it, set()))
+        for session in written:
+            if transaction := session.get_nested_transaction() or session.get_transaction():
                 session.info.setdefault(_WRITES, []).append((transaction, begin_write()))
+
+
+def _list_open() -> list[Any]:
+    sessions = (reference() for reference in _open_sessions.get())
+    return [each for each in sessions if each is not None and each.in_transaction()]
+
+
+def _list_unflushed(session: Any) -> set[object]:
+    """Identify each pending deletion and assignment, for which a session has no event."""
+    with suppress(RuntimeError):  # another thread is using the session, so this tool is not
+        states = map(sys.modules["sqlalchemy"].inspect, session.dirty)
+        assigned = {(state, name, id(state.dict.get(name))) for state in states for name in state.committed_state}
+        return {*assigned, *map(id, session.deleted)}
+    return set()
 
 
 @functools.cache
 def _listen_to_sessions() -> None:
-    listen = functools.partial(sys.modules["sqlalchemy.event"].listen, sys.modules["sqlalchemy.orm"].Session)
-    listen("do_orm_execute", _note_statement)
-    listen("transient_to_pending", _note_change)
-    listen("after_flush", _note_change)
+    sqlalchemy = sys.modules["sqlalchemy"]
+    sqlalchemy.event.listen(sqlalchemy.engine.Engine, "before_cursor_execute", _note_statement)
+    listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.orm.Session)
+    listen("after_transaction_create", _note_begin)
+    listen("after_begin", _note_connection)
+    listen("transient_to_pending", _note_write)
     listen("after_commit", _note_commit)
     listen("after_soft_rollback", _drop_writes)
     listen("after_transaction_end", _note_end)
 
 
-def _note_statement(execution: Any) -> None:
-    if (used := _sessions.get()) is not None:
-        statement = execution.statement
-        is_write = statement.is_dml or _WRITE.search(getattr(statement, "text", "")) is not None
-        used[execution.session] = used.get(execution.session) or is_write
+def _note_begin(session: Any, transaction: Any) -> None:
+    if transaction.parent is None:
+        _open_sessions.set(tuple(map(weakref.ref, {*_list_open(), session})))
 
 
-def _note_change(session: Any, _: object) -> None:
-    if (used := _sessions.get()) is not None:
-        used[session] = True
+def _note_connection(session: Any, _: object, connection: Any) -> None:
+    _session_of[connection] = weakref.ref(session)
+
+
+def _note_statement(connection: Any, _: object, sql: str, *__: object) -> None:
+    if _written.get() is not None and connection in _session_of and _WRITE.search(sql):
+        _note_write(_session_of[connection]())
+
+
+def _note_write(session: Any, _: object = None) -> None:
+    if session is not None and (written := _written.get()) is not None:
+        written.add(session)
 
 
 def _note_commit(session: Any) -> None:
@@ -133,7 +168,7 @@ def _note_commit(session: Any) -> None:
 
 def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
-        (_sessions.get() or {}).pop(session, None)
+        (_written.get() or set()).discard(session)
         _drop_writes(session, transaction)
 
 

@@ -131,6 +131,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         asked = yield ReadClock()  # a slow check must not count against the half lease
     if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
+    was_gone = admission.was_gone
     probe_needs_own_key = admission.key and call.contract.probe is not None
     if probe_needs_own_key and config.beside_older_agents:
         yield Withdraw(admission)
@@ -191,13 +192,12 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         outcome = build_outcome(started, call, result, config.limits, asked.wall_ms)
         result = unless_replayed(result, outcome, call, started.call_digest, status.attributes[UNDONE_IDS])
     yield from _write_outcome(started, call, result, config, asked)
-    if admit.gone:  # a service that remembers the key answers with the booking that has been cancelled
+    if was_gone:  # a service that remembers the key answers with the booking that has been cancelled
         now: Instant = yield ReadClock()
         outcome = build_outcome(started, call, result, config.limits, now.wall_ms)
         if (yield from is_gone_flow(call, repeats.Write(call.contract, started, outcome))):
-            refusal: NotMade | None = yield ReportStillGone(admit.gone, started.step_id, started.tool_name)
-            if refusal is not None:
-                return _result_without_call(refusal, call, subject, config, status)
+            refusal: NotMade = yield ReportStillGone(was_gone, started.step_id, started.tool_name)
+            return _result_without_call(refusal, call, subject, config, status)
     return result
 
 

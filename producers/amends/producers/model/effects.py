@@ -113,6 +113,7 @@ class Admitted(Record):
     deciding: frozenset[str] = frozenset()
     key: str = ""  # the caller's own idempotency key, if the step has one
     may_undo: bool = False  # it is an undo's `agent_tool`, so its STARTED may queue events for other workflows
+    was_gone: str = ""  # the step whose missing effect it is to bring back, which `verify` must confirm
 
 
 class Recorded(Record):
@@ -326,7 +327,7 @@ class AdmitAgain(Record):
 class ReportStillGone(Record):
     """Report that `verify` does not find a call that was made again because it did not find the first one.
 
-    Result: what the job gets in place of the result, or None if that stands.
+    Result: the `NotMade` that the job gets in place of the result.
     """
 
     first_step_id: str

@@ -1,6 +1,7 @@
 """The rule for a call that may repeat an earlier one. No I/O.
 
-Jobs, resumed workflows, chats, sub-agents and single tasks share these definitions, and `decide` is the table:
+Jobs, resumed workflows, chats, sub-agents and single tasks share these definitions. `decide` is the table for a
+model's calls, and `producers.deduplication.kept_calls` applies the same lines to a job:
 
 1. An equal call gets the earlier result.
 2. If the agent has cancelled that very booking, or overwritten that very value, the call runs again.
@@ -152,7 +153,7 @@ def find_fate(write: Write, later: Write, covering: Sequence[Write] = ()) -> Fat
 
 
 def list_built_on(calls: Sequence[Write]) -> set[str]:
-    """Return the steps whose id or resource a later call of another tool has named.
+    """Return the steps whose id a later call of another tool has named. For a step without one, its resource counts.
 
     That call may have used the effect up, as a booking does with its hold, so `verify` would miss it for a good reason.
     """
@@ -161,7 +162,7 @@ def list_built_on(calls: Sequence[Write]) -> set[str]:
     for call in reversed(calls):
         started = call.started
         made = newly_made(call.outcome.makes, started.uses) if call.outcome else ()
-        if any(tools_naming[name] - {started.tool_name} for name in (*made, *started.touches)):
+        if any(tools_naming[name] - {started.tool_name} for name in made or started.touches):
             built_on.add(started.step_id)
         for name in (*started.uses, *started.touches):
             tools_naming[name].add(started.tool_name)

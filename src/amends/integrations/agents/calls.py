@@ -39,6 +39,7 @@ from amends.producers.extension import WorkflowHandle, handle_of, mark_as_run
 from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.data_flow import call_digest, canonical_call
+from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError, NotApproved, OutsideWorkflow
 from amends.tools.runner import NO_OPTIONS, CallOptions, Runner, active_runner, outside_current_step
@@ -378,7 +379,8 @@ class Calls:
 
 def _note_result(handle: WorkflowHandle, tool: KnownTool, passing: ToolInvocation) -> list[Note]:
     """Return the note from which a chat's Retry answers a tool whose code has made the steps."""
-    has_secrets = any(each.shape.secrets for each in (tool.entry.tool, *tool.tools))
+    shapes = [each.shape for each in (tool.entry.tool, *tool.tools)]
+    has_secrets = any(each.secrets or is_secret(each.returns) for each in shapes)
     if has_secrets or not all(each.succeeded for each in passing.records):
         return []
     payload = handle.encode_result(to_json_value(passing.output()))

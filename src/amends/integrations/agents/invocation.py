@@ -432,6 +432,7 @@ class ToolInvocation(CallInterceptor):
             self.records.append(self._reworded[digest])
             return
         if isinstance(error, EarlierCallDone):
+            self.journal.questioned[digest] = called_as(call.contract)
             digest = self._reworded[digest]._digest if digest in self._reworded else digest
             self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
         self.doubt = self.doubt_if_repeat if error is None else ""

@@ -51,8 +51,14 @@ class Journal:
         self.starts: dict[str, StepEvent] = {}  # of the side effects, by step id
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
+        self.questioned: dict[str, str] = {}  # by digest, the tools of those that the model may yet insist on
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that was invalid or that an operator rejected
         self.inherited: set[str] = set()  # the steps of earlier processes
+
+    def note_insisting(self, digest: str) -> None:
+        """Stop reporting a questioned call as not repeated, now that it is made."""
+        if (tool := self.questioned.pop(digest, None)) in self.not_repeated:
+            self.not_repeated.remove(tool)
 
     def calls(self) -> tuple[CallRecord, ...]:
         """Return the attempts, oldest first. One that has not ended is a failure with an unknown outcome."""

@@ -186,6 +186,7 @@ class LostWrite(ListedWrite):
         is_news: No answered turn, such as the one for "Hello?", has been told of it.
         is_shown: The conversation has it, but the same message cannot mean a further one.
         is_doubted: Its transaction was not committed, or its `verify` does not find it.
+        is_renewed: This task has sent it again, so its model takes it for a call of its own.
     """
 
     task_id: str
@@ -195,6 +196,7 @@ class LostWrite(ListedWrite):
     is_shown: bool = False
     is_being_undone: bool = False
     is_doubted: bool = False
+    is_renewed: bool = False
 
     @property
     def stays(self) -> bool:
@@ -209,6 +211,7 @@ class LostWrite(ListedWrite):
         self.started = replace(self.started, output_payload=outcome.output_payload)
         self.outcome = outcome
         self.is_doubted = False
+        self.is_renewed = True
 
     def compare(self, new: NewCall) -> Likeness:
         call = new.call
@@ -235,7 +238,8 @@ class LostWrite(ListedWrite):
         return Likeness.SIMILAR if is_similar else Likeness.NONE
 
     def counts_calls(self, new: NewCall) -> bool:
-        return not (self.is_retried and new.is_by_model)  # after a new message, the user may want a further one
+        is_same_request = self.is_retried or self.is_renewed  # after a new message, the user may want a further one
+        return not (is_same_request and new.is_by_model)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -292,9 +296,14 @@ class TaskWrites:
     def note_repeated(self, write: LostWrite) -> None:
         self._seen.add((write.started.step_id, "", True))
 
-    def forget_repeat(self, write: LostWrite) -> None:
-        """Have a lost call answer the next equal call too, because the last one has not got its result."""
+    def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
+        """Have a lost call answer the next equal call too, because the last one has not got its result.
+
+        If the model `is_told` why, the call is lost only until this turn is answered, and the user may then ask anew.
+        """
         self._seen.discard((write.started.step_id, "", True))
+        if is_told:
+            self._seen.add((write.started.step_id, "", False))
 
     def find(self, new: NewCall) -> Finding | None:
         """Return the earlier call that decides about a new one, and note that the caller will have heard of it.
@@ -304,10 +313,11 @@ class TaskWrites:
         with self._lock:
             like = self._list_like(new)
             best = max((likeness for _, likeness, _ in like), default=Likeness.NONE)
-            for write, likeness, fate in like:
-                if likeness is best and (verdict := self._decide(new, write, likeness, fate)) is not Verdict.RUN:
-                    return Finding(write, likeness, fate, verdict)
-            return None
+            findings = (Finding(*each, self._decide(new, *each)) for each in like if each[1] is best)
+            stops = (each for each in findings if each.verdict is not Verdict.RUN)
+            if best is Likeness.SIMILAR:  # one question stands for all of them, such as the items in a cart
+                return min(stops, key=lambda each: each.verdict is not Verdict.WAIT, default=None)
+            return next(stops, None)
 
     def _list_like(self, new: NewCall) -> list[tuple[ListedWrite, Likeness, Fate]]:
         """Return the calls that a new one may repeat. The task's last call counts, but the first lost one."""
@@ -322,7 +332,7 @@ class TaskWrites:
         for write in same_tool:
             if likeness := write.compare(new):
                 fate = self.find_fate(write, new.run)
-                if isinstance(write, LostWrite) and not write.is_retried and new.is_by_model:
+                if isinstance(write, LostWrite) and not (write.is_retried or write.is_doubted) and new.is_by_model:
                     fate = max(fate, self._guess_fate(write))
                 if fate is not Fate.TAKEN_BACK or _is_own(write, new.run):
                     like.append((write, likeness, fate))

@@ -34,6 +34,8 @@ def note_statement(link: Link, text: str) -> Flow[None]:
     handle = find_handle(find_owner())
     if handle is None or not handle.follows_transactions or step.workflow_id != handle.config.workflow_id:
         return
+    if state.transaction is not None and state.transaction.is_wrapper:
+        return
     if is_likely_read(text) or find_control(text) or link.is_pipelined() or not link.in_transaction():
         return
     if count := (yield partial(link.fetch, _ADD_ONE)):

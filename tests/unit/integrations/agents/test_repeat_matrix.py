@@ -12,7 +12,19 @@ from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, Present, Rejected, Secret, Step, compensable, contract, irreversible, reversible
+from amends.tools import (
+    KEY,
+    Absent,
+    OutcomeUnknown,
+    Present,
+    Rejected,
+    Secret,
+    Step,
+    compensable,
+    contract,
+    irreversible,
+    reversible,
+)
 
 
 class Office:
@@ -143,6 +155,7 @@ def sub_agents(office, sandbox, first, second):
     with tools.task(thread="chat") as task:
         ask(task, [("delegate", {"number": 0}), ("delegate", {"number": 1})])
         task.finish("Done.")
+    return task
 
 
 def chat_retry(office, sandbox, first, second, message="first"):
@@ -174,7 +187,7 @@ def resumed_workflow(office, sandbox, first, second):
     with workflow("flow") as opened:
         office.run_code(first)
         opened.pause("30m")
-    with workflow("flow", on_existing="resume_only"):
+    with workflow("flow", on_existing="resume_only"), suppress(OutcomeUnknown):
         office.run_code(second)
 
 
@@ -273,6 +286,29 @@ def test_a_resumed_workflow_warns_of_a_call_that_may_be_reworded_or_a_further_on
 def test_a_reworded_call_is_reported_once_a_resumed_workflow_has_shown_that_it_runs_from_the_top(sandbox):
     resumed_workflow(Office(), sandbox, [LOFT, HALL], [LOFT, REWORDED])
     assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"]
+
+
+def test_another_secret_after_a_resume_is_refused_until_the_workflow_has_shown_that_it_runs_from_the_top(sandbox):
+    office = Office()
+    subscribe = office.tools["subscribe"]
+    with workflow("flow") as opened:
+        office.run_code([HALL])
+        first = subscribe("daily", "old")
+        opened.pause("30m")
+    with workflow("flow", on_existing="resume_only") as opened:
+        with pytest.raises(OutcomeUnknown, match="with another secret"):
+            subscribe("daily", "new")
+        opened.pause("30m")
+    with workflow("flow", on_existing="resume_only"):
+        office.run_code([HALL])
+        assert subscribe("daily", "new") == first
+
+
+def test_one_question_stands_for_all_similar_calls_and_no_notice_denies_the_call(sandbox):
+    office = Office()
+    earlier = [call("reserve", room="hall", hours=each) for each in (1, 2, 3)]
+    task = sub_agents(office, sandbox, earlier, [REWORDED, REWORDED])
+    assert (office.read("hall"), task.run.notice or "") == (4, "")
 
 
 @pytest.mark.parametrize("way", [sub_agents, chat_retry, chat_retyped])

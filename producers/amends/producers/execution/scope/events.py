@@ -14,7 +14,7 @@ from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
-from amends.producers.execution.orm_transactions import EndWrite
+from amends.producers.execution.orm_transactions import EndWrite, listen_to_orms
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
@@ -117,6 +117,8 @@ class EventTracker:
         self.follows_transactions = not opening.observe and bool(
             opening.terms.retry_within_ms or opening.keeps_finished
         )
+        if self.follows_transactions:
+            listen_to_orms()
         self.choice_names: set[str] = set()
         self._opening = opening
         self._terms = opening.terms

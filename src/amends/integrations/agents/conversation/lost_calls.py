@@ -126,7 +126,7 @@ class LostCalls:
 
 def _describe_state(write: LostWrite) -> str:
     if write.is_doubted:
-        return "not saved, because its transaction was not committed; call it again if it is still wanted"
+        return "half done, because its transaction was not committed; make the same call now to finish it"
     if write.stays:
         return "in effect"
     return "got no result, and is being undone" if write.is_being_undone else "may have taken effect"

@@ -86,6 +86,7 @@ class CallIndex:
             write = RunWrite(contract, event, record=record, holder=self.member.id, team=self.member.team)
             self._own[event.attempt] = write
             self.writes.add(write)
+            self.journal.note_insisting(event.call_digest)
         if contract.undo is not None and contract.undo.agent_tool:
             self._agent_tools.update((contract.undo.agent_tool, *contract.undo.covers))
 
@@ -192,9 +193,12 @@ class CallIndex:
     def _take_changes(self) -> list[Note]:
         """Return a note for each of this workflow's steps that the runs below it have newly changed."""
         notes = []
+        others = [each.contract for each in self.writes.list_of(RunWrite) if each.maker != self.member.id]
+        has_overwrite = any(each.captures for each in others)
+        has_undo = any(each.tool_name in self._agent_tools for each in others)
         for write in tuple(self._own.values()):
             contract = write.contract
-            is_fragile = contract.captures or self._agent_tools
+            is_fragile = (contract.captures and has_overwrite) or has_undo or contract.tool_name in self._agent_tools
             fate = self.writes.find_fate(write, self.member) if is_fragile and write.has_succeeded else Fate.IN_EFFECT
             change = _OVERWRITTEN if contract.captures else _IN_DOUBT
             if fate is Fate.TAKEN_BACK and not (contract.captures and sets_value(contract, write.started.touches)):

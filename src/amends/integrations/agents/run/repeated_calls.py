@@ -64,7 +64,7 @@ def answer_lost(
         if write.started.step_id not in list_built_on(lost):
             write.is_doubted = yield from is_gone_flow(call, write)
     if write.is_doubted and found.verdict is not Verdict.WAIT:
-        return (yield from _resend(root, handle, new, write, invocation, is_repeat=is_repeat))
+        return (yield from _resend(root, handle, new, write, invocation, is_repeat=found.likeness is Likeness.EQUAL))
     result = call.result(write.started.output_payload)
     if is_repeat and write.is_news and result is not MISSING:
         _note_replay(root, write, invocation)
@@ -107,9 +107,9 @@ def _resend(
         advice = "Anything that it did elsewhere remains. If it only writes to the database, make it again."
         _stop(new, EarlierCallUnknown(f"{why}, whose transaction was not committed. {advice}"), invocation)
     if not is_repeat:
-        advice = f"To complete that call, make it with its own arguments. {_ASK_USER}"
-        _stop(new, EarlierCallUnknown(f"{why}, which may not be in effect. {advice}"), invocation)
-    root.open_calls().index.writes.forget_repeat(write)
+        advice = f"Only a call with its very arguments completes it, and any other may double it. {_ASK_USER}"
+        _stop(new, EarlierCallUnknown(f"{why}, of which a part may be in effect. {advice}"), invocation)
+    root.open_calls().index.writes.forget_repeat(write, is_told=True)
     _stop(new, EarlierCallUnknown(f"{why}, whose effect cannot be found any more. {_ASK_USER}"), invocation)
 
 
