@@ -15,7 +15,7 @@ from amends.console.views.steps import LedgerEntry
 from amends.console.views.timeline import build_workflow_report
 from amends.producers import once, once_async, workflow
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Secret, compensable, read_only
+from amends.tools import KEY, Absent, Present, Secret, Step, compensable, current_step, read_only
 
 
 class SoldOutError(Exception):
@@ -117,6 +117,31 @@ def test_a_refused_offer_does_not_block_the_job(sandbox, agency):
     agency.sold_out.add("flight")
     fail_after(agency.plan)
     assert finish(sandbox, agency, agency.plan) == ["+train"]
+
+
+def test_a_refusal_that_a_probe_has_disproved_keeps_the_choice(sandbox, agency):
+    class AlreadyExistsError(Exception):
+        pass
+
+    made = {}
+
+    @compensable("agency.reserve", resources=["input.offer"], refused_by=(AlreadyExistsError,))
+    def reserve(offer: str) -> str:
+        made[current_step().key] = offer
+        if len(made) == 1:
+            raise AlreadyExistsError  # the client has retried its own first try
+        return offer
+
+    @reserve.probe
+    def find(step: Step):
+        return Present(made[step.key], evidence=step.key) if step.key in made else Absent()
+
+    reserve.undo(idempotency="natural", commutes=True)(lambda: None)
+    for _ in range(2):
+        with suppress(AlreadyExistsError), job():
+            reserve(once("offer", agency.ask_model).name)
+        sandbox.advance("10m")
+    assert (list(made.values()), sandbox.incidents()) == (["flight"], [])
 
 
 def test_a_call_in_an_error_handler_does_not_keep_the_choice(sandbox, agency):

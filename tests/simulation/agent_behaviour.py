@@ -214,6 +214,7 @@ class Agent:
 
     def _choose(self) -> None:
         """Choose as a model would, which is differently each time."""
+        self._worker.chose_ms = self._pipeline.schedule.now_ms
         token = active_runner.set(ScopeRunner(self._scope))
         try:
             self._worker.choice = once("offer", lambda: f"the offer of {self._process.name}")

@@ -44,6 +44,7 @@ class Worker:
     unsure: set[str] = field(default_factory=set)  # the tools whose calls it leaves to stand if they have landed
     dropped: set[str] = field(default_factory=set)  # the ids that it got after a savepoint to which it then went back
     choice: str = ""  # what `once` has returned
+    chose_ms: int = 0
     row_writers: set[str] = field(default_factory=set)  # the tools whose rows it takes to be in its database
     reported_success_ms: int = 0
     has_given_up: bool = False  # it has failed for good, and no policy tolerates that

@@ -215,13 +215,12 @@ class Oracle:
             for tool in sorted(worker.row_writers.intersection(worker.results)):
                 if (worker.workflow_id, tool) not in self._world.rows:
                     yield Finding(7, f"{worker.name} has succeeded without the row of {tool}")
-            earlier = [each for each in self._effects.get(worker.run, ()) if each.landed_at_ms < worker.began_ms]
-            makers = (workers.get(each.attempt.partition("/")[0]) for each in earlier)
-            choices = {each.choice for each in makers if each}
+            earlier = (each for each in self._effects.get(worker.run, ()) if each.landed_at_ms < worker.chose_ms)
+            known = (each for each in earlier if each is not self._world.first_tries.get(each.reference))
+            makers = (workers.get(each.attempt.partition("/")[0]) for each in known)
+            choices = sorted({each.choice for each in makers if each})
             if choices and worker.choice not in choices:
-                message = f"{worker.name} has chosen anew, although its job had acted on {', '.join(sorted(choices))}"
-                is_hidden = all(self._find_limit(each) is Limit.HIDDEN_FIRST_TRY for each in earlier)
-                yield Finding(7, message, Limit.HIDDEN_FIRST_TRY if is_hidden else None)
+                yield Finding(7, f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}")
 
     def _check_reports(self) -> Iterator[Finding]:
         """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""

@@ -546,7 +546,7 @@ class CallLog:
         step = self._steps.get(event.step_id)
         if step is None or step.kept or self._self_undos.needs(step) or self._retries.needs(step):
             return
-        if not step.open() and not step.unsent() and not self.open_writes.is_open(step.step_id):
+        if not step.open() and not step.unsent() and step.step_id not in self.open_writes.open:
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
             self._newest.pop(step.call_id, None)

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.schemas.contract import Effect
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
+from amends.schemas.facts import Decision, Fact, Resolution, StepEvent, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
 from amends.schemas.rules.jobs import CHOICE, CHOSEN, IN_CHOICES, ON_ERROR
 
@@ -29,6 +29,9 @@ def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
     inside: set[str] = set()
     undecided: list[WorkflowEvent] = []
     refused = {it.attempt for it in history if isinstance(it, StepEvent) and it.status in WITHOUT_EFFECT}
+    for finding in history:  # a client's own retry was refused, and a probe has found its first try
+        if isinstance(finding, Resolution) and finding.decision is Decision.PRESENT:
+            refused.difference_update(finding.attempts)
     for event in history:
         if isinstance(event, WorkflowEvent) and event.attributes.get(CHOICE) in inside:
             kept.setdefault(event.attributes[CHOICE], event.attributes[CHOSEN])

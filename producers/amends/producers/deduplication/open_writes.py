@@ -23,24 +23,22 @@ class OpenWrites:
     Attributes:
         lost: The steps with a write that was rolled back, or that another scope has not seen committed.
         rolled_back: Those of them that this scope has seen rolled back, oldest first.
+        open: By step id, how many of its writes are in transactions that have not ended.
     """
 
     def __init__(self) -> None:
         self.lost: set[str] = set()
         self.rolled_back: dict[str, None] = {}
-        self._open = Counter[str]()  # by step id
+        self.open = Counter[str]()
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
 
     def list_awaiting_commit(self) -> list[str]:
         """Return the tools whose calls have returned, and whose transactions are still open."""
         return sorted({each.tool_name for each in self._marked.values()})
 
-    def is_open(self, step_id: str) -> bool:
-        return step_id in self._open
-
     def begin(self, step_id: str) -> None:
         """Note that a running tool has written in a transaction."""
-        self._open[step_id] += 1
+        self.open[step_id] += 1
 
     def mark(self, outcome: StepEvent) -> StepEvent:
         """Return a call's outcome, with `UNCOMMITTED` if one of its writes is still open."""
@@ -48,23 +46,23 @@ class OpenWrites:
         if outcome.status is StepStatus.SUCCEEDED:
             self.lost.discard(step_id)
             self.rolled_back.pop(step_id, None)
-        if step_id not in self._open or outcome.status not in MAY_HAVE_EFFECT:
+        if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
         self._marked[step_id] = outcome
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
 
     def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | None:
         """Note what has become of a write. Return the event that lifts the step's mark, if that is due."""
-        self._open[step_id] -= 1
-        if not self._open[step_id]:
-            del self._open[step_id]
+        self.open[step_id] -= 1
+        if not self.open[step_id]:
+            del self.open[step_id]
         if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
             return None
         if not is_committed:
             del self._marked[step_id]
             self.lost.add(step_id)
             self.rolled_back[step_id] = None
-        if not is_committed or step_id in self._open:
+        if not is_committed or step_id in self.open:
             return None
         outcome = self._marked.pop(step_id)
         self.lost.discard(step_id)
