@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    10000000159: "a receipt said that all was undone, because a job's empty run hid the one that was being undone",
     9300277904: "checker: expected an order for a call that a child had started after its rollback had begun",
     9300273728: "checker: missed that the owner, whose success was not confirmed in time, relied on the effect",
     9200279772: "a replaced agent went on after rollbacks that it had missed, and its successor took it to be gone",

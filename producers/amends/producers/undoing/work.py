@@ -97,6 +97,7 @@ class Work:
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
         self.has_open_job = False
+        self._has_hidden_undo = False
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
@@ -111,6 +112,8 @@ class Work:
     def build_receipt(self, refusal: str = "") -> Receipt:
         changes = tuple(call.as_change() for call in self.calls)
         request = self.request
+        if self._has_hidden_undo and not refusal:
+            refusal = "unfinished"
         return Receipt(request.id, request.run, changes, self.until_ms, self._reason, refusal, request.within_ms > 0)
 
     def read(self) -> Flow[None]:
@@ -178,6 +181,7 @@ class Work:
     def read_calls(self, tasks: list[WorkflowEcho], *, is_confirmed: bool = False) -> Flow[None]:
         """Make these the request's tasks."""
         calls = []
+        self._has_hidden_undo = False
         for task in tasks:
             calls += yield from self._list_calls(task)
         self.tasks = tasks
@@ -194,7 +198,11 @@ class Work:
         calls = []
         for entry in {each.child or each.step: each for each in offer.entries}.values():  # a child may be resumed
             if entry.child:
-                calls += yield from self._list_child(task, entry)
+                of_child = yield from self._list_child(task, entry)
+                calls += of_child
+                # A job that is delivered again has a newer, empty run, which hides the one that is being undone.
+                runs = [each.state for each in offer.entries if each.child == entry.child]
+                self._has_hidden_undo |= len(runs) > 1 and CallState.PENDING in runs and not of_child
                 continue
             has_grown = self._read_to.get(task.workflow_id, offer.last_offset) < offer.last_offset
             if has_grown or entry.step not in self._starts:
