@@ -13,7 +13,7 @@ status to "active" and then to "failed", a replay of "active" would be untrue, s
 
 **Only what still stands is replayed.** A call is sent again under its key if its transaction was not committed
 (`open_writes`), if `verify` does not find it (`flows.missing_effects`), or if `list_doubted` names it. Without a key,
-the first kind makes the retry diverge, the second is made anew, and the third is replayed.
+the first kind makes the retry diverge, the second is a new call, and the third is replayed.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class KeptCalls:
     def __init__(self, history: Sequence[Fact], standing: Mapping[str, KnownStep], lost: set[str]) -> None:
         calls = list_calls([event for event in history if isinstance(event, StepEvent)])
         found = (standing[each.started.step_id] for each in calls if each.started.step_id in standing)
-        newest = {step.call_id: step for step in found}  # a call that was made anew has replaced the first one
+        newest = {step.call_id: step for step in found}  # a call that was made again has replaced the first one
         steps = {step.step_id: step for step in newest.values()}
         self.divergence = ""
         self.step_ids = frozenset(steps)

@@ -299,7 +299,7 @@ class TaskWrites:
     def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
         """Have a lost call answer the next equal call too, because the last one has not got its result.
 
-        If the model `is_told` why, the call is lost only until this turn is answered, and the user may then ask anew.
+        If the model `is_told` why, the call is lost only until this turn is answered, and the user may then ask again.
         """
         self._seen.discard((write.started.step_id, "", True))
         if is_told:
