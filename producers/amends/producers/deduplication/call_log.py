@@ -272,12 +272,14 @@ class CallLog:
     def _find_with_other_secret(self, call: Admit) -> KnownStep | None:
         """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
 
-        A workflow that continues from a checkpoint may instead be redeeming a second voucher, so its call is refused.
+        A workflow that continues from a checkpoint may instead be redeeming a second voucher. Its call is therefore
+        refused unless the secret is a credential.
         """
         if not (call.touches and has_secret(call.arguments)):
             return None
         step = next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
-        if step is not None and self.kept is None and not self.earlier.met:
+        may_continue = self.kept is None and not self.earlier.met
+        if step is not None and may_continue and not self.earlier.has_only_new_credentials(call, step.step_id):
             self._doubts[step.step_id] = _MAY_BE_RENEWED
         return step
 
@@ -295,12 +297,12 @@ class CallLog:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
 
         An incident then opens if both take effect. The workflow may continue from a checkpoint, and pay the rest of an
-        order whose deposit it paid earlier. So a similar call counts only if the first got no answer, or if this scope
-        has shown that it runs from the top.
+        order whose deposit it paid earlier. So a call with other required arguments counts only if the first got no
+        answer, or if this scope has shown that it runs from the top.
         """
         is_similar = False
         for step, likeness in self._list_like(call):
-            if likeness is Likeness.DISGUISED or self.earlier.met or SUCCEEDED not in step.attempts.values():
+            if likeness >= Likeness.REWORDED or self.earlier.met or SUCCEEDED not in step.attempts.values():
                 return retry_attempt(attempt, step.step_id)
             is_similar = True
         if is_similar:

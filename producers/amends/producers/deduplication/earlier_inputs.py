@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
 from amends.producers.deduplication.known_steps import decoded_contract
 from amends.producers.model.effects import Admit
 from amends.schemas.contract import Effect, stays_after_undo
 from amends.schemas.facts import StepEvent
+from amends.schemas.payload.codec import decoded_form
 from amends.schemas.rules.repeats import Likeness, Write, digest_work, sets_value
+
+_CREDENTIAL = re.compile("token|key|auth|credential|password|session|cookie|jwt|bearer", re.IGNORECASE)
 
 
 class EarlierInputs:
@@ -49,6 +54,27 @@ class EarlierInputs:
         others = [
             it for it in writes if it.started.step_id not in self.met and it.started.call_digest != call.call_digest
         ]
-        work = digest_work(contract, call.arguments) if others else ""
-        disguised = [(it.started.step_id, Likeness.DISGUISED) for it in others if it.work == work]
-        return disguised + [(it.started.step_id, Likeness.SIMILAR) for it in others if call.touches]
+        found = [(each.started.step_id, _compare(call, each)) for each in others]
+        return sorted((each for each in found if each[1] is not Likeness.NONE), key=lambda each: -each[1])
+
+    def has_only_new_credentials(self, call: Admit, step_id: str) -> bool:
+        """Return whether each secret in which a call differs from a step is named like a credential."""
+        writes = self._by_item[call.contract.tool_name, frozenset(call.touches)]
+        earlier = next(each.arguments for each in writes if each.started.step_id == step_id)
+        now = decoded_form(dict(call.arguments))
+        return all(_CREDENTIAL.search(name) for name in now if now[name] != earlier.get(name))
+
+
+def _compare(call: Admit, earlier: Write) -> Likeness:
+    contract = call.contract
+    if digest_work(contract, call.arguments) == earlier.work:
+        return Likeness.DISGUISED
+    if not call.touches:
+        return Likeness.NONE
+
+    def digest_required(arguments: Mapping[str, Any]) -> str:
+        return digest_work(contract, {name: arguments[name] for name in arguments if name not in call.optional})
+
+    # The optional arguments of a tool with a capture are usually the fields that it updates.
+    is_reworded = not contract.captures and digest_required(call.arguments) == digest_required(earlier.arguments)
+    return Likeness.REWORDED if is_reworded else Likeness.SIMILAR

@@ -41,7 +41,10 @@ from amends.tools.arguments.expressions import MISSING
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
 _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
 _NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
-_UNKNOWN = "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe"
+_UNKNOWN = (
+    "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe, or declare "
+    'idempotency="natural" if a repeat does no harm'
+)
 _ROLLED_BACK = (
     "{} wrote in a transaction that was not committed, and cannot be sent again. That needs a key within its "
     "`key_ttl`, and no capture. Otherwise commit inside the tool"

@@ -439,6 +439,7 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
             contract, contract_bytes = without_resend(contract_bytes)
         bound = _as_recorded_before(bound, scope)
     by_code = contract.undo is not None and contract.undo.kind == PYTHON  # the override file may replace the undo
+    defaults = _read_defaults(tool.signature) if scope.events.call_log.earlier.has_any else {}
     return Call(
         contract,
         contract_bytes,
@@ -467,17 +468,19 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         searchable=None if bound.given is None or contract.undo is None else read_ahead(contract, bound.given),
         checks=tool.checks,
         verify=tool.verify if by_code else None,
-        added=_list_added_defaults(bound, scope) if scope.events.call_log.earlier.has_any else (),
+        added=_list_added_defaults(bound, scope, defaults) if defaults else (),
+        optional=tuple(defaults),
         choices=choosing.get(),
     )
 
 
-def _list_added_defaults(bound: BoundCall, scope: Scope) -> tuple[frozenset[str], ...]:
-    parameters = bound.tool.signature.parameters
+def _read_defaults(signature: inspect.Signature) -> dict[str, Any]:
+    return {name: each.default for name, each in signature.parameters.items() if each.default is not each.empty}
 
+
+def _list_added_defaults(bound: BoundCall, scope: Scope, defaults: dict[str, Any]) -> tuple[frozenset[str], ...]:
     def has_default(name: str) -> bool:
-        default = parameters[name].default if name in parameters else inspect.Parameter.empty
-        return canonical_digest(bound.arguments[name]) == canonical_digest(default)
+        return name in defaults and canonical_digest(bound.arguments[name]) == canonical_digest(defaults[name])
 
     added = scope.events.list_added(bound.tool.name, bound.arguments)
     return tuple(names for names in added if all(map(has_default, names)))

@@ -120,6 +120,7 @@ class Call(SelectiveRecord):
         checks: What a pre-flight gate checks for the tool, by name.
         verify: Reads whether the call's effect is there.
         added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
+        optional: The parameters that have defaults. Empty if no other scope has made a call.
         choices: The call's `IN_CHOICES`.
         has_run: The call is recorded after it was made, so it does not start a pre-flight gate.
     """
@@ -156,6 +157,7 @@ class Call(SelectiveRecord):
     attributes: Mapping[str, str] | None = None  # for its STARTED
     verify: Handler | None = None
     added: tuple[frozenset[str], ...] = ()
+    optional: tuple[str, ...] = ()
     choices: str = ""
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")

@@ -45,6 +45,10 @@ class Office:
         def subscribe(paper: str, token: Annotated[str, Secret], key: str = KEY) -> dict:
             return self.add(key, paper)
 
+        @compensable("redeem", resources=["input.basket"])
+        def redeem(basket: str, voucher: Annotated[str, Secret], cents: int, key: str = KEY) -> dict:
+            return self.add(key, basket)
+
         @irreversible("donate", resources=["input.charity"], destroys_data=False)
         def donate(charity: str, topic: str = "", key: str = KEY) -> dict:
             return self.add(key, charity)
@@ -62,11 +66,12 @@ class Office:
         def put(name: str, value: str) -> None:
             self.values[name] = value
 
-        self.declare_handlers(reserve, order, subscribe, donate, spend, put)
+        self.declare_handlers(reserve, (order, subscribe, redeem), donate, spend, put)
+        self.redeem = redeem
         gate = [self.declare_gate("close", "closed", "open"), self.declare_gate("reopen", "open", "closed")]
         self.tools = {each.__name__: each for each in (reserve, order, subscribe, donate, release, spend, put, *gate)}
 
-    def declare_handlers(self, reserve, order, subscribe, donate, spend, put):
+    def declare_handlers(self, reserve, purchases, donate, spend, put):
         def find(step: Step):
             return Present({"id": self.ids[step.key]}, evidence=step.key) if step.key in self.ids else Absent()
 
@@ -79,10 +84,10 @@ class Office:
         def restore(name: str, value) -> None:
             self.values[name] = value
 
-        for tool in (reserve, order, subscribe, donate):
+        for tool in (reserve, *purchases, donate):
             tool.probe(find)
         reserve.undo(arguments={"id": "output.id"}, agent_tool="release")(remove)
-        for tool in (order, subscribe):
+        for tool in purchases:
             tool.undo(arguments={"id": "output.id"})(remove)
         for tool, writes in ((spend, "output.left"), (put, "input.value")):
             tool.capture(writes=writes)(read)
@@ -187,7 +192,7 @@ def resumed_workflow(office, sandbox, first, second):
     with workflow("flow") as opened:
         office.run_code(first)
         opened.pause("30m")
-    with workflow("flow", on_existing="resume_only"), suppress(OutcomeUnknown):
+    with workflow("flow", on_existing="resume_only"):
         office.run_code(second)
 
 
@@ -226,7 +231,7 @@ SITUATIONS = {
     "equal": Situation([HALL], [HALL], "hall", 1),
     "in another order": Situation([HALL, LOFT], [LOFT, HALL], "hall", 1),
     "with a default spelt out": Situation([HALL], [call("reserve", room="hall", hours=1)], "hall", 1),
-    "reworded": Situation([HALL], [REWORDED], "hall", 1, (MEANT, ((resumed_workflow,), 2, []))),
+    "reworded": Situation([HALL], [REWORDED], "hall", 1, (MEANT, REPORTED)),
     "with a reordered list": Situation(
         [call("order", dishes=["soup", "pie"])], [call("order", dishes=["pie", "soup"])], "lunch", 1, (MEANT, REPORTED)
     ),
@@ -278,30 +283,41 @@ def test_a_second_try(sandbox, situation, way):
     assert [office.read(situation.name), sorted({each.kind for each in sandbox.incidents()})] == expected
 
 
-def test_a_resumed_workflow_warns_of_a_call_that_may_be_reworded_or_a_further_one(sandbox, caplog):
-    resumed_workflow(Office(), sandbox, [HALL], [REWORDED])
-    assert "calls reserve for the same item as before its resume" in caplog.text
+def test_a_resumed_workflow_only_warns_of_a_call_that_may_pay_the_rest(sandbox, caplog):
+    office = Office()
+    with workflow("flow") as opened:
+        office.redeem("basket", "gift", 10)
+        opened.pause("30m")
+    with workflow("flow", on_existing="resume_only"):
+        office.redeem("basket", "gift", 90)
+    assert (office.read("basket"), sandbox.incidents()) == (2, [])
+    assert "calls redeem for the same item as before its resume" in caplog.text
 
 
-def test_a_reworded_call_is_reported_once_a_resumed_workflow_has_shown_that_it_runs_from_the_top(sandbox):
-    resumed_workflow(Office(), sandbox, [LOFT, HALL], [LOFT, REWORDED])
+def test_that_call_is_reported_once_a_resumed_workflow_has_shown_that_it_runs_from_the_top(sandbox):
+    office = Office()
+    for cents in (10, 90):
+        with workflow("flow", on_existing="resume") as opened:
+            office.run_code([LOFT])
+            office.redeem("basket", "gift", cents)
+            if cents == 10:
+                opened.pause("30m")
     assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"]
 
 
-def test_another_secret_after_a_resume_is_refused_until_the_workflow_has_shown_that_it_runs_from_the_top(sandbox):
+def test_another_voucher_after_a_resume_is_refused_until_the_workflow_has_shown_that_it_runs_from_the_top(sandbox):
     office = Office()
-    subscribe = office.tools["subscribe"]
     with workflow("flow") as opened:
         office.run_code([HALL])
-        first = subscribe("daily", "old")
+        first = office.redeem("basket", "old", 10)
         opened.pause("30m")
     with workflow("flow", on_existing="resume_only") as opened:
         with pytest.raises(OutcomeUnknown, match="with another secret"):
-            subscribe("daily", "new")
+            office.redeem("basket", "new", 10)
         opened.pause("30m")
     with workflow("flow", on_existing="resume_only"):
         office.run_code([HALL])
-        assert subscribe("daily", "new") == first
+        assert office.redeem("basket", "new", 10) == first
 
 
 def test_one_question_stands_for_all_similar_calls_and_no_notice_denies_the_call(sandbox):
