@@ -302,6 +302,16 @@ def test_a_debit_stays_if_what_it_has_bought_only_looks_put_back(database, sandb
     assert (undo("job").refusal, column(database, "select cents from wallets")) == ("changed", [50, 100])
 
 
+@pytest.mark.parametrize(("name", "refusal"), [("cents", "changed"), ("price", "changed"), ("owner_id", "")])
+def test_a_credit_that_was_spent_is_not_put_back_but_a_reference_is(database, sandbox, name, refusal):
+    database.run("create table wallets (id int primary key, cents int, price numeric(9, 2), owner_id int)")
+    database.run("insert into wallets values (1, 0, 0, 0)")
+    database.install()
+    work(database, f"update wallets set {name} = {name} + 10")
+    database.run(f"update wallets set {name} = {name} - 10")
+    assert (undo("job").refusal, column(database, f"select {name} from wallets")) == (refusal, [0])
+
+
 def test_a_tool_whose_sql_fails_gets_a_notice_until_it_succeeds(database, sandbox):
     tools = {"add": lambda id: commit(database, f"insert into seats values ({id}, '2B')")}
     chat = protect(tools, contracts=[contract("add", effect="none", label="seat {id}")], chat="keep")

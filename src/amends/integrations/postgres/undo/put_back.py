@@ -1,23 +1,28 @@
 """Recognises a transaction whose rows have all been put back outside any workflow.
 
-A counter is never back, because others move it too. Without a primary key, a changed row would look like a deleted one.
+A counter or any other amount is never back, because others move it too: a credit that has been spent leaves the old
+balance. Without a primary key, a changed row would look like a deleted one.
 `dry_check.py` decides whether such a transaction counts as undone.
 """
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
 from amends.integrations.postgres.database import fetch_one
 from amends.integrations.postgres.undo.history import History
-from amends.integrations.postgres.undo.tables import DELETED, IMAGE, IN_EFFECT, INSERTED, LOG, NET, names_of
+from amends.integrations.postgres.undo.tables import DELETED, IMAGE, IN_EFFECT, INSERTED, LOG, NET, Column, names_of
+
+_NUMERIC_TYPE = re.compile(r"(smallint|integer|bigint|numeric|real|double precision|money)\b")
+_REFERENCE = re.compile(r"(^id|_id|Id)$")
 
 _COMPARE = f"""
 select bool_or(case when {INSERTED} then t.xmin is null and {{keys}} is not null
         else t.xmin is not null and hstore(t.*) @> (n.before - coalesce(n.after, '') - {{loose}}) end is not true),
     bool_or({DELETED} or {{restored}} <> ''),
     bool_or({INSERTED} or {DELETED}),
-    bool_or((n.after - n.before) ?| {{counters}}),
+    bool_or((n.after - n.before) ?| {{amounts}}),
     bool_or(exists (select from each(n.after - n.before - {{loose}}) where value ~ '^[-$]*[0-9][0-9.,]*$'))
 from {NET} n left join {{table}} t on {{matches}} where {{rows}}
 """
@@ -64,15 +69,20 @@ def compare_with_before(histories: list[History]) -> Comparison:
             _COMPARE,
             matches=table.matches(IMAGE) or "false",
             loose=names_of(each for each in table.columns if each.is_loose),
-            counters=names_of(each for each in table.columns if each.declared == "counter"),
+            amounts=names_of(filter(_is_amount, table.columns)),
         )
-        differs, is_compared, has_whole_rows, has_counter, has_number = fetch_one(history.database, query)
-        remains |= bool(differs or has_counter)
+        differs, is_compared, has_whole_rows, has_amount, has_number = fetch_one(history.database, query)
+        remains |= bool(differs or has_amount)
         has_effect |= bool(is_compared)
         if has_whole_rows:
             repeatable.add(table.name)
-        if has_counter or has_number:  # a balance need not be declared as a counter
+        if has_amount or has_number:
             repeatable.add(f"a number in {table.name}")
     is_back = has_effect and not remains
     put_back = is_back and not any(each.search(_BY_WORKFLOW) for each in histories)
     return Comparison(put_back, frozenset(each.table.name for each in histories), frozenset(repeatable))
+
+
+def _is_amount(column: Column) -> bool:
+    is_number = _NUMERIC_TYPE.match(column.type) is not None and not _REFERENCE.search(column.name)
+    return column.declared == "counter" or (is_number and not column.is_loose)
