@@ -19,6 +19,7 @@ class Desk:
         self.sandbox = sandbox
         self.booked = {}
         self.is_visible = True
+        self.is_down = False
         self.errors = []  # what the next calls raise after their effect
 
         @compensable("visits.book", label="a visit", key_ttl="24h", resources=["input.day"])
@@ -29,7 +30,13 @@ class Desk:
             return key
 
         book.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: self.booked.pop(id) and None)
-        book.probe(lambda key=KEY: Present(key, evidence=key) if self.is_visible and key in self.booked else Absent())
+
+        @book.probe
+        def find(key: str = KEY) -> Present | Absent:
+            if self.is_down:
+                raise ConnectionRefusedError
+            return Present(key, evidence=key) if self.is_visible and key in self.booked else Absent()
+
         self.tools = protect([book], chat="keep", undo_for="24h")
 
     def say(self, id, *, before=lambda: None, error=None):
@@ -62,6 +69,17 @@ def test_a_cut_off_call_is_done_only_once_it_has_been_finished(desk):
     assert read("m1", turn).text() == "This request was interrupted. Done: a visit."
     undo("m1", thread="ada")
     assert (read("m1", turn).text(), desk.booked) == ("Undone: a visit.", {})
+
+
+def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk):
+    desk.errors.append(TimeoutError())
+    desk.is_down = True
+    turn = desk.say("m1")
+    assert turn.notice == "A visit did not finish, and is being checked."
+    assert read("m1", turn).text() == "Not undone yet: a visit. A visit ran into an error."
+    desk.is_down = False
+    desk.sandbox.advance("30m")
+    assert (read("m1", turn).text(), desk.booked) == ("A visit ran into an error.", {})
 
 
 @pytest.mark.parametrize("second", ["m1", "m2"], ids=["Retry", "typed again"])

@@ -63,7 +63,10 @@ class Outcome:
         return " ".join(filter(None, sentences))
 
     def as_json(self) -> dict[str, Any]:
-        """Return the outcome for a browser. Of each call, it has only the label and the state."""
+        """Return the outcome for a browser. Of each call, it has only the label and the state.
+
+        A call without an answer is `unconfirmed` here, even if it would be final.
+        """
         receipt = self.receipt
         return {
             "state": self.state,
@@ -72,7 +75,7 @@ class Outcome:
             "can_retry": self.can_retry,
             "refusal": receipt.refusal,
             "needs_operator": receipt.needs_operator,
-            "changes": [{"label": each.label, "state": each.state} for each in receipt.changes],
+            "changes": [{"label": each.label, "state": each._shown_state} for each in receipt.changes],
         }
 
 

@@ -81,6 +81,12 @@ class Change:
         return _decode(self._started.input_payload) or {}
 
     @property
+    def _shown_state(self) -> str:
+        """A payment without an answer prevents an undo, but must not read as made."""
+        is_unsure = self._is_unconfirmed and self.state in (CallState.STAYS, CallState.FINAL)
+        return UNCONFIRMED if is_unsure else self.state
+
+    @property
     def result(self) -> Any:
         """The recorded result as plain data, or None. Intercepted SQL records only its tables and row counts."""
         return _decode(self._started.output_payload)
@@ -163,10 +169,8 @@ class Receipt:
 
 
 def _choose_heading(change: Change) -> str:
-    """Return a key of `_HEADINGS`. A payment without an answer prevents an undo, but must not read as made."""
-    if change._is_unconfirmed and change.state in (CallState.STAYS, CallState.FINAL):
-        return UNCONFIRMED
-    return change.state if change.was_found else _NOT_FOUND
+    """Return a key of `_HEADINGS`."""
+    return change._shown_state if change.was_found else _NOT_FOUND
 
 
 def _list_labels(changes: Iterable[Change], templates: Mapping[str, str]) -> list[str]:

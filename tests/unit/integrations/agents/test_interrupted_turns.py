@@ -299,8 +299,9 @@ def test_a_receipt_does_not_call_an_unanswered_payment_final(sandbox):
     with answering("first"), protect([pay], chat="keep", undo_for="1h").task(thread="chat") as task:
         task.call_tools([("pay", {}, "call-1")])
         task.finish("Sorry.")
-    receipt = read_outcome("first", thread="chat").receipt
-    assert (receipt.text(), receipt.can_undo) == ("Not confirmed yet: the payment.", False)
+    outcome = read_outcome("first", thread="chat")
+    assert (outcome.receipt.text(), outcome.receipt.can_undo) == ("Not confirmed yet: the payment.", False)
+    assert outcome.as_json()["changes"] == [{"label": "the payment", "state": "unconfirmed"}]
 
 
 @pytest.mark.parametrize("error", [None, ConnectionError])

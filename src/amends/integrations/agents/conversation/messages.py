@@ -31,7 +31,14 @@ from contextvars import ContextVar
 from typing import Any
 
 from amends.integrations.agents.conversation.decisions import digest_name
-from amends.integrations.agents.conversation.notices import Notice, NoticeItem, drop_replaced, list_items, write_notice
+from amends.integrations.agents.conversation.notices import (
+    LASTING_SENTENCES,
+    Notice,
+    NoticeItem,
+    drop_replaced,
+    list_items,
+    write_notice,
+)
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.tools.errors import AlreadyRunning, LedgerUnavailable, LedgerUncertain, Rejected, WorkflowTurned
 
@@ -84,7 +91,7 @@ class Turn:
     @property
     def _beside_receipt(self) -> str:
         items = list_items(each.omit_receipt() for each in drop_replaced(self._notices))
-        return write_notice(each for each in items if each.kind not in _IN_OUTCOME)
+        return write_notice((each for each in items if each.kind not in _IN_OUTCOME), LASTING_SENTENCES)
 
     @property
     def _is_put_off(self) -> bool:

@@ -6,7 +6,7 @@ an error, so an application can show it to its user as it is.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
@@ -48,6 +48,13 @@ _SENTENCES = {
     "expired": "This request belongs to an earlier one that has failed, expired or been undone. Please ask again.",
     "not_started": "This request could not be started, so nothing more was done for it.",
 }
+LASTING_SENTENCES = {
+    **_SENTENCES,
+    "unknown": "{} ran into an error.",
+    "earlier_may_remain": "These steps of an earlier request were still being checked at the time: {}.",
+    "earlier_undoing": "What was done for an earlier request was still being undone at the time.",
+}
+"""For a notice that is stored, and shown beside a receipt. The receipt says what has become of a call since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,11 +193,11 @@ def list_items(notices: Iterable[Notice]) -> tuple[NoticeItem, ...]:
     return tuple(dict.fromkeys(item for notice in notices for item in notice.list_items()))
 
 
-def write_notice(items: Iterable[NoticeItem]) -> str:
+def write_notice(items: Iterable[NoticeItem], wording: Mapping[str, str] = _SENTENCES) -> str:
     """Return the English text of these items."""
     sentences: list[str] = []
     for kind, group in groupby(items, lambda item: item.kind):
-        sentence = _SENTENCES[kind]
+        sentence = wording[kind]
         if sentence.startswith("{}"):
             labels = [it.label if it.label == it.tool else it.label[:1].upper() + it.label[1:] for it in group]
             sentences += map(sentence.format, labels)
