@@ -7,14 +7,14 @@ import pytest
 from tests.postgres.databases import column, commit, wait_for_waiters
 from tests.support.dry_checks import check_and_undo
 
-from amends.integrations import answering
+from amends.integrations import EarlierTaskOpen, answering
 from amends.integrations.postgres.undo import handlers
 from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
 from amends.schemas.attributes.undo_requests import CULPRIT
 from amends.schemas.rules.data_flow import id_digest
 from amends.schemas.rules.undo_requests import DryCheck
-from amends.tools import Step, StillThere, Undone, contract, reversible
+from amends.tools import Step, StillThere, Undone, compensable, contract, reversible
 from amends.tools.runner import RunningStep, running
 
 
@@ -321,3 +321,40 @@ def test_a_tool_whose_sql_fails_gets_a_notice_until_it_succeeds(database, sandbo
                 task.call_tools([("add", {"id": id}, f"call-{len(ids)}-{id}")])
             task.finish("All done!")
         assert turn.notice == notice
+
+
+def test_a_chats_sql_goes_on_while_the_refund_of_an_undone_order_keeps_failing(database, sandbox):
+    charges, outage = set(), []
+
+    @compensable("pay.charge")
+    def charge(order: str) -> str:
+        charges.add(order)
+        return order
+
+    @charge.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)
+    def refund(id: str) -> None:
+        if outage:
+            raise ConnectionRefusedError
+        charges.discard(id)
+
+    def add(id: int, seat: str) -> str:
+        commit(database, f"insert into seats values ({id}, '{seat}')")
+        return f"ticket-{id}"
+
+    chat = protect([add, charge], contracts=[contract("add", effect="none")], chat="keep", undo_for="1h")
+
+    def say(id, *calls):
+        with answering(id), chat.task(thread="ada") as task:
+            for number, call in enumerate(calls):
+                task.call_tools([(*call, f"{id}-{number}")])
+            task.finish("Done.")
+
+    say("buy", ("add", {"id": 2, "seat": "2B"}), ("charge", {"order": "order-2"}))
+    outage.append(True)
+    assert not undo("buy", thread="ada").is_undone
+    say("other", ("add", {"id": 3, "seat": "3C"}))
+    with pytest.raises(EarlierTaskOpen):
+        say("related", ("add", {"id": 4, "seat": "beside order-2"}))
+    outage.clear()
+    sandbox.advance("20m")
+    assert (sorted(read(database)), charges, sandbox.incidents()) == (["1A", "3C"], set(), [])

@@ -287,6 +287,29 @@ def test_the_duplicate_of_a_running_turn_does_not_hide_its_interruption(sandbox)
     assert desk.done == ["Monday"]
 
 
+@pytest.mark.parametrize("error", [None, ConnectionError])
+def test_the_duplicate_of_a_running_turn_waits_for_its_end_and_offers_no_retry(sandbox, monkeypatch, error):
+    desk = Desk(overlap="allow", undo_for="1h")
+    context = contextvars.Context()
+    first = context.run(lambda: desk.tools.task(thread="chat").__enter__())
+    context.run(first.call_tools, [("book", {"day": "Monday"}, "call-1")])
+    sandbox.advance("1s")
+    await_end = EarlierTasks.await_end
+
+    def let_first_end(*arguments):
+        if error is None:
+            context.run(first.finish, "Done.")
+        context.run(first.__exit__, error, error and error(), None)
+        await_end(*arguments)
+
+    monkeypatch.setattr(EarlierTasks, "await_end", let_first_end)
+    with answering("second", raise_refusals=False) as turn, desk.tools.task(thread="chat") as second:
+        second.call_tools([("book", {"day": "Monday"}, "call-2")])
+        second.finish("Done.")
+    assert (turn.is_refused, read_outcome("second", thread="chat").can_retry) == (error is None, False)
+    assert desk.done == ["Monday"]
+
+
 def test_a_receipt_does_not_call_an_unanswered_payment_final(sandbox):
     @irreversible("bank.pay", label="the payment")
     def pay(*, key: str = KEY) -> None:
@@ -359,6 +382,18 @@ class Shop:
             tool.undo(idempotency="natural", commutes=True)(lambda: None)
             return tool
 
+        @compensable("seats.hold", resources=["{seat: input.seat}"])
+        def hold(user: str, seat: str) -> str:
+            self.done.append(seat)
+            raise TimeoutError
+
+        @hold.probe
+        def find_hold(step: Step) -> Present | Absent:
+            if self.is_down:
+                raise ConnectionRefusedError
+            return Present(step.input["seat"], evidence=step.key) if step.input["seat"] in self.done else Absent()
+
+        hold.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)(lambda id: self.done.remove(id))
         ship = build("post.ship", "{order: input.text}")
 
         def charge_in_child(user: str, order: str) -> None:
@@ -370,7 +405,7 @@ class Shop:
                 ship(user, text)
 
         tools = {"charge": charge, "charge_in_child": charge_in_child, "ship": ship, "ship_in_child": ship_in_child}
-        tools |= {"move": build("crm.move", "{address: input.user}"), "note": build("crm.note")}
+        tools |= {"move": build("crm.move", "{address: input.user}"), "note": build("crm.note"), "hold": hold}
         self.tools = protect(tools, contracts=[contract("charge_in_child", effect="none")], chat="keep", undo_for="1h")
 
     def turn(self, *calls):
@@ -410,7 +445,7 @@ def test_an_independent_call_first_gives_a_new_rollback_its_time(sandbox):
 @pytest.mark.parametrize(
     ("tool", "text"),
     [("ship", "A-1"), ("ship_in_child", "A-1"), ("move", "see receipt R5"), ("note", "Oslo")],
-    ids=["same order", "same order in a child", "uses the result", "declares no resources"],
+    ids=["same order", "same order in a child", "uses the result", "shares an argument and declares no resources"],
 )
 def test_a_call_that_may_concern_a_failing_refund_waits_for_it(sandbox, paying, tool, text):
     shop = Shop()
@@ -420,12 +455,47 @@ def test_a_call_that_may_concern_a_failing_refund_waits_for_it(sandbox, paying, 
     assert shop.done == ["A-1"]
 
 
-@pytest.mark.parametrize("options", [{"resources": ()}, {"covers": ["crm.move"]}])
-def test_no_call_passes_a_failing_undo_that_declares_no_resources_or_covers_it(sandbox, options):
-    shop = Shop(**options)
+def test_no_call_passes_a_failing_undo_that_covers_it(sandbox):
+    shop = Shop(covers=["crm.move"])
     shop.undo_in_outage()
     with pytest.raises(EarlierTaskOpen):
         shop.turn(("move", {"text": "Oslo"}))
+
+
+@pytest.mark.parametrize("resources", [(), ["input.order"]])
+def test_without_resources_another_tool_passes_a_failing_refund_if_it_names_none_of_its_values(sandbox, resources):
+    shop = Shop(resources)
+    shop.undo_in_outage()
+    shop.turn(("note", {"user": "u-2", "text": "Oslo"}))
+    with pytest.raises(EarlierTaskOpen):
+        shop.turn(("note", {"user": "u-2", "text": "gift wrap for A-1"}))
+    assert shop.done == ["A-1", "Oslo"]
+
+
+def test_without_resources_the_same_tool_waits_for_its_failing_refund(sandbox):
+    shop = Shop(resources=())
+    shop.undo_in_outage()
+    with pytest.raises(EarlierTaskOpen):
+        shop.turn(("charge", {"user": "u-2", "order": "B-2"}))
+
+
+@pytest.mark.parametrize("error", [ConnectionError, asyncio.CancelledError])
+def test_an_independent_call_does_not_wait_out_the_outage_of_an_interrupted_turns_probe(sandbox, error):
+    shop = Shop()
+    shop.is_down = True
+    with suppress(error), shop.tools.task(thread="chat") as task:
+        task.call_tools([("move", {"user": "u-1", "text": "Rome"}, "call-1")])
+        task.call_tools([("hold", {"user": "u-1", "seat": "3C"}, "call-2")])
+        raise error
+    sandbox.advance("2m")
+    began_ms = sandbox.now_ms
+    shop.turn(("ship", {"text": "B-2"}))
+    assert (shop.done, sandbox.now_ms - began_ms < 10_000) == (["Rome", "3C", "B-2"], True)
+    with pytest.raises(EarlierTaskOpen):
+        shop.turn(("hold", {"seat": "3C"}))
+    shop.is_down = False
+    sandbox.advance("30m")
+    assert (shop.done, sandbox.incidents()) == (["Rome", "B-2"], [])
 
 
 def test_a_call_that_has_passed_a_failing_refund_does_not_clear_the_way_for_the_next(sandbox):

@@ -26,7 +26,7 @@ from amends.integrations.agents.conversation.decisions import Action, Arrival, D
 from amends.integrations.agents.conversation.earlier_work import EarlierWork
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.open_tasks import end_stopped_task
-from amends.integrations.agents.conversation.overdue_undos import MayPass
+from amends.integrations.agents.conversation.overdue_undos import MayPass, list_overdue
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.conversation.task_state import ACTIVE, ROLLED_BACK, TaskState
@@ -42,7 +42,6 @@ from amends.producers.extension.model import (
     HistoryGone,
     not_written,
 )
-from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undos import UNCHANGED
 from amends.schemas.attributes.workflows import PAUSED
@@ -69,6 +68,7 @@ WITHDRAWAL_MS = 5_000
 """How long the older of two tasks that start together waits for the younger, which gives up after `CANCELLATION_MS`."""
 SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
+_UNDOING = (TaskState.ROLLING_BACK, TaskState.RESOLVING)
 
 # A task that runs in this process is known to be alive, so no run need wait for its heartbeat.
 _running: WeakValueDictionary[tuple[int, str], EarlierTasks] = WeakValueDictionary()  # by process id and workflow id
@@ -209,7 +209,8 @@ class EarlierTasks:
         """
         with self._settling:
             for id in list(self.put_off):
-                self._await_put_off(id, may_pass)
+                if self._follow(id, may_pass) not in _UNDOING:  # the next call may have to wait for one that is passed
+                    self.put_off.discard(id)
                 self.work.load_lost()
             for id in list(self._watched):
                 self._settle(id)
@@ -218,30 +219,23 @@ class EarlierTasks:
                 else:
                     self.work.load_lost()
 
-    def _await_put_off(self, id: str, may_pass: MayPass | None) -> None:
-        """Wait for a task's undos. One that is passed stays put off, because the next call may have to wait for it."""
-        if self._is_passable(id, may_pass):
-            return
-        try:
-            self._follow(id)
-        except EarlierTaskOpen:
-            if not self._is_passable(id, may_pass):
-                raise
-        else:
-            self.put_off.discard(id)
-
-    def _is_passable(self, id: str, may_pass: MayPass | None) -> bool:
-        """Return whether a rollback has outlasted `report_within`, and holds only calls that may be passed."""
-        if may_pass is None:
-            return False
-        status = self._tasks.refresh(id)
-        if status is None or self._tasks.find_state(id) is not TaskState.ROLLING_BACK:
-            return False
-        now_ms = clock.wall_ms()
-        if now_ms - int(status.attributes.get(ROLLED_BACK_AT, now_ms)) < self._within_ms:
+    def _is_passable(self, status: WorkflowEcho | None, state: TaskState, may_pass: MayPass) -> bool:
+        """Return whether a task's undos or probes have outlasted `report_within`, and may all be passed."""
+        if status is None or state not in _UNDOING:
             return False
         calls = read_calls(self._ledger, status, all_children=True)
-        return bool(calls) and all(map(may_pass, calls))
+        overdue = list_overdue(status, calls, clock.wall_ms() - self._within_ms)
+        return bool(overdue) and all(map(may_pass, overdue))
+
+    def await_end(self, id: str) -> None:
+        """Wait until a running task has ended, or `report_within` has passed."""
+        self._await_watched([id], self._within_ms)
+
+    def _await_watched(self, ids: Collection[str], within_ms: int) -> None:
+        began_ms = clock.elapsed_ms()
+        while not self._watched.isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
+            self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
+            self.settle_running()
 
     def warn_of_overlap(self) -> None:
         """Before an effect, warn once if another task of the thread is running."""
@@ -259,12 +253,8 @@ class EarlierTasks:
 
     def find_unfinished(self, ids: Collection[str]) -> str | None:
         """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
-        began_ms = clock.elapsed_ms()
         is_oldest = bool(ids) and self._is_oldest(ids)
-        within_ms = WITHDRAWAL_MS if is_oldest else CANCELLATION_MS
-        while not self._watched.isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
-            self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
-            self.settle_running()
+        self._await_watched(ids, WITHDRAWAL_MS if is_oldest else CANCELLATION_MS)
         if is_oldest:  # a task that has withdrawn is nothing to tell the model
             self.work.undone = [id for id in self.work.undone if id not in ids or id in self.work.list_undone()]
         statuses = ((id, self._tasks.refresh(id)) for id in ids if id != self._id)
@@ -372,8 +362,8 @@ class EarlierTasks:
                 raise build_busy_error(id)
             self._handle.wait(lambda: False, POLL_MIN_MS)
 
-    def _follow(self, id: str) -> TaskState:
-        """Follow a task until it is over, or is known to be running or left open."""
+    def _follow(self, id: str, may_pass: MayPass | None = None) -> TaskState:
+        """Follow a task until it is over, may be passed, or is known to be running or left open."""
         seen: list[WorkflowEcho] = []
         changed = threading.Event()
 
@@ -399,7 +389,7 @@ class EarlierTasks:
                     self._write(self._build_failure(status, f"it was stopped, and task {self._id} began in its thread"))
                 elif fate is Fate.TAKE_OVER:
                     self._take_over(id)
-                elif fate is not Fate.AWAIT:
+                elif fate is not Fate.AWAIT or (may_pass and self._is_passable(status, state, may_pass)):
                     return state
                 if (
                     self._may_put_off

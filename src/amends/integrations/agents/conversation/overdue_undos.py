@@ -1,35 +1,73 @@
-"""Decides whether a chat's call may go ahead while an earlier turn's undo keeps failing. No I/O."""
+"""Decides whether a chat's call may go ahead while an earlier turn's undo or probe keeps failing. No I/O.
+
+A refund waits for its service to come back, and the user changes her address. That call waits only if it visibly
+depends on a call that is yet to be undone, or if that undo could revert it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.producers.extension.model import decoded_contract, list_words
-from amends.schemas.contract import Contract
-from amends.schemas.facts import StepEvent
+from amends.schemas.attributes.calls import ABANDONED, LABEL
+from amends.schemas.attributes.chats import ROLLED_BACK_AT
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.contract import Contract, Effect
+from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import decode_payload, decoded_form
+from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import may_overlap
+from amends.tools.arguments.expressions import needs_outcome
 from amends.tools.arguments.resource_keys import resource_digests
 
 MayPass = Callable[[StepEvent], bool]
 """Says whether the next side effect is independent of a call whose undo is overdue."""
 
 
-def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: StepEvent) -> bool:
-    """Return whether a call need not wait for the overdue undo of another task's call.
+def list_overdue(task: WorkflowEcho, calls: list[StepEvent], before_ms: int) -> list[StepEvent]:
+    """Return the calls that a task has yet to undo or resolve, if it has been at that since `before_ms`."""
+    if ROLLED_BACK_AT in task.attributes:
+        return calls if int(task.attributes[ROLLED_BACK_AT]) <= before_ms else []
+    abandoned = steps_in(task.attributes, ABANDONED)
+    finished = (it for it in calls if it.status is StepStatus.SUCCEEDED and it.workflow_id == task.workflow_id)
+    kept = {each.step_id for each in finished}.difference(abandoned)
+    unresolved = [each for each in calls if each.step_id not in kept]
+    return unresolved if all(each.timestamp_ms <= before_ms for each in unresolved) else []
 
-    A refund waits for its service to come back, and the user changes her address. As for the order of undos, two calls
-    are independent if they declare different resources, and the later one uses nothing that the earlier one returned.
-    """
-    if not undone.output_payload or is_run_again(contract.tool_name) or is_run_again(undone.tool_name):
-        return False  # the ledger shows neither a result that it has not kept, nor a transaction's rows
-    if may_overlap(undone.touches, resource_digests(contract, arguments)):
-        return False
+
+def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: StepEvent) -> bool:
+    """Return whether a call need not wait for the overdue undo of another task's call."""
     other = decoded_contract(undone.contract)
     if other is None or (other.undo is not None and contract.tool_name in other.undo.covers):
         return False
-    given = list_words(decode_payload(undone.input_payload or b"{}"))
-    returned = list_words(decode_payload(undone.output_payload)) - given
-    return returned.isdisjoint(list_words(decoded_form(dict(arguments))))
+    if undone.status is StepStatus.SUCCEEDED and not undone.output_payload:
+        return False  # the ledger has not kept the result
+    words = list_words(decoded_form(dict(arguments)))
+    given, returned = _list_values(undone)
+    has_sql = is_run_again(contract.tool_name) or is_run_again(undone.tool_name)
+    if not has_sql and undone.touches and (touches := resource_digests(contract, arguments)):
+        return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
+    return _is_out_of_reach(contract, other) and words.isdisjoint(given | returned)
+
+
+def _is_out_of_reach(call: Contract, undone: Contract) -> bool:
+    """Return whether an undo cannot revert a call, although no resources tell their records apart."""
+    if call.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
+        return False
+    if is_run_again(undone.tool_name):  # its undo compares the rows
+        return True
+    takes_own_result = needs_outcome(undone) and not undone.captures
+    # A service may answer a second call of the same tool with the first one's record.
+    return call.tool_name != undone.tool_name and (undone.undo is None or takes_own_result)
+
+
+def _list_values(call: StepEvent) -> tuple[set[str], set[str]]:
+    """Return what a call was given, and what it has returned. For SQL, that is its tool's label and result."""
+    if is_run_again(call.tool_name):
+        result = call.attributes.get(MAKER_RESULT, "").partition(" ")[2].encode()
+        return list_words(call.attributes.get(LABEL)), list_words(decode_payload(result or b"null"))
+    given, returned = (decode_payload(each or b"null") for each in (call.input_payload, call.output_payload))
+    return list_words(given), list_words(returned)

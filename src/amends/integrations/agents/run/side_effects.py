@@ -23,6 +23,7 @@ from amends.producers.extension.model import AskPreflight, Call, CallFlow
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.contract import Effect
+from amends.schemas.rules.jobs import is_run_again
 from amends.tools.runner import find_step
 
 Proceed = Callable[[Call], CallFlow]
@@ -45,7 +46,9 @@ def _chat_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pro
         if handle.is_unstarted:
             yield from handle.start_flow()
         if root.earlier.put_off:
-            may_pass = partial(may_pass_undo, call.contract, call.arguments)
+            _, invocation = find_position()
+            asked = invocation.call.arguments if invocation and is_run_again(call.contract.tool_name) else None
+            may_pass = partial(may_pass_undo, call.contract, asked or call.arguments)
             unwrap_result((yield AskPreflight(partial(root.settle, may_pass))))
             if root.stopped is not None:
                 raise root.stopped
@@ -72,9 +75,14 @@ def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pr
         invocation.require_going_on(new.identity)
     found = index.writes.find(new)
     write = found and found.write
+    assert run.root.earlier is not None
+    if isinstance(write, OpenWrite) and write.progress == "running" and run.root.settings.is_chat:
+        # Refused now, this turn would offer Retry, and that would make the call again once the other turn has ended.
+        unwrap_result((yield AskPreflight(partial(run.root.earlier.await_end, write.task_id))))
+        found = index.writes.find(new)
+        write = found and found.write
     if isinstance(write, OpenWrite):
         raise _build_duplicate_error(write)
-    assert run.root.earlier is not None
     if invocation is not None and (conflict := run.root.earlier.paused_calls.find_conflict(call)):
         raise conflict
     if found is None:
