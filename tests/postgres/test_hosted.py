@@ -79,9 +79,19 @@ def test_the_administrators_guard_stays_until_amends_is_removed(host):
     assert host.run(host.agent_url, "insert into later values (1)") is None
 
 
-def test_a_guarded_role_that_could_run_ddl_is_a_problem_unless_the_host_has_event_triggers(host):
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "grant create on schema public to {0}",
+        "alter role {0} noinherit; create role {0}_ddl role {0}; grant create on schema public to {0}_ddl",
+        "create function one() returns int return 1; alter function one owner to {0}",
+        "create type mood as enum (); alter type mood owner to {0}",
+    ],
+    ids=["CREATE", "CREATE through SET ROLE", "owns a function", "owns a type"],
+)
+def test_a_guarded_role_that_could_run_ddl_is_a_problem_unless_the_host_has_event_triggers(host, statements):
     host.allow_undos()
-    host.run(host.admin_url, f"grant create on schema public to {host.agent}")
+    host.database.run(statements.format(host.agent))
     code, output = amends("install", "--guard", host.agent, url=host.admin_url)
     assert (code, "revoke its CREATE privileges" in output, host.is_guarded_for_the_proxy()) == (4, True, False)
     host.database.install()  # some hosts let their administrator create the event triggers

@@ -91,7 +91,7 @@ select 'the tables of amends are empty, as after a schema-only copy: to undo ear
     'schema amends too. Otherwise run `amends postgres install`' where not exists (select from amends.installation)
 union all
 select format('the guard of %I cannot refuse DDL without event triggers, which only a superuser can repair. Give its '
-    'tables another owner, and revoke its CREATE privileges', rolname)
+    'objects another owner, and revoke its CREATE privileges', rolname)
 from ({_GUARDED}) guarded where {{may_run_ddl}}
 order by 1
 """

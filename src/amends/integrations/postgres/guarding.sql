@@ -37,8 +37,15 @@ $$;
 -- Without event triggers, only a role that cannot run DDL anyway is safe from it.
 create or replace function amends.may_run_ddl(role name) returns boolean language sql stable
 set search_path = pg_catalog, pg_temp as $$
+    with own as (select oid from pg_roles where pg_has_role(role, oid, 'MEMBER')), -- also through SET ROLE
+    schemas as (select oid from pg_namespace where nspname !~ '^pg_')
     select not exists (select from pg_event_trigger where evtname = 'amends_guard' and evtenabled in ('A', 'O')) and (
-        has_database_privilege(role, current_database(), 'CREATE')
-        or exists (select from pg_namespace where nspname !~ '^pg_' and has_schema_privilege(role, oid, 'CREATE'))
-        or exists (select from pg_class where relpersistence <> 't' and pg_has_role(role, relowner, 'MEMBER')))
+        exists (select from own where has_database_privilege(oid, current_database(), 'CREATE'))
+        or exists (select from own, schemas where has_schema_privilege(own.oid, schemas.oid, 'CREATE'))
+        or exists (
+            select from (
+                select relowner, relnamespace from pg_class
+                union all select proowner, pronamespace from pg_proc
+                union all select typowner, typnamespace from pg_type) objects (owner, schema)
+            where owner in (table own) and schema in (table schemas)))
 $$;
