@@ -1,6 +1,7 @@
 """An application's undo checks a workflow's transactions together, and changes no row in doing so."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import psycopg
 import pytest
@@ -304,7 +305,8 @@ def test_a_debit_stays_if_what_it_has_bought_only_looks_put_back(database, sandb
 
 @pytest.mark.parametrize(("name", "refusal"), [("cents", "changed"), ("price", "changed"), ("owner_id", "")])
 def test_a_credit_that_was_spent_is_not_put_back_but_a_reference_is(database, sandbox, name, refusal):
-    database.run("create table wallets (id int primary key, cents int, price numeric(9, 2), owner_id int)")
+    database.run("create domain whole_cents as int")
+    database.run("create table wallets (id int primary key, cents whole_cents, price numeric(9, 2), owner_id int)")
     database.run("insert into wallets values (1, 0, 0, 0)")
     database.install()
     work(database, f"update wallets set {name} = {name} + 10")
@@ -328,8 +330,8 @@ def test_a_chats_sql_goes_on_while_the_refund_of_an_undone_order_keeps_failing(d
 
     @compensable("pay.charge")
     def charge(order: str) -> str:
-        charges.add(order)
-        return order
+        charges.add("ch_3Fk8Zq1Lm")
+        return "ch_3Fk8Zq1Lm"
 
     @charge.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)
     def refund(id: str) -> None:
@@ -358,3 +360,19 @@ def test_a_chats_sql_goes_on_while_the_refund_of_an_undone_order_keeps_failing(d
     outage.clear()
     sandbox.advance("20m")
     assert (sorted(read(database)), charges, sandbox.incidents()) == (["1A", "3C"], set(), [])
+
+
+@pytest.mark.parametrize("further", [[], [3]])
+def test_a_retry_warns_of_a_row_that_a_colleague_has_deleted_whatever_else_it_writes(database, sandbox, further):
+    tools = {"add": lambda id: commit(database, f"insert into seats values ({id}, '2B')")}
+    chat = protect(tools, contracts=[contract("add", effect="none", label="seat {id}")], chat="keep")
+    with suppress(ConnectionError), answering("m1"), chat.task(thread="ada") as task:
+        task.call_tools([("add", {"id": 2}, "call-1")])
+        raise ConnectionError
+    database.run("delete from seats where id = 2")
+    with answering("m1") as turn, chat.task(thread="ada") as task:
+        for id in (2, *further):
+            task.call_tools([("add", {"id": id}, f"call-{id}")])
+        task.finish("All done!")
+    assert column(database, "select id from seats") == [1, *further]
+    assert "may be incomplete: seat 2." in turn.notice

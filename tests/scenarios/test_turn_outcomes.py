@@ -76,10 +76,10 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
     desk.is_down = True
     turn = desk.say("m1")
     assert turn.notice == "A visit did not finish, and is being checked."
-    assert read("m1", turn).text() == "Not undone yet: a visit. A visit ran into an error."
+    assert read("m1", turn).text() == "Not undone yet: a visit. A visit was not confirmed at the time."
     desk.is_down = False
     desk.sandbox.advance("30m")
-    assert (read("m1", turn).text(), desk.booked) == ("A visit ran into an error.", {})
+    assert (read("m1", turn).text(), desk.booked) == ("A visit was not confirmed at the time.", {})
 
 
 @pytest.mark.parametrize("second", ["m1", "m2"], ids=["Retry", "typed again"])

@@ -297,8 +297,8 @@ class CallLog:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
 
         An incident then opens if both take effect. The workflow may continue from a checkpoint, and pay the rest of an
-        order whose deposit it paid earlier. So a call with other required arguments counts only if the first got no
-        answer, or if this scope has shown that it runs from the top.
+        order whose deposit it paid earlier. So a call that differs in more than its wording counts only if the first
+        got no answer, or if this scope has shown that it runs from the top.
         """
         is_similar = False
         for step, likeness in self._list_like(call):

@@ -14,7 +14,8 @@ from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import decoded_form
 from amends.schemas.rules.repeats import Likeness, Write, digest_work, sets_value
 
-_CREDENTIAL = re.compile("token|key|auth|credential|password|session|cookie|jwt|bearer", re.IGNORECASE)
+_CREDENTIAL = re.compile(r"token|\w*((access|auth|api|bearer|session)_?(token|key)|authorization|credentials?|jwt)")
+"""The names of secrets that say nothing of the work, unlike `card_token` or `license_key`."""
 
 
 class EarlierInputs:
@@ -62,7 +63,7 @@ class EarlierInputs:
         writes = self._by_item[call.contract.tool_name, frozenset(call.touches)]
         earlier = next(each.arguments for each in writes if each.started.step_id == step_id)
         now = decoded_form(dict(call.arguments))
-        return all(_CREDENTIAL.search(name) for name in now if now[name] != earlier.get(name))
+        return all(_CREDENTIAL.fullmatch(name.lower()) for name in now if now[name] != earlier.get(name))
 
 
 def _compare(call: Admit, earlier: Write) -> Likeness:
@@ -72,9 +73,10 @@ def _compare(call: Admit, earlier: Write) -> Likeness:
     if not call.touches:
         return Likeness.NONE
 
-    def digest_required(arguments: Mapping[str, Any]) -> str:
-        return digest_work(contract, {name: arguments[name] for name in arguments if name not in call.optional})
+    def digest_core(arguments: Mapping[str, Any]) -> str:
+        wording = {name for name in call.optional if isinstance(arguments.get(name), str | None)}
+        return digest_work(contract, {name: arguments[name] for name in arguments if name not in wording})
 
     # The optional arguments of a tool with a capture are usually the fields that it updates.
-    is_reworded = not contract.captures and digest_required(call.arguments) == digest_required(earlier.arguments)
+    is_reworded = not contract.captures and digest_core(call.arguments) == digest_core(earlier.arguments)
     return Likeness.REWORDED if is_reworded else Likeness.SIMILAR

@@ -49,7 +49,8 @@ class Options(TypedDict, total=False):
         overlap: With `refuse`, a new task raises `EarlierTaskOpen` before it starts if another task of its
             thread is running. With `allow`, only an equal call is refused. The default is `allow`, unless the agent
             has `chat` or `keep_open`. By default, a chat lets a new message pass a turn that has had no effect yet.
-            In a chat with `allow`, an equal call first waits up to `report_within` for the other turn's end.
+            In a chat with `allow`, an equal call first waits for the other turn's end, by default for ten minutes.
+            After that, its turn offers Retry, which can make the call again.
         pause: How long an interrupted run can be resumed, or an open task continued, before it is rolled back.
             Default: 24 hours.
         retries: How often to retry a failed call of a tool with side effects, for all such tools or by name.

@@ -41,6 +41,9 @@ class Thread:
     def list_open(self):
         return [TaskName(id, id) for id in self.tasks]
 
+    def list_answers_to(self, interrupted):
+        return []
+
     def list_continued(self):
         return list(self.tasks)
 

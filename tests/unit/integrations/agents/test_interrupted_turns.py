@@ -276,7 +276,7 @@ def test_a_double_click_under_two_ids_offers_no_retry_and_books_once(sandbox, mo
 
 
 def test_the_duplicate_of_a_running_turn_does_not_hide_its_interruption(sandbox):
-    desk = Desk(overlap="allow")
+    desk = Desk(overlap="allow", report_within="200ms")
     with suppress(ConnectionError), answering("first"), desk.tools.task(thread="chat") as first:
         first.call_tools([("book", {"day": "Monday"}, "call-1")])
         sandbox.advance("1s")
@@ -307,6 +307,31 @@ def test_the_duplicate_of_a_running_turn_waits_for_its_end_and_offers_no_retry(s
         second.call_tools([("book", {"day": "Monday"}, "call-2")])
         second.finish("Done.")
     assert (turn.is_refused, read_outcome("second", thread="chat").can_retry) == (error is None, False)
+    assert desk.done == ["Monday"]
+
+
+def test_retry_is_refused_once_the_retyped_message_has_been_answered(sandbox):
+    desk = Desk(undo_for="1h")
+    desk.turn("book", message="first", error=ConnectionError)
+    desk.turn("book", "wire", message="second")
+    with pytest.raises(Rejected, match="already dealt with"):
+        desk.turn("book", "wire", message="first")
+    assert desk.done == ["Monday", "wire"]
+
+
+def test_retry_continues_after_an_unrelated_message(sandbox):
+    desk = Desk(undo_for="1h")
+    desk.turn("book", message="first", error=ConnectionError)
+    desk.turn("book", day="Friday", message="second")
+    desk.turn("book", "wire", message="first")
+    assert desk.done == ["Monday", "Friday", "wire"]
+
+
+def test_the_notice_does_not_call_a_questioned_call_for_another_item_a_repeat(sandbox):
+    desk = Desk()
+    desk.turn("book", message="first", error=ConnectionError)
+    items = desk.turn("book", day="Friday", message="first").run.notice_items
+    assert [(each.kind, "Friday" in each.label) for each in items] == [("earlier_kept", False), ("not_done", True)]
     assert desk.done == ["Monday"]
 
 
@@ -362,17 +387,19 @@ def test_a_turn_does_not_wait_out_the_outage_of_its_probe(sandbox, has_landed, e
 class Shop:
     """Its refund fails while `is_down`. The other tools work."""
 
-    def __init__(self, resources=("{order: input.order}",), covers=()):
+    def __init__(self, resources=("{order: input.order}",), covers=(), target="output.id"):
         self.done = []
         self.is_down = False
 
         @compensable("pay.charge", resources=resources)
         def charge(user: str, order: str) -> dict:
             self.done.append(order)
-            return {"id": "ch_7", "order": order, "user": user, "receipt": "R5"}
+            return {"id": f"ch_7Hq2Lw9{order[0]}", "order": order, "user": user, "receipt": "R5"}
 
-        @charge.undo(arguments={"order": "output.order"}, idempotency="natural", commutes=True, covers=covers)
-        def refund(order: str) -> None:
+        arguments = {"order": "output.order", "id": target}
+
+        @charge.undo(arguments=arguments, idempotency="natural", commutes=True, covers=covers)
+        def refund(order: str, id: str) -> None:
             if self.is_down:
                 raise ConnectionRefusedError
             self.done.remove(order)
@@ -468,8 +495,15 @@ def test_without_resources_another_tool_passes_a_failing_refund_if_it_names_none
     shop.undo_in_outage()
     shop.turn(("note", {"user": "u-2", "text": "Oslo"}))
     with pytest.raises(EarlierTaskOpen):
-        shop.turn(("note", {"user": "u-2", "text": "gift wrap for A-1"}))
+        shop.turn(("note", {"user": "u-2", "text": "gift wrap for a-1"}))
     assert shop.done == ["A-1", "Oslo"]
+
+
+def test_without_resources_nothing_passes_an_undo_that_takes_no_new_id(sandbox):
+    shop = Shop(resources=(), target="output.user")
+    shop.undo_in_outage()
+    with pytest.raises(EarlierTaskOpen):
+        shop.turn(("note", {"user": "u-2", "text": "Oslo"}))
 
 
 def test_without_resources_the_same_tool_waits_for_its_failing_refund(sandbox):

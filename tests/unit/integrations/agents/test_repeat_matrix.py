@@ -46,7 +46,7 @@ class Office:
             return self.add(key, paper)
 
         @compensable("redeem", resources=["input.basket"])
-        def redeem(basket: str, voucher: Annotated[str, Secret], cents: int, key: str = KEY) -> dict:
+        def redeem(basket: str, voucher_token: Annotated[str, Secret], cents: int = 0, key: str = KEY) -> dict:
             return self.add(key, basket)
 
         @irreversible("donate", resources=["input.charity"], destroys_data=False)

@@ -49,6 +49,10 @@ class Thread(Protocol):
         """Return the recent tasks that have had more than one run."""
         ...
 
+    def list_answers_to(self, interrupted: tuple[str, ...]) -> list[str]:
+        """Return the answered tasks that have reused a call of one of these. Only `undo_for` records that."""
+        ...
+
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
@@ -163,6 +167,10 @@ def _begin(arrival: Arrival, thread: Thread, message: str, previous: TaskName | 
                 break
             undone += (name.id,)
         action = _EARLIER_TRY.get(thread.find_state(name.id), Action.BEGIN)
+        if action is Action.BEGIN and continues:  # the user may have typed the message again, and got her answer
+            for id in thread.list_answers_to(continues):
+                if id not in undone:
+                    return Decision(Action.REFUSE_DUPLICATE, TaskName(id, None))
         decision = Decision(action, name, message, previous, continues=continues, undone_tries=undone)
     else:
         name = arrival.name(arrival.unused_task) if arrival.is_resume else arrival.own

@@ -68,6 +68,8 @@ WITHDRAWAL_MS = 5_000
 """How long the older of two tasks that start together waits for the younger, which gives up after `CANCELLATION_MS`."""
 SILENT_FACTOR = 3
 """A dead task's rollback must first wait for leases. With the defaults, that of a call in progress takes a minute."""
+TWIN_FACTOR = 20
+"""A duplicate's user waits for the first turn's answer anyway, so it waits far longer than for a rollback."""
 _UNDOING = (TaskState.ROLLING_BACK, TaskState.RESOLVING)
 
 # A task that runs in this process is known to be alive, so no run need wait for its heartbeat.
@@ -212,30 +214,32 @@ class EarlierTasks:
                 if self._follow(id, may_pass) not in _UNDOING:  # the next call may have to wait for one that is passed
                     self.put_off.discard(id)
                 self.work.load_lost()
-            for id in list(self._watched):
-                self._settle(id)
-                if id in self._watched and (status := self._tasks.find(id)) and not status.parent_workflow_id:
-                    self.paused_calls.read(self._ledger, status, "running", overlaps=True)
-                else:
-                    self.work.load_lost()
+            self._settle_watched()
+
+    def _settle_watched(self) -> None:
+        for id in list(self._watched):
+            self._settle(id)
+            if id in self._watched and (status := self._tasks.find(id)) and not status.parent_workflow_id:
+                self.paused_calls.read(self._ledger, status, "running", overlaps=True)
+            else:
+                self.work.load_lost()
 
     def _is_passable(self, status: WorkflowEcho | None, state: TaskState, may_pass: MayPass) -> bool:
-        """Return whether a task's undos or probes have outlasted `report_within`, and may all be passed."""
+        """Return whether a task's undos or probes have outlasted the usual wait, and may all be passed."""
         if status is None or state not in _UNDOING:
             return False
         calls = read_calls(self._ledger, status, all_children=True)
-        overdue = list_overdue(status, calls, clock.wall_ms() - self._within_ms)
+        usual_ms = self._within_ms * (SILENT_FACTOR if state is TaskState.RESOLVING else 1)
+        overdue = list_overdue(status, calls, clock.wall_ms() - usual_ms)
         return bool(overdue) and all(map(may_pass, overdue))
 
     def await_end(self, id: str) -> None:
-        """Wait until a running task has ended, or `report_within` has passed."""
-        self._await_watched([id], self._within_ms)
-
-    def _await_watched(self, ids: Collection[str], within_ms: int) -> None:
-        began_ms = clock.elapsed_ms()
-        while not self._watched.isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
+        """Wait for the end of a running task. The older of two gives up first, because each may wait for the other."""
+        until_ms = clock.elapsed_ms() + self._within_ms * (1 if self._is_oldest([id]) else TWIN_FACTOR)
+        while id in self._watched and not self._is_closed and clock.elapsed_ms() < until_ms:
             self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
-            self.settle_running()
+            with self._settling:
+                self._settle_watched()
 
     def warn_of_overlap(self) -> None:
         """Before an effect, warn once if another task of the thread is running."""
@@ -253,8 +257,12 @@ class EarlierTasks:
 
     def find_unfinished(self, ids: Collection[str]) -> str | None:
         """Return one of these tasks that is still open after `settle`, allowing a moment for a cancellation."""
+        began_ms = clock.elapsed_ms()
         is_oldest = bool(ids) and self._is_oldest(ids)
-        self._await_watched(ids, WITHDRAWAL_MS if is_oldest else CANCELLATION_MS)
+        within_ms = WITHDRAWAL_MS if is_oldest else CANCELLATION_MS
+        while not self._watched.isdisjoint(ids) and clock.elapsed_ms() - began_ms < within_ms:
+            self._handle.wait(lambda: False, 4 * POLL_MIN_MS)
+            self.settle_running()
         if is_oldest:  # a task that has withdrawn is nothing to tell the model
             self.work.undone = [id for id in self.work.undone if id not in ids or id in self.work.list_undone()]
         statuses = ((id, self._tasks.refresh(id)) for id in ids if id != self._id)

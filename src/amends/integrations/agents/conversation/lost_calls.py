@@ -30,6 +30,7 @@ from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
+from amends.schemas.rules.data_flow import newly_made
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import may_overlap
 
@@ -58,7 +59,7 @@ class LostCalls:
         made = [each.started for each in self._writes.list_of(RunWrite) if each.record.took_effect is not False]
         makers = {each.attributes.get(MADE_BY) for each in made}
         doubted = (it for it in self.calls if it.is_doubted or (it.may_be_incomplete and it.maker not in makers))
-        return [each for each in doubted if not any(may_overlap(each.started.touches, it.touches) for it in made)]
+        return [each for each in doubted if not any(_is_on_same_record(each.started, it) for it in made)]
 
     @property
     def is_met(self) -> bool:
@@ -151,6 +152,15 @@ def _describe_write(write: LostWrite, list_parameters: ListParameters) -> str:
     if write.stays and is_models_call and event.output_payload:
         line += f"; it returned {event.output_payload.decode()[:ARGUMENTS_CHARACTERS_MAX]}"
     return line
+
+
+def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:
+    """Only evidence silences a warning. The resource of a transaction is its whole database."""
+    if is_run_again(lost.tool_name):
+        return False
+    if lost.tool_name == later.tool_name:
+        return may_overlap(lost.touches, later.touches)
+    return not {*lost.touches, *newly_made(lost.makes, lost.uses)}.isdisjoint((*later.touches, *later.uses))
 
 
 def _list_given_up(task: WorkflowEcho) -> set[str]:

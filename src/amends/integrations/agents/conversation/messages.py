@@ -10,7 +10,7 @@ the message with `answering`, the task's id is derived from that name, and a fur
 | has succeeded without effects | runs again where amends cannot tell it from Regenerate |
 | was cancelled or killed | rolls it back, and runs if that ends within `report_within` |
 | has failed and was undone | runs |
-| was interrupted, with `chat="keep"` | continues it |
+| was interrupted, with `chat="keep"` | continues it, unless a retyped message has done that |
 | is still being rolled back | raises `EarlierTaskOpen`, and can be sent again |
 | was not entirely undone, or was rolled back by an operator | raises `RolledBack` |
 

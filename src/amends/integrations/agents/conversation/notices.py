@@ -50,7 +50,8 @@ _SENTENCES = {
 }
 LASTING_SENTENCES = {
     **_SENTENCES,
-    "unknown": "{} ran into an error.",
+    "unknown": "{} was not confirmed at the time.",
+    "earlier_kept": "These steps of an interrupted request had already been done at the time: {}.",
     "earlier_may_remain": "These steps of an earlier request were still being checked at the time: {}.",
     "earlier_undoing": "What was done for an earlier request was still being undone at the time.",
 }
@@ -88,6 +89,7 @@ class Notice:
     succeeded: set[str] = field(default_factory=set)  # tools
     not_repeated: list[str] = field(default_factory=list)
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
+    done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
     discarded_pause: str | None = None
     has_withdrawn_request: bool = False  # that pause had a call that needed an operator's approval
@@ -159,7 +161,10 @@ class Notice:
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
             label = self.held_back.get(tool, labels.pop() if len(labels) == 1 else "")
-            items.append(self._name("not_repeated", tool, label=label))
+            if (other := self.done_instead.get(tool, label)) != label:  # an email to Bob does not repeat one to Ada
+                items += [NoticeItem("earlier_kept", tool, other), NoticeItem("not_done", tool, label)]
+            else:
+                items.append(self._name("not_repeated", tool, label=label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
 
     def _name(self, kind: str, tool: str, step_id: str = "", label: str = "") -> NoticeItem:

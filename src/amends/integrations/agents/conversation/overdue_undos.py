@@ -14,13 +14,13 @@ from amends.producers.extension.model import decoded_contract, list_words
 from amends.schemas.attributes.calls import ABANDONED, LABEL
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import Contract, Effect
+from amends.schemas.contract import Contract, Effect, find_reads
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import decode_payload, decoded_form
 from amends.schemas.rules.abandoned_calls import steps_in
+from amends.schemas.rules.data_flow import newly_made, target_of
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import may_overlap
-from amends.tools.arguments.expressions import needs_outcome
 from amends.tools.arguments.resource_keys import resource_digests
 
 MayPass = Callable[[StepEvent], bool]
@@ -45,29 +45,40 @@ def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: Step
         return False
     if undone.status is StepStatus.SUCCEEDED and not undone.output_payload:
         return False  # the ledger has not kept the result
-    words = list_words(decoded_form(dict(arguments)))
-    given, returned = _list_values(undone)
+    words = _fold(decoded_form(dict(arguments)))
+    given, returned = map(_fold, _read_values(undone))
     has_sql = is_run_again(contract.tool_name) or is_run_again(undone.tool_name)
     if not has_sql and undone.touches and (touches := resource_digests(contract, arguments)):
         return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
-    return _is_out_of_reach(contract, other) and words.isdisjoint(given | returned)
-
-
-def _is_out_of_reach(call: Contract, undone: Contract) -> bool:
-    """Return whether an undo cannot revert a call, although no resources tell their records apart."""
-    if call.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
+    if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
         return False
-    if is_run_again(undone.tool_name):  # its undo compares the rows
+    # A service may answer a second call of the same tool with the first one's record. An undo of SQL compares its rows.
+    is_apart = is_run_again(undone.tool_name) or (
+        contract.tool_name != undone.tool_name and _is_confined(other, undone)
+    )
+    return is_apart and words.isdisjoint(given | returned)
+
+
+def _is_confined(contract: Contract, call: StepEvent) -> bool:
+    """Return whether a call's undo reaches only a record that the call has created, such as a booking by its id."""
+    if contract.undo is None:
         return True
-    takes_own_result = needs_outcome(undone) and not undone.captures
-    # A service may answer a second call of the same tool with the first one's record.
-    return call.tool_name != undone.tool_name and (undone.undo is None or takes_own_result)
+    expressions = contract.undo.arguments
+    if contract.captures or not any(find_reads(contract, text).output for text in expressions.values()):
+        return False
+    if call.status is not StepStatus.SUCCEEDED:
+        return True
+    made = newly_made(call.makes, call.uses)
+    return not made.isdisjoint(target_of(call.undo_arguments or b"{}", expressions, made).names)
 
 
-def _list_values(call: StepEvent) -> tuple[set[str], set[str]]:
+def _read_values(call: StepEvent) -> tuple[object, object]:
     """Return what a call was given, and what it has returned. For SQL, that is its tool's label and result."""
     if is_run_again(call.tool_name):
-        result = call.attributes.get(MAKER_RESULT, "").partition(" ")[2].encode()
-        return list_words(call.attributes.get(LABEL)), list_words(decode_payload(result or b"null"))
-    given, returned = (decode_payload(each or b"null") for each in (call.input_payload, call.output_payload))
-    return list_words(given), list_words(returned)
+        result = call.attributes.get(MAKER_RESULT, "").partition(" ")[2]
+        return call.attributes.get(LABEL), decode_payload(result.encode() or b"null")
+    return decode_payload(call.input_payload or b"null"), decode_payload(call.output_payload or b"null")
+
+
+def _fold(payload: object) -> set[str]:
+    return {word.casefold() for word in list_words(payload)}

@@ -15,7 +15,9 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent
 from amends.schemas.fleet import Fleet
 from amends.schemas.rules.call_results import collect_starts
+from amends.schemas.rules.interrupted_turns import is_answered
 from amends.schemas.rules.threads import Access, name_thread
+from amends.schemas.rules.undo_requests import read_offer, shorten
 from amends.tools.errors import LedgerUnavailable
 
 RECENT_MS = 15 * 60_000
@@ -105,6 +107,10 @@ class ThreadTasks:
 
     def list_continued(self) -> list[str]:
         return [each.workflow_id for each in self.list_all() if each.resumptions and is_recent(each)]
+
+    def list_answers_to(self, interrupted: tuple[str, ...]) -> list[str]:
+        offers = ((it.workflow_id, read_offer(it)) for it in self.list_all() if is_answered(it))
+        return [id for id, offer in offers if offer and any(shorten(each) in offer.continues for each in interrupted)]
 
     def find_pause(self, call_ids: Iterable[str]) -> tuple[TaskName, str] | None:
         """Return the newest task that has paused at one of these calls, and the response that had the call."""

@@ -20,7 +20,7 @@ from amends.integrations.agents.repeats.reworded import EarlierCallDone, Earlier
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.task_writes import Finding, LostWrite, Member, NewCall, RunWrite, TaskWrites
 from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import AskPreflight, CallFlow, Effect, Result, Returned, is_gone_flow
+from amends.producers.extension.model import AskPreflight, CallFlow, Effect, Result, Returned, is_gone_flow, read_label
 from amends.schemas.attributes.calls import LABEL
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.contract import REFUSE
@@ -88,7 +88,10 @@ def answer_lost(
             _answer_whole_tool(root, new, write, invocation, doubt)
     label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
     label = label or (call.attributes or {}).get(LABEL, "")
-    root.notice.held_back[called_as(call.contract)] = label or called_as(call.contract)
+    name = called_as(call.contract)
+    root.notice.held_back[name] = label or name
+    is_other_item = label and found.likeness is Likeness.SIMILAR
+    root.notice.done_instead[name] = read_label(write.started) if is_other_item else label or name
     _question(new, _INTERRUPTED, found, result, invocation, doubt)
 
 

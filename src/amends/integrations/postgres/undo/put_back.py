@@ -14,16 +14,16 @@ from amends.integrations.postgres.database import fetch_one
 from amends.integrations.postgres.undo.history import History
 from amends.integrations.postgres.undo.tables import DELETED, IMAGE, IN_EFFECT, INSERTED, LOG, NET, Column, names_of
 
-_NUMERIC_TYPE = re.compile(r"(smallint|integer|bigint|numeric|real|double precision|money)\b")
 _REFERENCE = re.compile(r"(^id|_id|Id)$")
+_HAS_NUMBER = "exists (select from each(n.after - n.before - {}) where value ~ '^[-$]*[0-9][0-9.,]*$')"
 
 _COMPARE = f"""
 select bool_or(case when {INSERTED} then t.xmin is null and {{keys}} is not null
         else t.xmin is not null and hstore(t.*) @> (n.before - coalesce(n.after, '') - {{loose}}) end is not true),
     bool_or({DELETED} or {{restored}} <> ''),
     bool_or({INSERTED} or {DELETED}),
-    bool_or((n.after - n.before) ?| {{amounts}}),
-    bool_or(exists (select from each(n.after - n.before - {{loose}}) where value ~ '^[-$]*[0-9][0-9.,]*$'))
+    bool_or((n.after - n.before) ?| {{counters}} or {_HAS_NUMBER.format("{no_amounts}")}),
+    bool_or({_HAS_NUMBER.format("{loose}")})
 from {NET} n left join {{table}} t on {{matches}} where {{rows}}
 """
 
@@ -69,7 +69,8 @@ def compare_with_before(histories: list[History]) -> Comparison:
             _COMPARE,
             matches=table.matches(IMAGE) or "false",
             loose=names_of(each for each in table.columns if each.is_loose),
-            amounts=names_of(filter(_is_amount, table.columns)),
+            counters=names_of(each for each in table.columns if each.declared == "counter"),
+            no_amounts=names_of(filter(_is_no_amount, table.columns)),
         )
         differs, is_compared, has_whole_rows, has_amount, has_number = fetch_one(history.database, query)
         remains |= bool(differs or has_amount)
@@ -83,6 +84,5 @@ def compare_with_before(histories: list[History]) -> Comparison:
     return Comparison(put_back, frozenset(each.table.name for each in histories), frozenset(repeatable))
 
 
-def _is_amount(column: Column) -> bool:
-    is_number = _NUMERIC_TYPE.match(column.type) is not None and not _REFERENCE.search(column.name)
-    return column.declared == "counter" or (is_number and not column.is_loose)
+def _is_no_amount(column: Column) -> bool:
+    return column.is_loose or column.type.startswith(("text", "character")) or bool(_REFERENCE.search(column.name))
