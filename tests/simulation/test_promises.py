@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12000278223: "a delivery that had waited for its job's rollback began a new run, which its undone parent missed",
+    12000276497: "the same after an Undo, whose user was told that everything was undone",
+    12000275521: "an Undo that had begun was reported as busy, because a finishing child could not be read",
     11600270862: "checker: a replaced agent's unanswered call stays, which is a stated limit",
     11600279867: "checker: a parent was to wait for a late request whose probe had found the user's next payment",
     11600270794: "`keep_later` overlooked that a later turn shared a resource with a call whose undo was pending",

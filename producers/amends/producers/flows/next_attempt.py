@@ -19,7 +19,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any
 
-from amends.producers.flows.child_workflows import ParentReference
+from amends.producers.flows.child_workflows import ParentReference, announce_flow
 from amends.producers.flows.intent import ScopeConfig, heartbeat
 from amends.producers.model import error_messages
 from amends.producers.model.effects import (
@@ -43,7 +43,7 @@ from amends.producers.model.ledger import History, KnownJob
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BEING_FINISHED
-from amends.schemas.attributes.children import QUEUED_BY
+from amends.schemas.attributes.children import CHILD_STARTED_OFFSET, QUEUED_BY
 from amends.schemas.attributes.jobs import (
     AFTER_RUN,
     REMEMBER_FOR,
@@ -183,11 +183,24 @@ def next_attempt_flow(
         if latest.phase is Phase.SUCCEEDED and config.remember_for_ms:
             yield from look_up_job_flow(config, parent)  # it raises with the result
         started = _build_next_start(config, started, offset, latest)
+        is_queued = config.retry_within_ms or config.remember_for_ms
+        if parent is not None and is_queued and AFTER_RUN in started.attributes:
+            started = yield from _announce_again(config, started, parent)
         write: Write = yield WriteEvent(started)
         if not isinstance(write, Acknowledged):
             raise error_messages.not_started(config.workflow_id, write)
         asked_offset = offset
         offset = write.offset
+
+
+def _announce_again(
+    config: ScopeConfig, started: WorkflowEvent, parent: ParentReference
+) -> Generator[Effect, Any, WorkflowEvent]:
+    """Return the STARTED of a queued job's new run. Its parent may take the old run's undo for this delivery's."""
+    yield from require_wanted_flow(config, parent)
+    announced = yield from announce_flow(config, parent)
+    attributes = {**started.attributes, CHILD_STARTED_OFFSET: str(announced.offset)}
+    return replace(started, attributes=attributes, child_started_at_ms=announced.at_ms)
 
 
 def _may_take_over(config: ScopeConfig, status: StatusView) -> bool:

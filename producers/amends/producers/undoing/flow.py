@@ -60,7 +60,12 @@ class Undoing:
             if has_older_turn and ended.phase is not Phase.COMPENSATED:
                 refusal = "unfinished"
                 break
-        yield from work.read_calls(tasks, is_confirmed=refusal != "busy")
+        try:
+            yield from work.read_calls(tasks, is_confirmed=refusal != "busy")
+        except RefusedError:
+            if refusal == "busy":
+                raise
+            refusal = "unfinished"  # any other refusal would say that nothing has changed
         if refusal:
             raise RefusedError(refusal)
         is_cancelled = any(REVOKED in each.attributes for each in tasks if each.workflow_id == work.request.id)

@@ -532,6 +532,21 @@ def test_an_independent_call_does_not_wait_out_the_outage_of_an_interrupted_turn
     assert (shop.done, sandbox.incidents()) == (["Rome", "B-2"], [])
 
 
+def test_the_next_model_is_told_not_to_build_on_a_call_that_is_undone_after_an_outage(sandbox):
+    shop = Shop()
+    shop.is_down = True
+    shop.turn(("hold", {"seat": "3C"}))
+    notes = []
+    for _ in range(2):
+        sandbox.advance("30m")
+        with shop.tools.task(thread="chat") as task:
+            notes.append(task.note)
+            task.finish("Hello.")
+        shop.is_down = False
+    assert ["seats.hold got no result" in (each or "") for each in notes] == [True, False]
+    assert shop.done == []
+
+
 def test_a_call_that_has_passed_a_failing_refund_does_not_clear_the_way_for_the_next(sandbox):
     shop = Shop()
     shop.undo_in_outage()

@@ -10,6 +10,7 @@ from amends.integrations.agents.conversation.differences import (
     PAUSED_NOTE,
     REFUSED_NOTE,
     UNKNOWN,
+    UNRESOLVED_NOTE,
     ListParameters,
     Shown,
     describe_foreign_rollbacks,
@@ -27,10 +28,12 @@ from amends.producers.extension.model import (
     build_workflow_story,
     order_of,
 )
+from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent
+from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.interrupted_turns import is_answered
 
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
@@ -181,6 +184,15 @@ class EarlierWork:
                 calls += [call for call in made if not (may_be_shown and shown.has_step(call, task.workflow_id))]
         return calls
 
+    def _list_unresolved(self) -> list[str]:
+        """Return the tools whose calls an answered turn has given up, and which are yet to be resolved or undone."""
+        tools = set()
+        for task in filter(self.view.is_of_conversation, self.view.tasks):
+            if task.open_undos and is_answered(task):
+                abandoned = steps_in(task.attributes, ABANDONED)
+                tools |= {each.tool_name for each in read_calls(self._ledger, task) if each.step_id in abandoned}
+        return sorted(tools)
+
     def describe_shown_rollbacks(self, shown: Shown, told: str, list_parameters: ListParameters) -> list[str]:
         """Describe the undone tasks whose calls a conversation shows, unless its notes, `told`, name those calls."""
         parts = []
@@ -212,6 +224,7 @@ class EarlierWork:
             parts.append(describe_foreign_rollbacks(foreign))
         parts.append(self.lost.describe(list_parameters))
         parts += map(REFUSED_NOTE.format, self.refused_later)
+        parts += map(UNRESOLVED_NOTE.format, self._list_unresolved())
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._running):
