@@ -444,6 +444,12 @@ class Oracle:
         has_lost_result = any(each.id in worker.results.values() and not self._is_loose(each) for each in effects)
         pending = (each for each in effects if each.tool in worker.unsure and self._setup.tools[each.tool].kind.later)
         has_lost_pending = any(each.undone and self._sent(each).worker is worker for each in pending)
+        # A resumed agent cannot succeed over an earlier agent's result whose undo waits for an operator.
+        earlier = (each for each in self._diary.workers if 0 < each.ended_ms <= worker.began_ms)
+        inherited = {id for each in earlier for id in each.results.values()}
+        incidents = (each for each in self._diary.incidents if each.opened_at_ms <= worker.ended_ms)
+        failed = {each.step_id for each in incidents if each.kind == "undo_failed"}
+        has_lost_result |= any(each.id in inherited and self._sent(each).step_id in failed for each in effects)
         return has_lost_result or has_lost_pending or self._diary.shown[worker.run].epoch > 0
 
     def _was_confirmed(self, worker: Worker) -> bool:

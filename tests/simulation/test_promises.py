@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12000272212: "limit: a running child made an irreversible call while the Undo's confirmation was on its way",
+    12000276688: "checker: a job's start was confirmed after its lease, and its first call came after the rollback",
+    12000276266: "checker: a resumed agent was refused its success over a call whose undo had failed",
     12000278223: "a delivery that had waited for its job's rollback began a new run, which its undone parent missed",
     12000276497: "the same after an Undo, whose user was told that everything was undone",
     12000275521: "an Undo that had begun was reported as busy, because a finishing child could not be read",

@@ -59,7 +59,11 @@ class UndoChecker:
         for at, effect in self._list_remaining(id, run, seen.at_ms):
             step_id = at.steps[effect.reference]
             is_kept = not at.was_marked(run, step_id, seen.offset)
-            is_visible = at.workflow_of(step_id).header.workflow_id == id or seen.event.by in self._application.clicks
+            owner = at.workflow_of(step_id)
+            # A running child can make the call while the confirmation is on its way.
+            began_ms = at.ledger[owner.find(step_id).first_offset].appended_at_ms
+            was_read = seen.event.by in self._application.clicks and began_ms <= seen.event.timestamp_ms + JITTER_MS
+            is_visible = owner.header.workflow_id == id or was_read
             is_kept &= not self._was_child_marked(case, seen, effect)
             if self._pipeline.tools[effect.tool].kind.irreversible and is_kept and is_visible:
                 yield f"past irreversible effect {effect.number}"

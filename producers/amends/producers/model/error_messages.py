@@ -155,9 +155,9 @@ def _blocked(workflow_id: str, status: StatusView) -> AmendsError:
 
 
 def epoch_ended(workflow_id: str, status: StatusView, what: str) -> AmendsError:
+    moved = f"moved to epoch {status.epoch} in a rollback that its agent has not awaited"
     return EpochEnded(
-        f"workflow {workflow_id!r} moved to epoch {status.epoch} in a rollback that its agent has not awaited: "
-        f"{what} {status.story}",
+        f"workflow {workflow_id!r} {moved if status.epoch else 'has lost one of its calls'}: {what} {status.story}",
         workflow_id=workflow_id,
         phase=status.phase.value,
         epoch=status.epoch,
