@@ -319,6 +319,32 @@ def test_retry_is_refused_once_the_retyped_message_has_been_answered(sandbox):
     assert desk.done == ["Monday", "wire"]
 
 
+def test_a_retyped_message_is_refused_once_the_retry_of_the_first_has_been_answered(sandbox):
+    desk = Desk(undo_for="1h")
+    for message in ("first", "second"):
+        desk.turn("book", message=message, error=ConnectionError)
+    desk.turn("book", "wire", message="first")
+    with pytest.raises(Rejected, match="already dealt with"):
+        desk.turn("book", "wire", message="second")
+    assert desk.done == ["Monday", "wire"]
+
+
+@pytest.mark.parametrize(("first", "second"), [(["ada", "bob"], ["bob"]), (["ada"], ["bob", "bob", "bob"])])
+def test_the_notice_does_not_deny_an_email_that_either_try_has_sent(sandbox, first, second):
+    sent = []
+    mail = compensable("mail.send", label="an email to {to}")(lambda to, text: sent.append(to))
+    mail.undo(idempotency="natural", commutes=True, residue="the customer has it")(lambda: None)
+    tools = protect({"mail": mail}, chat="keep")
+    for text, people in (("Hello", first), ("Hi", second)):
+        with suppress(ConnectionError), answering("first") as turn, tools.task(thread="chat") as task:
+            for to in people:
+                task.call_tools([("mail", {"to": to, "text": text}, uuid.uuid4().hex)])
+            if people is first:
+                raise ConnectionError
+            task.finish("Done.")
+    assert (sent, turn.notice) == (["ada", "bob"], "An email to bob was asked for again, and was not repeated.")
+
+
 def test_retry_continues_after_an_unrelated_message(sandbox):
     desk = Desk(undo_for="1h")
     desk.turn("book", message="first", error=ConnectionError)

@@ -50,7 +50,7 @@ class Thread(Protocol):
         ...
 
     def list_answers_to(self, interrupted: tuple[str, ...]) -> list[str]:
-        """Return the answered tasks that have reused a call of one of these. Only `undo_for` records that."""
+        """Return the answered tasks that have gone on with the same work as these. Only `undo_for` records that."""
         ...
 
 

@@ -26,12 +26,14 @@ from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import (
     TURNED_PHASES,
     build_workflow_story,
+    decoded_contract,
     order_of,
 )
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.interrupted_turns import is_answered
@@ -190,7 +192,9 @@ class EarlierWork:
         for task in filter(self.view.is_of_conversation, self.view.tasks):
             if task.open_undos and is_answered(task):
                 abandoned = steps_in(task.attributes, ABANDONED)
-                tools |= {each.tool_name for each in read_calls(self._ledger, task) if each.step_id in abandoned}
+                calls = (each for each in read_calls(self._ledger, task) if each.step_id in abandoned)
+                contracts = filter(None, (decoded_contract(each.contract) for each in calls))
+                tools |= {each.tool_name for each in contracts if each.undo and not stays_after_undo(each)}
         return sorted(tools)
 
     def describe_shown_rollbacks(self, shown: Shown, told: str, list_parameters: ListParameters) -> list[str]:

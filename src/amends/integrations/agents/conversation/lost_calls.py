@@ -32,7 +32,6 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.data_flow import newly_made
 from amends.schemas.rules.jobs import is_run_again
-from amends.schemas.rules.repeats import may_overlap
 
 
 class LostCalls:
@@ -158,8 +157,6 @@ def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:
     """Only evidence silences a warning. The resource of a transaction is its whole database."""
     if is_run_again(lost.tool_name):
         return False
-    if lost.tool_name == later.tool_name:
-        return may_overlap(lost.touches, later.touches)
     return not {*lost.touches, *newly_made(lost.makes, lost.uses)}.isdisjoint((*later.touches, *later.uses))
 
 

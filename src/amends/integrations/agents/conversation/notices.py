@@ -160,8 +160,9 @@ class Notice:
             items.append(self._name("not_done" if is_sure else "unknown", call.tool, call._step_id, call._label))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
-            label = self.held_back.get(tool, labels.pop() if len(labels) == 1 else "")
-            if (other := self.done_instead.get(tool, label)) != label:  # an email to Bob does not repeat one to Ada
+            label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
+            other = self.done_instead.get(tool, label)
+            if other != label and label not in labels:  # an email to Bob does not repeat one to Ada
                 items += [NoticeItem("earlier_kept", tool, other), NoticeItem("not_done", tool, label)]
             else:
                 items.append(self._name("not_repeated", tool, label=label))

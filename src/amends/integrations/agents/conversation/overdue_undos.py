@@ -66,7 +66,7 @@ def _is_confined(contract: Contract, call: StepEvent) -> bool:
     expressions = contract.undo.arguments
     if contract.captures or not any(find_reads(contract, text).output for text in expressions.values()):
         return False
-    if call.status is not StepStatus.SUCCEEDED:
+    if call.status is not StepStatus.SUCCEEDED or "output.id" in expressions.values():  # which may be a small number
         return True
     made = newly_made(call.makes, call.uses)
     return not made.isdisjoint(target_of(call.undo_arguments or b"{}", expressions, made).names)

@@ -109,8 +109,11 @@ class ThreadTasks:
         return [each.workflow_id for each in self.list_all() if each.resumptions and is_recent(each)]
 
     def list_answers_to(self, interrupted: tuple[str, ...]) -> list[str]:
-        offers = ((it.workflow_id, read_offer(it)) for it in self.list_all() if is_answered(it))
-        return [id for id, offer in offers if offer and any(shorten(each) in offer.continues for each in interrupted)]
+        tasks = self.list_all()
+        continued = {it.workflow_id: offer.continues.split() for it in tasks if (offer := read_offer(it))}
+        work = {name for id in interrupted for name in (shorten(id), *continued.get(id, ()))}
+        answers = (each.workflow_id for each in tasks if is_answered(each))
+        return [id for id in answers if not work.isdisjoint(continued.get(id, ()))]
 
     def find_pause(self, call_ids: Iterable[str]) -> tuple[TaskName, str] | None:
         """Return the newest task that has paused at one of these calls, and the response that had the call."""

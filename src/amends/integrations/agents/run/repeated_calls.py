@@ -90,7 +90,8 @@ def answer_lost(
     label = label or (call.attributes or {}).get(LABEL, "")
     name = called_as(call.contract)
     root.notice.held_back[name] = label or name
-    is_other_item = label and found.likeness is Likeness.SIMILAR
+    done = {read_label(each.started) for each in root.open_calls().index.writes.list_of(LostWrite)}
+    is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     root.notice.done_instead[name] = read_label(write.started) if is_other_item else label or name
     _question(new, _INTERRUPTED, found, result, invocation, doubt)
 
