@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12100279968: "an Undo that had taken a later turn back said that it had expired, and had undone nothing",
     12000272212: "limit: a running child made an irreversible call while the Undo's confirmation was on its way",
     12000276688: "checker: a job's start was confirmed after its lease, and its first call came after the rollback",
     12000276266: "checker: a resumed agent was refused its success over a call whose undo had failed",

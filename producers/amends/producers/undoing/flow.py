@@ -52,7 +52,13 @@ class Undoing:
         tasks = list(work.tasks)
         refusal = ""
         for number, task in reversed(list(enumerate(tasks))):
-            tasks[number] = ended = yield from self._confirm(task)
+            try:
+                tasks[number] = ended = yield from self._confirm(task)
+            except RefusedError:
+                if task is work.tasks[-1]:
+                    raise
+                refusal = "unfinished"  # a newer turn has been undone
+                break
             if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
                 refusal = "busy" if task is work.tasks[-1] else "unfinished"
                 break
