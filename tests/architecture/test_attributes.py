@@ -22,6 +22,7 @@ NOT_OF_RECORDS = {
     "integrations/dbos/_status.py": {"ROLLED_BACK"},  # of a DBOS workflow
     "integrations/langchain/graph.py": {"'protection'", "'_layout'"},  # of a class
     "integrations/agents/run/repeated_calls.py": {"MAKER_RESULT"},  # only on a copy in memory
+    "integrations/agents/conversation/overdue_undos.py": {"MAKER_RESULT"},
     "testing/_scheduler.py": {"Finding.PENDING"},  # its value is declared
 }
 RELEASED = {"0.1.0": 6, "0.2.0": 30, "0.3.0": 46, "0.4.0": 35, "0.5.0": 7, "0.6.0": 16, "0.7.0": 17, "0.8.0": 32}

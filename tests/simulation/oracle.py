@@ -18,7 +18,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 from tests.simulation.diary import Diary, Ending, Parent, RunId, Sent, Worker
-from tests.simulation.external_services import BY_AGENT, BY_HAND, LAPSED, AppliedEffect, Tool, World
+from tests.simulation.external_services import BY_AGENT, BY_HAND, KEY, LAPSED, AppliedEffect, Tool, World
 from tests.simulation.violation import NO_PROGRESS, Violation
 
 from amends.schemas.commands import Incident, IncidentState, Phase
@@ -53,6 +53,7 @@ class Limit(Enum):
         "If an agent freezes in a call, and reports that call's success only after the undo has begun, an incident can "
         "open although the effect is gone."
     )
+    DEAD_HOLD = "If a hold has lapsed and its service remembers the key, every retry of the job fails"
     EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
 
 
@@ -326,7 +327,8 @@ class Oracle:
         for job in sorted(self._setup.retried_jobs) if self._setup.demands_progress else ():
             phases = [shown.phase for run, shown in self._diary.shown.items() if run[0] == job]
             if phases.count(Phase.SUCCEEDED) != 1:
-                yield Finding(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}")
+                limit = Limit.DEAD_HOLD if Phase.SUCCEEDED not in phases and self._ended_on_dead_hold(job) else None
+                yield Finding(NO_PROGRESS, f"the runs of job {job} ended as {', '.join(phases)}", limit)
 
     def _check_incidents(self) -> Iterator[Finding]:
         """Every incident can be closed, survives compaction, and had a reason."""
@@ -450,7 +452,24 @@ class Oracle:
         incidents = (each for each in self._diary.incidents if each.opened_at_ms <= worker.ended_ms)
         failed = {each.step_id for each in incidents if each.kind == "undo_failed"}
         has_lost_result |= any(each.id in inherited and self._sent(each).step_id in failed for each in effects)
+        # Nor can one that was replaced, over such a result that is undone. It may have continued from a checkpoint.
+        later = (each for each in self._list_workers(worker.run) if each.is_plain_resume)
+        if worker.is_plain_resume and any(worker.began_ms < each.began_ms <= worker.ended_ms for each in later):
+            undone = (each for each in effects if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED))
+            has_lost_result |= any(each.id in inherited and each.tool not in worker.results for each in undone)
         return has_lost_result or has_lost_pending or self._diary.shown[worker.run].epoch > 0
+
+    def _ended_on_dead_hold(self, job: str) -> bool:
+        """Whether a job's last run is undone, and its last try got as far as a keyed call whose effect had lapsed."""
+        run = max((each for each in self._diary.shown if each[0] == job), default=None)
+        if run is None or self._phase(run) is not Phase.COMPENSATED or not (workers := self._list_workers(run)):
+            return False
+        last = max(workers, key=lambda each: each.ended_ms)
+        missing = [each for each in self._effects.get(run, ()) if each.tool not in last.results]
+        return bool(missing) and all(
+            self._setup.tools[each.tool].kind.call is KEY and each.undone and each.undone[0].key == LAPSED
+            for each in missing
+        )
 
     def _was_confirmed(self, worker: Worker) -> bool:
         return worker.ending is Ending.SUCCEEDED

@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12100276660: "the user's next payment was refunded, because the broker's clock went back between two probes",
+    12100271093: "limit: every retry of a job got the same lapsed hold under its key",
+    12100276031: "checker: a replaced agent was refused its success over an earlier agent's result that was undone",
     12100279968: "an Undo that had taken a later turn back said that it had expired, and had undone nothing",
     12000272212: "limit: a running child made an irreversible call while the Undo's confirmation was on its way",
     12000276688: "checker: a job's start was confirmed after its lease, and its first call came after the rollback",

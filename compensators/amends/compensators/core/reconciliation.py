@@ -40,7 +40,7 @@ from amends.compensators.core.effects import (
 )
 from amends.compensators.core.ownership import find_resend_obstacle
 from amends.schemas.attributes.chats import PROBE_FIRST
-from amends.schemas.attributes.undos import AFTER_REFUSAL, AFTER_UNDO, DOUBTED, HAS_KEY, UNAVAILABLE
+from amends.schemas.attributes.undos import AFTER_REFUSAL, AFTER_UNDO, DOUBTED, HAS_KEY, IN_ORDER, UNAVAILABLE
 from amends.schemas.commands import ProbeCommand, ResendCommand
 from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules.data_flow import RULES, ids_recorded
@@ -61,6 +61,8 @@ def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
         if answer.decision is Decision.PRESENT:  # a processor of an older release would undo the call again
             answer = ProbeAnswer(Decision.UNKNOWN, answer.evidence, error=Failure(CHANGED_SINCE, "the effect is there"))
         answer = structs.replace(answer, attributes={**answer.attributes, AFTER_UNDO: "true"})
+    if answer.decision is Decision.PRESENT and answer.attributes.get(HAS_KEY) == "false":
+        answer = structs.replace(answer, attributes={**answer.attributes, IN_ORDER: "true"})
     resolution = Resolution(
         workflow_id=command.workflow_id,
         decision=answer.decision,

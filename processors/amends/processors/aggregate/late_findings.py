@@ -25,7 +25,7 @@ from amends.processors.model.same_record import may_be_same_record, named_record
 from amends.processors.model.state import ABSENT, DEFAULT_SETTLE_MS, NOWHERE, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
-from amends.schemas.attributes.undos import HAS_KEY, PROVISIONAL, UNAVAILABLE
+from amends.schemas.attributes.undos import HAS_KEY, IN_ORDER, PROVISIONAL, UNAVAILABLE
 from amends.schemas.contract import PYTHON, Idempotency, is_restorable
 from amends.schemas.facts import CHANGED_SINCE, Decision, Origin, Resolution
 from amends.schemas.rules.late_requests import GATEWAY_SETTLE_MS, LANDS_WITHIN_MS, UNANSWERED_MAX_MS
@@ -94,6 +94,8 @@ def _may_be_next_try(workflow: Workflow, step: Step, present: Resolution, at_ms:
     if find_masking_write(workflow, step) is not None:  # a later call has seen the write before the reply
         return False
     has_response = step.outcome_offset != NOWHERE or call_status(step) is PRESENT  # a 202, or a success without an id
+    if IN_ORDER in present.attributes:  # the broker's clock may have gone back since a probe found nothing
+        at_ms = max(at_ms, step.probed_at_ms)
     return 0 < step.reply_at_ms <= at_ms and not has_response
 
 

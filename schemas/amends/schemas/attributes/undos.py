@@ -75,6 +75,12 @@ On that probe's command, it says that only a finding with the call's key counts.
 names 0.7.0 or older, whose processors would undo what the probe finds.
 """
 
+IN_ORDER = declare("in_order", "Resolution", FLAG, "0.9.0", DROPPED)
+"""On a probe's `present` without the call's key, it counts as no earlier than the probe's previous answer.
+
+Append times can go back. It is not written while `RECORDS_OF` names 0.8.0 or older.
+"""
+
 AFTER_REFUSAL = declare("after_refusal", "Resolution", FLAG, "0.9.0", DROPPED)
 """On a probe's `present`, it disproves a `doubted` refusal, for which no probe will look again.
 
