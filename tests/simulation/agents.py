@@ -493,6 +493,7 @@ class AgentProcess(LedgerReader):
             if tool.kind.later and not refuse:
                 pipeline.deferred_work.accept_call(tool, given, effect, self.script.workflow_id)
                 if not uncertain:
+                    self.worker.accepted_keys.add(effect.key)
                     schedule.after(pipeline.delay_ms(), lambda: answer(Returned({"status": "pending"})), self)
                 return
             is_refused = refuse or effect.key in pipeline.world.first_tries  # a key has at most one effect

@@ -43,6 +43,7 @@ class Worker:
     run: RunId | None = None
     results: dict[str, str] = field(default_factory=dict)  # by tool, the id of the effect on which it relies
     unsure: set[str] = field(default_factory=set)  # the tools whose calls it leaves to stand if they have landed
+    accepted_keys: set[str] = field(default_factory=set)  # those of its requests that a service has answered with 202
     dropped: set[str] = field(default_factory=set)  # the ids that it got after a savepoint to which it then went back
     choice: str = ""  # what `once` has returned
     chose_ms: int = 0

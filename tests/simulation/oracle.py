@@ -236,7 +236,7 @@ class Oracle:
                     elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
                         message = f"{effect} remains, although {worker.name} has succeeded without its result"
                         winners = (each for each in self._list_workers(worker.run) if each.may_have_succeeded)
-                        is_wanted = any(effect.id in it.results.values() for it in winners)
+                        is_wanted = any(_relies_on(it, effect) for it in winners)
                         if not (is_wanted or self._world.was_restored_past(effect)):
                             yield Finding(1, message, self._find_limit_of_unanswered(effect))
 
@@ -551,6 +551,12 @@ class Oracle:
         # A stray event names no run. A repeated start may have begun an empty run, which a rebuild then forgets.
         is_concerned = offsets & {run[1], -1} or (offsets and not self._effects.get(run))
         return Limit.EXPIRED if is_concerned else None
+
+
+def _relies_on(worker: Worker, effect: AppliedEffect) -> bool:
+    """Whether an agent has an effect's result, or was told that the service had accepted the same request."""
+    is_promised = effect.tool in worker.unsure and effect.reference in worker.accepted_keys
+    return is_promised or effect.id in worker.results.values()
 
 
 def _run_of(incident: Incident) -> RunId:

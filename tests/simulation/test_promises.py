@@ -280,6 +280,8 @@ REGRESSION_SEEDS = {
     2658932399: "harness: ignored a child's incident for a request that had landed after its undo",
     2658933354: "harness: did not know that a probe by arguments can confirm a call with the user's next payment",
     9000000824: "a retry placed an approved call at its request, before a savepoint, and replayed it although undone",
+    12200271033: "checker: missed that a replaced agent's unanswered call was accepted for its successor with a 202",
+    12200279145: "an agent was told that its failure counted, although news of a takeover had come during the write",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

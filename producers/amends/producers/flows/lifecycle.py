@@ -433,7 +433,9 @@ def fail_flow(
     write: Write = yield WriteEvent(event)
     if not isinstance(write, Acknowledged):
         yield QueueEvent(event)
-    if status.superseded:
+    latest: StatusView = yield ReadStatus()  # news of a takeover may have come during the write
+    precedes_failure = not isinstance(write, Acknowledged) or latest.folded_to < write.offset
+    if status.superseded or (latest.superseded and precedes_failure):
         return LeftOpen(f"{SUPERSEDED}: nothing is undone for this {type(error).__name__}")
     return Failed(f"{type(error).__name__}: {why.message}"[:500])
 
