@@ -521,8 +521,16 @@ class World:
     def was_restored_past(self, effect: AppliedEffect, at_ms: float = math.inf) -> bool:
         """Whether the undo of the write that overwrote this one has restored the value from before both."""
         undos = (done for each in self.effects if each.overwrote == effect.id for done in each.undone)
-        is_successor_undone = any(done.at_ms <= at_ms and done.restored == effect.overwrote for done in undos)
-        return is_successor_undone and self.read(effect.register) == effect.overwrote
+        restores = (done for done in undos if done.at_ms <= at_ms and done.restored == effect.overwrote)
+        return any(self._read_beneath_calls(effect.register, done.at_ms) == effect.overwrote for done in restores)
+
+    def _read_beneath_calls(self, register: str, since_ms: int) -> str:
+        """Return the value that a register would hold without the calls that have set it after this time."""
+        value = self.read(register)
+        for effect in reversed(self.effects):
+            if effect.id == value and effect.landed_at_ms > since_ms:
+                value = effect.overwrote
+        return value
 
     def look(self, register: str, by: str, now_ms: int) -> str:
         """Read a register before an undo of it."""

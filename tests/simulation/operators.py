@@ -76,7 +76,7 @@ class Operator(Process):
         if there and incident.kind == "undo_failed":
             decision = rng.choice((Decision.RETRY, Decision.RETRY, Decision.ACCEPT_LOSS))
         elif there and incident.kind == "irreversible" and rng.random() < 0.5 and there[-1].undid < 0:
-            pipeline.world.undo_by_hand(pipeline.tools[there[-1].tool], there[-1], "alice", pipeline.schedule.now_ms)
+            self._revert(there)
             decision = Decision.MARK_UNDONE
         elif there:
             decision = Decision.ACCEPT_LOSS
@@ -100,6 +100,17 @@ class Operator(Process):
         )
         for _ in range(rng.choice((1, 1, 2))):  # a second click
             pipeline.write(self, event, lambda result: None)
+
+    def _revert(self, there: list[AppliedEffect]) -> None:
+        """Revert a call's latest effect by hand, and also the effect of its client's hidden first try.
+
+        Any other duplicate stays for the oracle to find, because this incident does not report it.
+        """
+        pipeline = self._pipeline
+        hidden = [each for each in there if each is pipeline.world.first_tries.get(each.reference)]
+        ordinary = [each for each in there if each not in hidden]
+        for effect in (*ordinary[-1:], *hidden):
+            pipeline.world.undo_by_hand(pipeline.tools[effect.tool], effect, self.name, pipeline.schedule.now_ms)
 
     def _edited(self, incident: Incident, there: list[AppliedEffect]) -> bytes | None:
         """Sometimes return different undo arguments that refer to the same effect.

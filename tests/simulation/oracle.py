@@ -173,7 +173,8 @@ class Oracle:
             workers = self._list_workers(run)
             if not self._setup.keeps_turns and not any(worker.reported_success_ms for worker in workers):
                 yield Finding(7, f"{run} has succeeded, although no agent has reported that")
-            for first, second in combinations(filter(self._is_loose, effects), 2):
+            kept = (each for each in effects if self._is_loose(each) and not self._world.was_restored_past(each))
+            for first, second in combinations(kept, 2):
                 if (first.tool, first.names) == (second.tool, second.names):
                     limit = self._find_limit(first) or self._find_limit(second)
                     yield Finding(2, f"{run} has succeeded with both {first} and {second}", limit)
@@ -232,7 +233,8 @@ class Oracle:
                         yield Finding(7, message, self._find_limit(effect))
                 elif self._is_loose(effect) and effect.tool not in worker.unsure:
                     if effect.id in worker.dropped:
-                        yield Finding(7, f"{effect} remains, although {worker.name} went back to before it")
+                        if not self._world.was_restored_past(effect):
+                            yield Finding(7, f"{effect} remains, although {worker.name} went back to before it")
                     elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
                         message = f"{effect} remains, although {worker.name} has succeeded without its result"
                         winners = (each for each in self._list_workers(worker.run) if each.may_have_succeeded)

@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12200274500: "checker: a write that a parallel write's undo had removed counted again once the agent wrote anew",
+    12200276859: "checker: the operator reverted only a client's hidden first try, and marked the whole call as undone",
     12100276660: "the user's next payment was refunded, because the broker's clock went back between two probes",
     12100271093: "limit: every retry of a job got the same lapsed hold under its key",
     12100276031: "checker: a replaced agent was refused its success over an earlier agent's result that was undone",
