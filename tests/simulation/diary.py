@@ -109,6 +109,7 @@ class Diary:
 
     incidents: list[Incident] = field(default_factory=list)  # every record that was published
     rebuilt_ms: int = 0  # when an operator last had the state rebuilt
+    skipped_undo_ms: int = 0  # when the last undo failure was appended that a rebuild knew only from a snapshot
     rest_ms: int = 0  # when all work had ended, and the last operator came
     open_at_rest: list[Incident] = field(default_factory=list)
     open_at_end: list[Incident] = field(default_factory=list)

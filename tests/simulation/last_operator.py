@@ -43,7 +43,7 @@ class LastOperator(Process):
         self, pipeline: Pipeline, rng: Random, settle: Callable[[int], bool], *, breakers_lost_at_ms: int
     ) -> None:
         super().__init__("person", "erin")
-        self._breakers_lost_at_ms = breakers_lost_at_ms  # in a rebuild after their failures had left the ledger
+        self._breakers_lost_at_ms = breakers_lost_at_ms  # in a rebuild that did not replay their failures
         self._pipeline = pipeline
         self._rng = rng
         self._settle = settle

@@ -79,6 +79,7 @@ from amends.producers.execution import clock
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import Succeeded
 from amends.producers.model.effects import Instant
+from amends.schemas.facts import Carry, UndoEvent, UndoStatus
 
 FAULT_PERIOD_MS = 40_000
 AHEAD_MAX_MS = SETTLE_MS - LANDS_MAX_MS - LAG_MAX_MS
@@ -563,9 +564,26 @@ class Run:
         for processor in group.processors:
             processor.alive = False
         self.pipeline.diary.rebuilt_ms = self.schedule.now_ms
+        self._note_skipped_undos(group.number)
         self.schedule.log("operator", f"rebuilds the state of partition {group.number}")
         self.pipeline.broker.discard_state(self.pipeline.topics, group.number)
         self._new_owner(group)
+
+    def _note_skipped_undos(self, partition: int) -> None:
+        """Note the undo failures that a rebuild hides from the circuit breakers, although the ledger still has them.
+
+        A workflow whose start has expired is loaded from its snapshot, and the events before that are not replayed.
+        """
+        broker, ledger, diary = self.pipeline.broker, self.pipeline.topics.ledger, self.pipeline.diary
+        start, records = broker.start(ledger, partition), broker.whole(ledger, partition)
+        truncated = {record.key for record in records if record.offset < start}
+        events = [(record, decoded(record.value)) for record in records if record.key in truncated and record.value]
+        snapshots = [(record.key, event) for record, event in events if isinstance(event, Carry)]
+        included = {key: each.folded_to for key, each in snapshots if each.workflow_offset < start}
+        for record, event in events:
+            is_failure = isinstance(event, UndoEvent) and event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN)
+            if is_failure and start <= record.offset <= included.get(record.key, -1):
+                diary.skipped_undo_ms = max(diary.skipped_undo_ms, record.appended_at_ms)
 
     def _new_worker(self, group: PartitionProcesses) -> None:
         others = [
@@ -727,6 +745,7 @@ class Run:
         diary.shown_at_rest = read_statuses(pipeline)
         if rest and mix.keeps_a1:  # otherwise a frozen process could still send what the operator has ruled out
             lost_at_ms = diary.rebuilt_ms - mix.retention_ms if mix.retention_ms else 0
+            lost_at_ms = max(lost_at_ms, diary.skipped_undo_ms + 1)
             operator = LastOperator(pipeline, Random(self.rng.random()), self._settle, breakers_lost_at_ms=lost_at_ms)
             rest = operator.decide_all()
         diary.open_at_end = read_open_incidents(pipeline)
