@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Mapping
+from operator import itemgetter
 from typing import Any
 
 from amends.producers.deduplication.known_steps import decoded_contract
@@ -56,7 +57,8 @@ class EarlierInputs:
             it for it in writes if it.started.step_id not in self.met and it.started.call_digest != call.call_digest
         ]
         found = [(each.started.step_id, _compare(call, each)) for each in others]
-        return sorted((each for each in found if each[1] is not Likeness.NONE), key=lambda each: -each[1])
+        found.sort(key=itemgetter(1), reverse=True)  # the closest first
+        return [(id, likeness) for id, likeness in found if likeness is not Likeness.NONE]
 
     def has_only_new_credentials(self, call: Admit, step_id: str) -> bool:
         """Return whether each secret in which a call differs from a step is named like a credential."""

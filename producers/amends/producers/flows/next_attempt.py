@@ -196,7 +196,11 @@ def next_attempt_flow(
 def _announce_again(
     config: ScopeConfig, started: WorkflowEvent, parent: ParentReference
 ) -> Generator[Effect, Any, WorkflowEvent]:
-    """Return the STARTED of a queued job's new run. Its parent may take the old run's undo for this delivery's."""
+    """Return the STARTED of a queued job's new run, under a new announcement to its parent.
+
+    The parent may have been undone while this delivery waited. The old run's rollback has then answered the first
+    announcement, so the parent would never ask for the new run's.
+    """
     yield from require_wanted_flow(config, parent)
     announced = yield from announce_flow(config, parent)
     attributes = {**started.attributes, CHILD_STARTED_OFFSET: str(announced.offset)}

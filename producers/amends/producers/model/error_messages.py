@@ -155,9 +155,12 @@ def _blocked(workflow_id: str, status: StatusView) -> AmendsError:
 
 
 def epoch_ended(workflow_id: str, status: StatusView, what: str) -> AmendsError:
-    moved = f"moved to epoch {status.epoch} in a rollback that its agent has not awaited"
+    if status.epoch:
+        cause = f"moved to epoch {status.epoch} in a rollback that its agent has not awaited"
+    else:
+        cause = "has lost one of its calls"
     return EpochEnded(
-        f"workflow {workflow_id!r} {moved if status.epoch else 'has lost one of its calls'}: {what} {status.story}",
+        f"workflow {workflow_id!r} {cause}: {what} {status.story}",
         workflow_id=workflow_id,
         phase=status.phase.value,
         epoch=status.epoch,

@@ -81,15 +81,15 @@ class Change:
         return _decode(self._started.input_payload) or {}
 
     @property
+    def result(self) -> Any:
+        """The recorded result as plain data, or None. Intercepted SQL records only its tables and row counts."""
+        return _decode(self._started.output_payload)
+
+    @property
     def _shown_state(self) -> str:
         """A payment without an answer prevents an undo, but must not read as made."""
         is_unsure = self._is_unconfirmed and self.state in (CallState.STAYS, CallState.FINAL)
         return UNCONFIRMED if is_unsure else self.state
-
-    @property
-    def result(self) -> Any:
-        """The recorded result as plain data, or None. Intercepted SQL records only its tables and row counts."""
-        return _decode(self._started.output_payload)
 
 
 @dataclass(frozen=True, slots=True)

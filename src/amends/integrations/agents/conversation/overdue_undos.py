@@ -48,15 +48,18 @@ def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: Step
     words = _fold(decoded_form(dict(arguments)))
     given, returned = map(_fold, _read_values(undone))
     has_sql = is_run_again(contract.tool_name) or is_run_again(undone.tool_name)
-    if not has_sql and undone.touches and (touches := resource_digests(contract, arguments)):
+    touches = resource_digests(contract, arguments) if undone.touches and not has_sql else ()
+    if touches:
         return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
     if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
         return False
-    # A service may answer a second call of the same tool with the first one's record. An undo of SQL compares its rows.
-    is_apart = is_run_again(undone.tool_name) or (
-        contract.tool_name != undone.tool_name and _is_confined(other, undone)
-    )
-    return is_apart and words.isdisjoint(given | returned)
+    if not words.isdisjoint(given | returned):
+        return False
+    if is_run_again(undone.tool_name):  # an undo of SQL compares its rows, and so overwrites nothing
+        return True
+    if contract.tool_name == undone.tool_name:  # the service may answer with the first call's record
+        return False
+    return _is_confined(other, undone)
 
 
 def _is_confined(contract: Contract, call: StepEvent) -> bool:
@@ -66,10 +69,13 @@ def _is_confined(contract: Contract, call: StepEvent) -> bool:
     expressions = contract.undo.arguments
     if contract.captures or not any(find_reads(contract, text).output for text in expressions.values()):
         return False
-    if call.status is not StepStatus.SUCCEEDED or "output.id" in expressions.values():  # which may be a small number
+    if call.status is not StepStatus.SUCCEEDED:  # there is no result to judge by
+        return True
+    if "output.id" in expressions.values():  # `makes` leaves out an id that is a small number
         return True
     made = newly_made(call.makes, call.uses)
-    return not made.isdisjoint(target_of(call.undo_arguments or b"{}", expressions, made).names)
+    target = target_of(call.undo_arguments or b"{}", expressions, made)
+    return not made.isdisjoint(target.names)
 
 
 def _read_values(call: StepEvent) -> tuple[object, object]:
