@@ -152,6 +152,7 @@ class CallLog:
         self._requested: set[str] = set()  # digests of the calls for which an earlier scope asked approval
         # step id -> why it is unclear whether a counted call that matches is the same
         self._doubts: dict[str, str] = {}
+        self._renewed: set[str] = set()  # the steps that are sent again, because their secret has changed
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
         self._tools_with_undo: set[str] = set()
@@ -172,6 +173,7 @@ class CallLog:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
             follow_commits(self.open_writes.lost, event)
+            self.earlier.follow_hand_overs(offset, event)
             if isinstance(event, StepEvent):
                 self._register_contract(decoded_contract(event.contract))
                 self._join(event, here=False, kept=True)
@@ -219,7 +221,7 @@ class CallLog:
             return Pending(undone.step_id, open=False, why=_WAS_ROLLED_BACK)
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
-        identity, step = self._identify(call, resent)
+        identity, step = self._identify(call, resent, wall_ms)
         if step is not None and (step is resent or _retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made new objects
         self._register_contract(call.contract)
@@ -269,18 +271,23 @@ class CallLog:
             if not self._self_undos.has_reverted(step, call):
                 yield step, likeness
 
-    def _find_with_other_secret(self, call: Admit) -> KnownStep | None:
+    def _find_with_other_secret(self, call: Admit, wall_ms: int) -> KnownStep | None:
         """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
 
-        A workflow that continues from a checkpoint may instead be redeeming a second voucher. Its call is therefore
-        refused unless the secret is a credential.
+        A workflow that continues from a checkpoint may instead be redeeming a second voucher, so its call is refused.
+        If the secret is named like a credential, the call is sent under the first key instead. The service then
+        answers a renewed token with the first result, and refuses a second card.
         """
         if not (call.touches and has_secret(call.arguments)):
             return None
         step = next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
         may_continue = self.kept is None and not self.earlier.met
-        if step is not None and may_continue and not self.earlier.has_only_new_credentials(call, step.step_id):
-            self._doubts[step.step_id] = _MAY_BE_RENEWED
+        if step is not None and may_continue:
+            is_credential = self.earlier.has_only_new_credentials(call, step.step_id)
+            if is_credential and can_send_again(call.contract, wall_ms - step.first_wall_ms):
+                self._renewed.add(step.step_id)
+            else:
+                self._doubts[step.step_id] = _MAY_BE_RENEWED
         return step
 
     def _find_rolled_back(self, call: Admit) -> KnownStep | None:
@@ -296,13 +303,14 @@ class CallLog:
     def _mark_if_reworded(self, call: Admit, attempt: str) -> str:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
 
-        An incident then opens if both take effect. The workflow may continue from a checkpoint, and pay the rest of an
-        order whose deposit it paid earlier. So a call that differs in more than its wording counts only if the first
-        got no answer, or if this scope has shown that it runs from the top.
+        An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
+        pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording then counts
+        only if the first got no answer, or if this scope has shown that it runs from the top.
         """
         is_similar = False
         for step, likeness in self._list_like(call):
-            if likeness >= Likeness.REWORDED or self.earlier.met or SUCCEEDED not in step.attempts.values():
+            is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
+            if likeness >= Likeness.REWORDED or self.earlier.met or not is_finished:
                 return retry_attempt(attempt, step.step_id)
             is_similar = True
         if is_similar:
@@ -407,7 +415,7 @@ class CallLog:
                 return Repeated(step.step_id, step.payload)
             if refuses and not step.unsent():
                 return Pending(step.step_id, open=step.open(), why="" if is_like else _MAY_BE_ANOTHER)
-        if step.present and step.step_id in self.open_writes.lost:
+        if step.present and (step.step_id in self.open_writes.lost or step.step_id in self._renewed):
             if can_send_again(call.contract, wall_ms - step.first_wall_ms) or sets_value(call.contract, call.touches):
                 step.is_doubted = True
                 return None
@@ -604,7 +612,7 @@ class CallLog:
                     self._counts[canonical] = number
                     self._doubts[step.step_id] = _MAY_BE_THAT_TRY
 
-    def _identify(self, call: Admit, resent: KnownStep | None) -> tuple[str, KnownStep | None]:
+    def _identify(self, call: Admit, resent: KnownStep | None, wall_ms: int) -> tuple[str, KnownStep | None]:
         """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
         asked = self._find_unsent_request(call) if call.approval else None
         if call.own_key and (same_key := self._own_keys.find(call)) is not None:
@@ -634,7 +642,7 @@ class CallLog:
                 identity = later.call_id
                 step = later
             elif step is None and self._remembered:
-                step = self._find_with_other_secret(call)
+                step = self._find_with_other_secret(call, wall_ms)
                 identity = identity if step is None else step.call_id
         if self._matched_early and step is not None and step.may_stand():
             self._doubt_early_matches(step)

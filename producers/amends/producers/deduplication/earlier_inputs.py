@@ -10,8 +10,9 @@ from typing import Any
 
 from amends.producers.deduplication.known_steps import decoded_contract
 from amends.producers.model.effects import Admit
+from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.contract import Effect, stays_after_undo
-from amends.schemas.facts import StepEvent
+from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.schemas.payload.codec import decoded_form
 from amends.schemas.rules.repeats import Likeness, Write, digest_work, sets_value
 
@@ -24,11 +25,14 @@ class EarlierInputs:
 
     Attributes:
         met: The steps that this scope has repeated.
+        handed_over_at: The offset at which a scope has last paused the workflow or left it open, or -1.
     """
 
     def __init__(self) -> None:
         self.has_any = False
         self.met: set[str] = set()
+        self.handed_over_at = -1
+        self._leases: dict[str, int] = {}  # by instance, as its STARTED has set it
         self._by_item: dict[tuple[str, frozenset[str]], list[Write]] = defaultdict(list)  # by tool and resources
         self._unread: dict[str, list[Write]] = defaultdict(list)  # by tool, those that `_parameters` lacks
         self._parameters: dict[str, set[frozenset[str]]] = defaultdict(set)  # by tool
@@ -39,6 +43,13 @@ class EarlierInputs:
             write = Write(contract, started)
             self._by_item[started.tool_name, frozenset(started.touches)].append(write)
             self._unread[started.tool_name].append(write)
+
+    def follow_hand_overs(self, offset: int, event: Fact) -> None:
+        """Note an event. A scope that leaves its workflow open on purpose sets a pause or another lease."""
+        if isinstance(event, WorkflowEvent) and event.lease_ms:
+            usual_ms = self._leases.setdefault(event.instance, event.lease_ms)
+            if PAUSED in event.attributes or event.lease_ms != usual_ms:
+                self.handed_over_at = offset
 
     def list_added(self, tool_name: str, parameters: Collection[str]) -> list[frozenset[str]]:
         """Return the parameters that a deployment has added to a tool, for each of its earlier signatures."""

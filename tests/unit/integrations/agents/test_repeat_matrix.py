@@ -11,7 +11,7 @@ from tests.support.fake_framework import Agent, Ask, FakeAdapter
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
-from amends.testing import Sandbox
+from amends.testing import AgentKilled, Sandbox
 from amends.tools import (
     KEY,
     Absent,
@@ -283,15 +283,54 @@ def test_a_second_try(sandbox, situation, way):
     assert [office.read(situation.name), sorted({each.kind for each in sandbox.incidents()})] == expected
 
 
-def test_a_resumed_workflow_only_warns_of_a_call_that_may_pay_the_rest(sandbox, caplog):
+@pytest.mark.parametrize("hand_over", [workflow.pause, workflow.leave_open])
+def test_a_resumed_workflow_only_warns_of_a_call_that_may_pay_the_rest(sandbox, caplog, hand_over):
     office = Office()
     with workflow("flow") as opened:
         office.redeem("basket", "gift", 10)
-        opened.pause("30m")
+        hand_over(opened, "30m")
     with workflow("flow", on_existing="resume_only"):
         office.redeem("basket", "gift", 90)
     assert (office.read("basket"), sandbox.incidents()) == (2, [])
     assert "calls redeem for the same item as before its resume" in caplog.text
+
+
+def test_that_call_is_reported_after_a_crash(sandbox):
+    office = Office()
+    with suppress(AgentKilled), workflow("flow"):
+        office.redeem("basket", "gift", 10)
+        sandbox.kill_in(office.tools["reserve"])
+        office.run_code([HALL])
+    with workflow("flow", on_existing="resume_only"):
+        office.redeem("basket", "gift", 90)
+        office.run_code([HALL])
+    sandbox.advance("15m")
+    assert (office.read("basket"), [each.kind for each in sandbox.incidents()]) == (2, ["duplicate_effect"])
+
+
+@pytest.mark.parametrize("is_card", [False, True])
+def test_the_service_decides_whether_another_token_after_a_resume_is_the_same_request(sandbox, is_card):
+    requests = {}
+
+    @compensable("pay", resources=["input.order"], key_ttl="24h", refused_by=(ValueError,))
+    def pay(order: str, token: Annotated[str, Secret], key: str = KEY) -> str:
+        body = (order, token) if is_card else order  # An access token is a header.
+        if requests.setdefault(key, body) != body:
+            raise ValueError("this key was used with other parameters")
+        return key
+
+    pay.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: requests.pop(id) and None)
+    with workflow("flow") as opened:
+        first = pay("A-1", "morning")
+        opened.pause("30m")
+    with workflow("flow", on_existing="resume_only"):
+        if is_card:
+            with pytest.raises(ValueError, match="other parameters"):
+                pay("A-1", "evening")
+        else:
+            assert pay("A-1", "evening") == first
+    sandbox.advance("15m")
+    assert (list(requests), sandbox.incidents()) == ([first], [])
 
 
 def test_that_call_is_reported_once_a_resumed_workflow_has_shown_that_it_runs_from_the_top(sandbox):
