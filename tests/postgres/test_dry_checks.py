@@ -340,7 +340,7 @@ def test_a_chats_sql_goes_on_while_the_refund_of_an_undone_order_keeps_failing(d
         charges.discard(id)
 
     def add(id: int, seat: str) -> str:
-        commit(database, f"insert into seats values ({id}, '{seat}')")
+        commit(database, f"insert into seats values ({id}, '{seat}') on conflict do nothing")
         return f"ticket-{id}"
 
     chat = protect([add, charge], contracts=[contract("add", effect="none")], chat="keep", undo_for="1h")
@@ -357,6 +357,8 @@ def test_a_chats_sql_goes_on_while_the_refund_of_an_undone_order_keeps_failing(d
     say("other", ("add", {"id": 3, "seat": "3C"}))
     with pytest.raises(EarlierTaskOpen):
         say("related", ("add", {"id": 4, "seat": "beside order-2"}))
+    with pytest.raises(EarlierTaskOpen):  # It would write nothing, and the undo would then remove the row.
+        say("again", ("add", {"id": 2, "seat": "2B"}))
     outage.clear()
     sandbox.advance("20m")
     assert (sorted(read(database)), charges, sandbox.incidents()) == (["1A", "3C"], set(), [])

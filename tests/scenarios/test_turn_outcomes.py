@@ -11,7 +11,7 @@ from amends.integrations import answering, read_outcome
 from amends.integrations.tool_loop import protect
 from amends.producers import undo
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, compensable
+from amends.tools import KEY, Absent, Present, compensable, contract
 
 
 class Desk:
@@ -79,7 +79,44 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
     assert read("m1", turn).text() == "Not undone yet: a visit. A visit was not confirmed at the time."
     desk.is_down = False
     desk.sandbox.advance("30m")
-    assert (read("m1", turn).text(), desk.booked) == ("A visit was not confirmed at the time.", {})
+    told = "Undone after an error: a visit. A visit was not confirmed at the time."
+    assert (read("m1", turn).text(), desk.booked) == (told, {})
+
+
+@pytest.mark.parametrize("has_step", [True, False])
+@pytest.mark.parametrize(
+    ("seats", "told"),
+    [
+        (["3C", "4D"], "Done: seat 4D. Seat 3C was not done."),
+        (["3C", "3C"], "Done: seat 3C."),
+        (["3C", "3D", "4D"], "Done: seat 4D. Seat 3C was not done. Seat 3D was not done."),
+    ],
+)
+def test_a_success_for_another_item_does_not_hide_a_failure(desk, has_step, seats, told):
+    taken = ["3C", "3D"]
+
+    def require_free(seat):
+        if seat in taken:
+            taken.remove(seat)
+            raise LookupError(seat)
+
+    @compensable("seats.book", label="seat {seat}", refused_by=(LookupError,))
+    def book(seat: str) -> None:
+        require_free(seat)
+
+    def book_by_code(seat: str) -> None:
+        require_free(seat)
+        book(seat)
+
+    book.undo(idempotency="natural", commutes=True)(lambda: None)
+    wrapper = contract("book_by_code", effect="none", label="seat {seat}")
+    tools = protect([book, book_by_code], contracts=[wrapper], chat="keep", undo_for="1h")
+    with answering("m1") as turn, tools.task(thread="ada") as task:
+        for seat in seats:
+            task.call_tools([("book" if has_step else "book_by_code", {"seat": seat}, uuid.uuid4().hex)])
+        task.finish("Done.")
+    assert (read("m1", turn).text(), turn.notice) == (told, "")
+    assert len(turn.as_json()["items"]) == told.count("not done")
 
 
 @pytest.mark.parametrize("second", ["m1", "m2"], ids=["Retry", "typed again"])

@@ -47,6 +47,7 @@ class Outcome:
     receipt: Receipt
     turn: Turn | None = None
     _can_continue: bool = False
+    _taken_back: tuple[str, ...] = ()
 
     @property
     def can_retry(self) -> bool:
@@ -57,6 +58,8 @@ class Outcome:
     def text(self) -> str:
         """Return English sentences for the user, or "" if nothing was changed and nothing went wrong."""
         sentences = [_SENTENCES.get(self.state, ""), _describe(self.receipt)]
+        if self._taken_back:
+            sentences.append(f"Undone after an error: {', '.join(self._taken_back)}.")
         if self.turn is not None:
             has_receipt = self.state not in ("unknown", "unavailable")
             sentences.append(self.turn._beside_receipt if has_receipt else self.turn.notice)
@@ -98,7 +101,7 @@ def read_outcome(message_id: object, *, thread: object, turn: Turn | None = None
         raise ValueError(f"thread must be the id of the caller's conversation, not {thread!r}")
     work = Work(Request(str(message_id), name_thread(f"{thread}/"), keep_later=keep_later))
     try:
-        receipt = perform(work, work.read(), None)
+        receipt = perform(work, work.read_for_outcome(), None)
     except (LedgerUnavailable, LedgerUncertain):
         return Outcome(UNAVAILABLE.state, UNAVAILABLE.receipt, turn)
     if not work.tries:
@@ -109,7 +112,7 @@ def read_outcome(message_id: object, *, thread: object, turn: Turn | None = None
     is_latest = list(work.listed)[-1:] == [work.own.workflow_id]
     is_rolled_back = state == "failed" and judge_attempt(work.own) is Attempt.UNDONE
     may_run_again = state == "interrupted" or is_rolled_back
-    return Outcome(state, receipt, turn, is_latest and may_run_again)
+    return Outcome(state, receipt, turn, is_latest and may_run_again, tuple(work.taken_back))
 
 
 async def read_outcome_async(message_id: object, **options: Any) -> Outcome:

@@ -24,6 +24,7 @@ from amends.processors.transitions import acknowledgements, child_side, failure_
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Origin
 from amends.schemas.keys import is_attempt_of, retried_step
+from amends.schemas.rules.abandoned_calls import DENIED
 from amends.schemas.rules.jobs import describe_skipped_work
 
 _FINISHING: Final = Phase.FINISHING
@@ -97,7 +98,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
         return
     denied = next((s for s in workflow.steps if _is_denied(s, workflow)), None)
-    reason = "" if denied is None else f"success was reported, but {denied.tool_name} is proven not to have happened"
+    reason = "" if denied is None else f"success was reported, but {denied.tool_name} {DENIED}"
     if reason and not header.keeps_answer:
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return

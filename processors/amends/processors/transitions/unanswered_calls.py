@@ -9,6 +9,7 @@ from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, first_probe_at_ms
 from amends.processors.transitions.compensation import mark_unwanted_jobs, put
 from amends.schemas.attributes.calls import ABANDONED, AT_ONCE, RESOLVE
+from amends.schemas.attributes.chats import BUILT_ON
 from amends.schemas.attributes.undos import REPLIES_WITHIN
 from amends.schemas.facts import Resolution, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
@@ -17,6 +18,7 @@ from amends.schemas.rules.late_requests import PROMPT_MS
 from amends.schemas.rules.parent_child import int_attribute
 
 _REASON = "the agent abandoned calls from which it got no result"
+_BUILT_ON = "a later turn's call names its resource or its values, and may rely on it"
 
 
 def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
@@ -119,6 +121,17 @@ def report_kept(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: 
         if call_status(step) is PRESENT and not abandoned_steps.is_abandoned(step):
             step = with_notes(step, left_in_place="its turn had already ended and kept it")
             workflow.put(abandoned_steps.reported(step, offset, at_ms))
+
+
+def keep_built_on(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Leave in place the abandoned calls on which a later turn may rely. If an undo has begun, report that instead."""
+    steps = filter(None, map(workflow.find, steps_in(event.attributes, BUILT_ON)))
+    for step in [each for each in steps if each.notes.undone_alone and not workflow.is_rolled_back]:
+        if step.undo is None:
+            put(workflow, with_notes(step, undone_alone=False, left_in_place=_BUILT_ON), offset, at_ms)
+        else:
+            reason = f"{step.tool_name} got no result, and its undo has begun, but {_BUILT_ON}"
+            workflow.with_incident("failed_after_success", reason, offset, at_ms)
 
 
 def _was_cut_off(workflow: Workflow, step: Step, success: WorkflowEvent) -> bool:

@@ -48,7 +48,14 @@ from amends.processors.transitions import (
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
 from amends.processors.transitions.failure_detection import Action, Signal
 from amends.schemas.attributes.calls import RESOLVE, UNDO_ABANDONED
-from amends.schemas.attributes.chats import BOOKMARK, FINISHES_CALLS, INTERRUPTION, KEEPS_ANSWER, KEEPS_FINISHED
+from amends.schemas.attributes.chats import (
+    BOOKMARK,
+    BUILT_ON,
+    FINISHES_CALLS,
+    INTERRUPTION,
+    KEEPS_ANSWER,
+    KEEPS_FINISHED,
+)
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
 from amends.schemas.attributes.jobs import RETRY_WITHIN, UNDONE_IDS
@@ -215,6 +222,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         shared_children.apply_heartbeat(workflow, event, offset, at_ms)
         if INTERRUPTION in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
             interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
+        if BUILT_ON in event.attributes:
+            unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
         unanswered_calls.want_outcomes(workflow, event, offset)
         status_shards.invite(workflow, event)

@@ -13,6 +13,7 @@ from amends.schemas.attributes.workflows import BLOCKED, PAUSED
 from amends.schemas.commands import Phase, ToldApproval
 from amends.schemas.facts import Failure
 from amends.schemas.inputs.durations import spell_duration
+from amends.schemas.rules.abandoned_calls import DENIED
 from amends.schemas.rules.jobs import FINAL, Attempt
 from amends.tools.errors import (
     AlreadyDone,
@@ -135,12 +136,18 @@ def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> Ame
     if BLOCKED in status.attributes:
         return _blocked(workflow_id, status)
     story = f" {status.story}" if status.story else ""
-    return WorkflowTurned(
+    error = WorkflowTurned(
         f"workflow {workflow_id!r} is {status.phase}, epoch {status.epoch}: {what}{story}",
         workflow_id=workflow_id,
         phase=status.phase.value,
         epoch=status.epoch,
     )
+    if DENIED in story:
+        error.what_to_do += (
+            " If the code skips a failed call on purpose, as a batch does, list that error in the tool's `refused_by`, "
+            "or give the workflow `undo_abandoned=True`."
+        )
+    return error
 
 
 def _blocked(workflow_id: str, status: StatusView) -> AmendsError:

@@ -13,9 +13,10 @@ from typing import Any, NamedTuple, TypeVar
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.model.ledger import HistoryGone
+from amends.producers.model.rollback_report import build_workflow_story
 from amends.producers.undoing.calls import Call, Finding
 from amends.producers.undoing.later_calls import NAMES_MAX, describe_kept, find_missed, find_reliance
-from amends.producers.undoing.receipts import Receipt
+from amends.producers.undoing.receipts import Receipt, read_label
 from amends.schemas.attributes.calls import OPEN_LABEL
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, UNDONE_BY
@@ -84,6 +85,7 @@ class Work:
         has_hints: Whether every compensator can read the whole of a `DryCheck`.
         listed: The tasks in the thread's index, by id.
         has_open_job: Whether any read has found a job that runs, or waits for its next try.
+        taken_back: The labels of the calls that got no result, and have been undone on their own.
     """
 
     own: WorkflowEcho
@@ -95,6 +97,7 @@ class Work:
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
         self.has_open_job = False
+        self.taken_back: list[str] = []
         self.kept = DryCheck()
         self.has_hints = True
         self._undone_later: list[WorkflowEcho] = []
@@ -156,6 +159,23 @@ class Work:
         if self.request.keep_later and any(_is_further_message(each, own) for each in self.tries):
             raise RefusedError("later")
         yield from self._check_later_turns(later)
+
+    def read_for_outcome(self) -> Flow[None]:
+        """Like `read`, and fill `taken_back`."""
+        try:
+            yield from self.read()
+        except RefusedError:
+            yield from self._read_taken_back()
+            raise
+        yield from self._read_taken_back()
+
+    def _read_taken_back(self) -> Flow[None]:
+        for task in (each for each in self.tries if each.phase not in TURNED_PHASES):
+            for step in reversed(build_workflow_story(task).undone):
+                if shorten(step.step_id) not in self._starts:
+                    yield from self._read_events(task, require_offer(task))
+                if started := self._starts.get(shorten(step.step_id)):
+                    self.taken_back.append(read_label(started))
 
     def _check_later_turns(self, later: list[WorkflowEcho]) -> Flow[None]:
         left = [each for each in later if each not in self.tasks]

@@ -44,5 +44,8 @@ INSIDE = declare("inside_step", "StepEvent", TEXT, "0.9.0", WITHHELD)
 BEING_FINISHED = declare("being_finished", "WorkflowEcho", LIST, "0.9.0", IGNORED)
 """The abandoned steps that will stay if they can be finished."""
 
+BUILT_ON = declare("built_on", "WorkflowEvent", LIST, "0.9.0", WITHHELD)
+"""On a HEARTBEAT for an answered turn, its abandoned steps on which a later turn's call may rely."""
+
 PROBE_FIRST = declare("probe_first", "ResendCommand", TEXT, "0.9.0", IGNORED)
 """The command finishes a cut-off call if this probe still finds it: the probe's kind, a space, and its handler."""

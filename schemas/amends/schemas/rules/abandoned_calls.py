@@ -26,6 +26,9 @@ from amends.schemas.attributes.calls import (
 ABANDONED_CALL = "abandoned_call"
 """The kind of the incident for an abandoned call that may have taken effect and is left in place."""
 
+DENIED = "is proven not to have happened"
+"""How a report says that a success has failed, because it included a call that had no effect."""
+
 
 class Finding(StrEnum):
     """Attributes of a status record: the steps named in `RESOLVE`, by what is known. Unlisted ones stay unknown."""

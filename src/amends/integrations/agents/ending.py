@@ -170,6 +170,12 @@ def find_replaced(calls: Sequence[CallRecord], optional: Collection[str]) -> lis
     return sorted(tools & {call.tool for call in calls if _is_failure(call, optional) and call._digest not in digests})
 
 
+def find_unanswered(calls: Sequence[CallRecord]) -> list[CallRecord]:
+    """Return the failures and refused requests of which no equal call has succeeded."""
+    digests = {call._digest for call in calls if call.succeeded}
+    return [call for call in calls if call._digest not in digests and (call._is_refused or _is_failure(call, ()))]
+
+
 def find_unexplained(calls: Sequence[CallRecord]) -> list[CallRecord]:
     """Return the failures that may have taken effect, whatever has replaced them, also of tools without a contract."""
     answered = {call._step_id for call in calls if call.succeeded}

@@ -21,6 +21,7 @@ from amends.integrations._interception import ReadRefused
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldStep
+from amends.integrations.agents.conversation import call_ids
 from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.declarations import called_as, declared_effect
@@ -296,17 +297,26 @@ class ToolInvocation(CallInterceptor):
 
     def finish(self) -> None:
         """Count the call as failed if the model gets an error for it although all its steps succeeded."""
+        if self.journal.all_not_run and self.verdict is Verdict.OK and self.refusal is None:
+            self.journal.all_not_run.pop(self._identify(), None)
         if self.verdict is not Verdict.ERROR:
             return
         self.give_up()
         if not self.records and self.refusal is None and (label := self.describe_label().get(LABEL)):
             # A tool whose SQL has failed has no step, but its label shows that it was to change something.
-            name = self.call.name
-            self.journal.not_run[name] = CallRecord(name, False, False, _turn=self.call.turn, _label=label)
+            self._note_not_run(label)
         if self.refusal is None and all(each.succeeded for each in self.records):
             for record in self.records:
                 record.succeeded = False
                 record.error = "the tool reported an error after this step"
+
+    def _note_not_run(self, label: str, error: str = "") -> None:
+        record = CallRecord(self.call.name, False, False, error, _turn=self.call.turn, _label=label)
+        self.journal.not_run[self.call.name] = record
+        self.journal.all_not_run[self._identify()] = record
+
+    def _identify(self) -> tuple[str, str]:
+        return self.call.name, call_ids.digest(self.public_arguments())
 
     # --- the ledger's side ------------------------------------------------------------------------------------------
 
@@ -449,9 +459,7 @@ class ToolInvocation(CallInterceptor):
             self.stop(error)
             return
         if isinstance(error, NotApproved) and error.rejected:
-            self.journal.not_run[self.call.name] = CallRecord(
-                self.call.name, False, False, error.message, _turn=self.call.turn, _label=self._find_label(call)
-            )
+            self._note_not_run(self._find_label(call), error.message)
         if isinstance(error, AlreadyRunning):
             self.note_skipped(called_as(call.contract))
         if isinstance(error, AlreadyRunning | NotApproved):

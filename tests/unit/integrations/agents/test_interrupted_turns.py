@@ -573,6 +573,88 @@ def test_the_next_model_is_told_not_to_build_on_a_call_that_is_undone_after_an_o
     assert shop.done == []
 
 
+class Till:
+    """Its first charge lands and times out, and the probe fails while `is_down`."""
+
+    def __init__(self, has_landed=True):
+        self.charges = {}
+        self.parcels = []
+        self.is_down = True
+        self.refunds_fail = False
+        errors = [TimeoutError]
+
+        @compensable("pay.charge", resources=["input.order"], key_ttl="24h")
+        def charge(order: str, key: str = KEY) -> str:
+            if has_landed or not errors:
+                self.charges[key] = order
+            if errors:
+                raise errors.pop()
+            return key
+
+        @charge.probe
+        def find(step: Step) -> Present | Absent:
+            if self.is_down:
+                raise ConnectionRefusedError
+            return Present(step.key, evidence=step.key) if step.key in self.charges else Absent()
+
+        @charge.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)
+        def refund(id: str) -> None:
+            if self.refunds_fail:
+                raise ConnectionRefusedError
+            self.charges.pop(id, None)
+
+        ship = compensable("post.ship", resources=["input.order"])(lambda order: self.parcels.append(order))
+        ship.undo(idempotency="natural", commutes=True)(lambda: None)
+        self.tools = protect({"charge": charge, "ship": ship}, chat="keep")
+
+    def turn(self, *calls):
+        with self.tools.task(thread="chat") as task:
+            for tool, order in calls:
+                task.call_tools([(tool, {"order": order}, uuid.uuid4().hex)])
+            task.finish("Done.")
+
+
+PAY, SHIP = ("charge", "A-1"), ("ship", "A-1")
+
+
+@pytest.mark.parametrize(
+    ("has_landed", "turns", "charges", "incidents"),
+    [
+        (True, [[SHIP]], ["A-1"], ["abandoned_call"]),
+        (False, [[SHIP]], [], []),
+        (True, [[("ship", "B-2")]], [], []),
+        (True, [[PAY, SHIP]], ["A-1"], []),
+        (True, [[PAY], [SHIP]], ["A-1"], []),
+    ],
+    ids=["shipped", "never paid", "another order", "paid again", "paid again in an earlier turn"],
+)
+def test_a_given_up_charge_is_not_refunded_once_a_later_turn_may_rely_on_it(
+    sandbox, has_landed, turns, charges, incidents
+):
+    till = Till(has_landed)
+    till.turn(PAY)
+    sandbox.advance("5m")
+    began_ms = sandbox.now_ms
+    for calls in turns:
+        till.turn(*calls)
+    assert (len(till.parcels), sandbox.now_ms - began_ms < 10_000) == (1, True)
+    sandbox.advance("1h")
+    till.is_down = False
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
+
+
+def test_an_operator_hears_of_it_if_that_refund_has_already_begun(sandbox):
+    till = Till()
+    till.is_down = False
+    till.refunds_fail = True
+    till.turn(PAY)
+    till.turn(SHIP)
+    till.refunds_fail = False
+    sandbox.advance("1h")
+    assert (till.charges, [each.kind for each in sandbox.incidents()]) == ({}, ["failed_after_success"])
+
+
 def test_a_call_that_has_passed_a_failing_refund_does_not_clear_the_way_for_the_next(sandbox):
     shop = Shop()
     shop.undo_in_outage()

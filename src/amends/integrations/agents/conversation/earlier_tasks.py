@@ -46,7 +46,7 @@ from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undos import UNCHANGED
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.approvals import ApprovalState
 from amends.schemas.rules.interrupted_turns import (
     SETTLED,
@@ -215,6 +215,11 @@ class EarlierTasks:
                     self.put_off.discard(id)
                 self.work.load_lost()
             self._settle_watched()
+
+    def list_put_off_calls(self) -> list[StepEvent]:
+        """Return the calls that are still in effect in the tasks whose undos have been put off."""
+        tasks = filter(None, map(self._tasks.find, list(self.put_off)))
+        return [call for task in tasks for call in read_calls(self._ledger, task, all_children=True)]
 
     def _settle_watched(self) -> None:
         for id in list(self._watched):

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
 from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision
 from amends.integrations.agents.conversation.differences import (
@@ -16,26 +17,24 @@ from amends.integrations.agents.conversation.differences import (
     describe_foreign_rollbacks,
     describe_rollback,
 )
+from amends.integrations.agents.conversation.given_up_calls import GivenUpCalls
 from amends.integrations.agents.conversation.lost_calls import LostCalls
 from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
 from amends.integrations.agents.conversation.thread_view import ThreadView
 from amends.integrations.agents.task_writes import TaskWrites
 from amends.producers import Story
-from amends.producers.extension import WorkflowHandle
+from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
     TURNED_PHASES,
     build_workflow_story,
-    decoded_contract,
     order_of,
 )
-from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.contract import stays_after_undo
+from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent
-from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.interrupted_turns import is_answered
 
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
@@ -81,6 +80,7 @@ class EarlierWork:
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
         self.open_calls: dict[str, str] = {}
+        self.given_up = GivenUpCalls()
         self.lost = LostCalls(writes, self._id, decision.continues)
 
     @property
@@ -99,6 +99,7 @@ class EarlierWork:
     def load(self) -> None:
         """Gather what there is to tell, once the run has dealt with the other tasks."""
         self.load_lost()
+        self._load_given_up()
         view = self.view
         self.undone = view.list_rollbacks_to_tell(self.undone)
         self.refused_later = view.list_refusals_to_tell()
@@ -186,16 +187,17 @@ class EarlierWork:
                 calls += [call for call in made if not (may_be_shown and shown.has_step(call, task.workflow_id))]
         return calls
 
-    def _list_unresolved(self) -> list[str]:
-        """Return the tools whose calls an answered turn has given up, and which are yet to be resolved or undone."""
-        tools = set()
-        for task in filter(self.view.is_of_conversation, self.view.tasks):
-            if task.open_undos and is_answered(task):
-                abandoned = steps_in(task.attributes, ABANDONED)
-                calls = (each for each in read_calls(self._ledger, task) if each.step_id in abandoned)
-                contracts = filter(None, (decoded_contract(each.contract) for each in calls))
-                tools |= {each.tool_name for each in contracts if each.undo and not stays_after_undo(each)}
-        return sorted(tools)
+    def _load_given_up(self) -> None:
+        self.given_up = GivenUpCalls()
+        for task in sorted(filter(self.view.is_of_conversation, self.view.tasks), key=order_of):
+            is_resolving = bool(task.open_undos) and is_answered(task)
+            if is_resolving or (self.given_up and task.phase in _ANSWERED):
+                self.given_up.add(task, read_calls(self._ledger, task), is_resolving=is_resolving)
+
+    def note_success(self, contract: Contract, arguments: Mapping[str, Any]) -> None:
+        """Keep the given-up calls on which a call of this run may rely from being undone. Never waits."""
+        for beat in self.given_up.note_success(contract, arguments, clock.wall_ms()):
+            self._ledger.send(beat, lambda _: None)
 
     def describe_shown_rollbacks(self, shown: Shown, told: str, list_parameters: ListParameters) -> list[str]:
         """Describe the undone tasks whose calls a conversation shows, unless its notes, `told`, name those calls."""
@@ -228,7 +230,7 @@ class EarlierWork:
             parts.append(describe_foreign_rollbacks(foreign))
         parts.append(self.lost.describe(list_parameters))
         parts += map(REFUSED_NOTE.format, self.refused_later)
-        parts += map(UNRESOLVED_NOTE.format, self._list_unresolved())
+        parts += map(UNRESOLVED_NOTE.format, self.given_up.list_tools())
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._running):

@@ -80,18 +80,22 @@ class Turn:
 
     def as_json(self) -> dict[str, Any]:
         """Return the `notice` for `<amends-turn>`. Store it with the answer, because amends does not keep it."""
+        items = dict.fromkeys((*self.notice_items, *self._list_beside_receipt()))
         return {
             "text": self.notice,
             "beside_receipt": self._beside_receipt,
             "can_retry": self._is_put_off,
             "is_refused": self.is_refused,
-            "items": [{"kind": each.kind, "label": each.label} for each in self.notice_items],
+            "items": [{"kind": each.kind, "label": each.label} for each in items],
         }
 
     @property
     def _beside_receipt(self) -> str:
+        return write_notice(self._list_beside_receipt(), LASTING_SENTENCES)
+
+    def _list_beside_receipt(self) -> list[NoticeItem]:
         items = list_items(each.omit_receipt() for each in drop_replaced(self._notices))
-        return write_notice((each for each in items if each.kind not in _IN_OUTCOME), LASTING_SENTENCES)
+        return [each for each in items if each.kind not in _IN_OUTCOME]
 
     @property
     def _is_put_off(self) -> bool:

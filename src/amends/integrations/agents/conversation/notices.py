@@ -84,9 +84,11 @@ class Notice:
 
     failed: list[CallRecord] = field(default_factory=list)
     refused: list[CallRecord] = field(default_factory=list)  # requests whose tools have caught the error
+    all_failed: list[CallRecord] = field(default_factory=list)  # also those that a later success may have replaced
     labels: dict[str, str] = field(default_factory=dict)  # by tool, for the calls whose values are unknown
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
     succeeded: set[str] = field(default_factory=set)  # tools
+    done: list[CallRecord] = field(default_factory=list)
     not_repeated: list[str] = field(default_factory=list)
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
     done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
@@ -122,6 +124,8 @@ class Notice:
         self.note_successes(inner.succeeded)
         self.failed += inner.failed
         self.refused += inner.refused
+        self.all_failed += inner.all_failed
+        self.done += inner.done
         self.labels |= inner.labels
         self.starts |= inner.starts
         self.undone_alone |= inner.undone_alone
@@ -129,12 +133,18 @@ class Notice:
         self.may_be_undone |= inner.may_be_undone
 
     def omit_receipt(self) -> Notice:
-        """Return a copy without what the request's receipt keeps current: its earlier tries, and its cut-off calls."""
+        """Return a copy without what the request's receipt keeps current: its earlier tries, and its cut-off calls.
+
+        It also has each failed call whose label no success has. If seat 3C fails and seat 4D is booked, the model may
+        have corrected itself, or the user may have wanted both.
+        """
 
         def of_others(calls: list[StepEvent]) -> list[StepEvent]:
             return [each for each in calls if shorten(each.workflow_id) not in self.continues]
 
-        failed = [each for each in self.failed if each.took_effect is False or not self.is_cut_off]
+        done = {self._label(each) for each in self.done}
+        replaced = [each for each in self.all_failed if self._label(each) not in done]
+        failed = [each for each in self.failed + replaced if each.took_effect is False or not self.is_cut_off]
         return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed)
 
     def list_items(self) -> list[NoticeItem]:
@@ -167,6 +177,9 @@ class Notice:
             else:
                 items.append(self._name("not_repeated", tool, label=label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
+
+    def _label(self, call: CallRecord) -> str:
+        return self._name("", call.tool, call._step_id, call._label).label
 
     def _name(self, kind: str, tool: str, step_id: str = "", label: str = "") -> NoticeItem:
         started = self.starts.get(step_id)
@@ -218,7 +231,7 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
         is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
         is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
         if is_replaced:
-            yield replace(notice, report=None, failed=[], refused=[], not_repeated=[], done_before=[])
+            yield replace(notice, report=None, failed=[], refused=[], all_failed=[], not_repeated=[], done_before=[])
         else:
             yield notice
 

@@ -45,21 +45,32 @@ def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: Step
         return False
     if undone.status is StepStatus.SUCCEEDED and not undone.output_payload:
         return False  # the ledger has not kept the result
-    words = _fold(decoded_form(dict(arguments)))
-    given, returned = map(_fold, _read_values(undone))
-    has_sql = is_run_again(contract.tool_name) or is_run_again(undone.tool_name)
-    touches = resource_digests(contract, arguments) if undone.touches and not has_sql else ()
-    if touches:
-        return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
-    if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
+    if is_related(contract, arguments, undone):
         return False
-    if not words.isdisjoint(given | returned):
+    if _list_comparable(contract, arguments, undone):
+        return True
+    if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
         return False
     if is_run_again(undone.tool_name):  # an undo of SQL compares its rows, and so overwrites nothing
         return True
     if contract.tool_name == undone.tool_name:  # the service may answer with the first call's record
         return False
     return _is_confined(other, undone)
+
+
+def is_related(contract: Contract, arguments: Mapping[str, Any], earlier: StepEvent) -> bool:
+    """Return whether a call names an earlier one's resource or result. Without resources, any of its values counts."""
+    words = _fold(decoded_form(dict(arguments)))
+    given, returned = map(_fold, _read_values(earlier))
+    if touches := _list_comparable(contract, arguments, earlier):
+        return may_overlap(earlier.touches, touches) or not words.isdisjoint(returned - given)
+    return not words.isdisjoint(given | returned)
+
+
+def _list_comparable(contract: Contract, arguments: Mapping[str, Any], earlier: StepEvent) -> tuple[str, ...]:
+    """Return a call's resources if the earlier call declares some too. That of a transaction is its whole database."""
+    has_sql = is_run_again(contract.tool_name) or is_run_again(earlier.tool_name)
+    return resource_digests(contract, arguments) if earlier.touches and not has_sql else ()
 
 
 def _is_confined(contract: Contract, call: StepEvent) -> bool:

@@ -38,6 +38,7 @@ from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end as end_run
 from amends.integrations.agents.run.retries import UndoneTask, find_state, find_undone
+from amends.integrations.agents.run.side_effects import await_own_undo
 from amends.integrations.agents.run.start import start as start_run
 from amends.integrations.agents.run.states import Request, State
 from amends.integrations.agents.toolbox import Toolbox
@@ -419,6 +420,8 @@ class Run:
         if must_settle:  # a late rollback could revert this call
             contract = run.toolbox.find(call).entry.contract
             await mode.blocking(run.settle, partial(may_pass_undo, contract, call.arguments))
+        elif (earlier := run.root.earlier) is not None and earlier.put_off and not self._may_have_effects(call):
+            await mode.blocking(await_own_undo, run, call)
         try:
             return approvals.check_waiting(run, id, call) or await run.open_calls().make(mode, call, invoke)
         except ApprovalPending as pending:

@@ -45,6 +45,7 @@ from amends.integrations.agents.ending import (
     find_missing,
     find_refused,
     find_replaced,
+    find_unanswered,
     find_unexplained,
     find_unrecovered,
     is_objection,
@@ -567,18 +568,21 @@ class _End:
             call.succeeded &= call._step_id not in self._list_abandoned()
         if cause is None:
             notice.note_successes({call.tool for call in calls if call._is_successful_write})
+            notice.done += [call for call in calls if call._is_successful_write]
         else:
             notice.succeeded.clear()
         if not all(call.succeeded for call in calls):
             notice.failed += find_unrecovered(calls, (), run.toolbox.alternatives())
             notice.failed += [call for call in find_unexplained(calls) if call not in notice.failed]
             notice.refused += find_refused(calls, run.toolbox.alternatives())
+            notice.all_failed += find_unanswered(calls)
             notice.undone_alone |= self._list_undone_alone()
         invalid = self._calls.invalid_tool
         if invalid and invalid not in journal.not_run:
             name = invalid if _PLAIN_NAME.fullmatch(invalid) else "A step"  # a model may have made it up
             notice.failed.append(CallRecord(name, False, False, f"it {self._describe_invalid()}"))
         notice.failed += journal.not_run.values()
+        notice.all_failed += journal.all_not_run.values()
         notice.not_repeated += journal.not_repeated
         notice.may_be_undone |= self._may_lose_work(cause)
         if run.earlier is not None:

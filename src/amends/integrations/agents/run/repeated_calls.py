@@ -103,7 +103,7 @@ def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
     The row in its way may also be a colleague's, so the model gets the error too, and the user is warned.
     """
     index = root.open_calls().index
-    maker = name_call(invocation)
+    maker = name_call(invocation.call.name, invocation.public_arguments())
     lost = [it for it in index.writes.list_of(LostWrite) if it.maker == maker and it.is_news]
     first = next((each for each in lost if not index.writes.is_met(each)), None)
     if first is None or not (steps := _take_steps(index.writes, first, index.member)):
@@ -138,9 +138,9 @@ def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostW
     return steps
 
 
-def name_call(invocation: ToolInvocation) -> str:
+def name_call(name: str, public_arguments: dict[str, Any]) -> str:
     """Return the `MADE_BY` of the steps that the code of a model's call makes."""
-    return f"{invocation.call.name} {digest(invocation.public_arguments())}"
+    return f"{name} {digest(public_arguments)}"
 
 
 def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, str]:

@@ -6,10 +6,14 @@ the call repeats an earlier one (`task_writes`), and acts on the answer.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
+from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.overdue_undos import may_pass_undo
 from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
 from amends.integrations.agents.invocation import ToolInvocation
@@ -19,11 +23,12 @@ from amends.integrations.agents.run.context import RunContext, find_position
 from amends.integrations.agents.run.repeated_calls import answer_lost, answer_other_agents, name_call
 from amends.integrations.agents.task_writes import LostWrite, NewCall, OpenWrite, RunWrite
 from amends.producers.extension import WorkflowHandle, unwrap_result
-from amends.producers.extension.model import AskPreflight, Call, CallFlow
+from amends.producers.extension.model import AskPreflight, Call, CallFlow, Returned
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.contract import Effect
 from amends.schemas.rules.jobs import is_run_again
+from amends.tools.errors import AmendsError
 from amends.tools.runner import find_step
 
 Proceed = Callable[[Call], CallFlow]
@@ -46,16 +51,38 @@ def _chat_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pro
         if handle.is_unstarted:
             yield from handle.start_flow()
         if root.earlier.put_off:
-            _, invocation = find_position()
-            asked = invocation.call.arguments if invocation and is_run_again(call.contract.tool_name) else None
-            may_pass = partial(may_pass_undo, call.contract, asked or call.arguments)
+            may_pass = partial(may_pass_undo, call.contract, _read_asked(call))
             unwrap_result((yield AskPreflight(partial(root.settle, may_pass))))
             if root.stopped is not None:
                 raise root.stopped
-        return (yield from _check_flow(run, handle, call, proceed))
+        result = yield from _check_flow(run, handle, call, proceed)
+        if root.earlier.work.given_up and isinstance(result, Returned) and handle.config.fleet.can_finish_calls:
+            root.earlier.work.note_success(call.contract, _read_asked(call))
+        return result
     finally:
         if root.undo_gate is not None:
             root.undo_gate.leave(effect)
+
+
+def await_own_undo(run: RunContext, call: ToolCall) -> None:
+    """Before a tool without a step of its own runs, wait for the undo of an equal call's SQL or requests. Blocks.
+
+    The tool would find its rows still in place, write nothing and report success. The undo would then remove them.
+    """
+    assert run.root.earlier is not None
+    with suppress(AmendsError):  # `Calls` reports a contract that does not fit, and a step reports an outage
+        maker = name_call(call.name, omit_secrets(call, run.toolbox.find(call)))
+        if any(each.attributes.get(MADE_BY) == maker for each in run.root.earlier.list_put_off_calls()):
+            run.root.settle(lambda undone: undone.attributes.get(MADE_BY) != maker)
+            if run.root.stopped is not None:
+                run.open_calls().stop(run.root.stopped)
+
+
+def _read_asked(call: Call) -> Mapping[str, Any]:
+    """Return a call's arguments. A transaction records no values, so those of the model's call stand in."""
+    _, invocation = find_position()
+    asked = invocation.call.arguments if invocation and is_run_again(call.contract.tool_name) else None
+    return asked or call.arguments
 
 
 def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
@@ -104,7 +131,7 @@ def _add_maker(call: Call, invocation: ToolInvocation, *, is_chat: bool) -> Call
     """Describe the model's call, which has no step of its own if only its code's calls are recorded."""
     attributes = {**(call.attributes or {}), **invocation.describe_label()}
     if is_chat:
-        attributes[MADE_BY] = name_call(invocation)
+        attributes[MADE_BY] = name_call(invocation.call.name, invocation.public_arguments())
     return replace(call, attributes=attributes) if attributes else call
 
 
