@@ -76,11 +76,26 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
     desk.is_down = True
     turn = desk.say("m1")
     assert turn.notice == "A visit did not finish, and is being checked."
-    assert read("m1", turn).text() == "Not undone yet: a visit. A visit was not confirmed at the time."
+    assert read("m1", turn).text() == "Not confirmed yet: a visit. A visit was not confirmed at the time."
     desk.is_down = False
     desk.sandbox.advance("30m")
     told = "Undone after an error: a visit. A visit was not confirmed at the time."
     assert (read("m1", turn).text(), desk.booked) == (told, {})
+
+
+@pytest.mark.parametrize(
+    ("residue", "told", "kind"),
+    [("", "Undone after an error: a text.", "not_done"), ("she has it", "Done despite an error: a text.", "stays")],
+)
+def test_a_call_that_has_landed_without_an_answer_is_named_once(desk, residue, told, kind):
+    send = compensable("texts.send", label="a text")(lambda to: None)
+    send.probe(lambda key=KEY: Present(None))
+    send.undo(idempotency="natural", commutes=True, residue=residue)(lambda: None)
+    desk.sandbox.lose_answer(send)
+    with answering("m1") as turn, protect({"send": send}, chat="keep", undo_for="1h").task(thread="ada") as task:
+        task.call_tools([("send", {"to": "bob"}, "call-1")])
+        task.finish("Done.")
+    assert (read("m1", turn).text(), [each.kind for each in turn.notice_items]) == (told, [kind])
 
 
 @pytest.mark.parametrize("has_step", [True, False])
@@ -89,6 +104,7 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
     [
         (["3C", "4D"], "Done: seat 4D. Seat 3C was not done."),
         (["3C", "3C"], "Done: seat 3C."),
+        (["3C", "3c"], "Done: seat 3c."),
         (["3C", "3D", "4D"], "Done: seat 4D. Seat 3C was not done. Seat 3D was not done."),
     ],
 )

@@ -6,6 +6,7 @@ request that ran the turn. It adds what a receipt lacks, such as a call that was
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -13,11 +14,13 @@ from typing import Any
 from amends.integrations.agents.conversation.messages import Turn
 from amends.producers import Receipt
 from amends.producers.extension import in_own_thread, perform
-from amends.producers.extension.model import Request, Work
+from amends.producers.extension.model import Request, Work, decoded_contract, read_label
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.attributes.undo_requests import UNDONE_BY
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.contract import stays_after_undo
+from amends.schemas.facts import StepEvent
 from amends.schemas.rules.interrupted_turns import is_answered, is_interrupted
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.threads import name_thread
@@ -47,7 +50,7 @@ class Outcome:
     receipt: Receipt
     turn: Turn | None = None
     _can_continue: bool = False
-    _taken_back: tuple[str, ...] = ()
+    _given_up: str = ""
 
     @property
     def can_retry(self) -> bool:
@@ -57,9 +60,7 @@ class Outcome:
 
     def text(self) -> str:
         """Return English sentences for the user, or "" if nothing was changed and nothing went wrong."""
-        sentences = [_SENTENCES.get(self.state, ""), _describe(self.receipt)]
-        if self._taken_back:
-            sentences.append(f"Undone after an error: {', '.join(self._taken_back)}.")
+        sentences = [_SENTENCES.get(self.state, ""), _describe(self.receipt), self._given_up]
         if self.turn is not None:
             has_receipt = self.state not in ("unknown", "unavailable")
             sentences.append(self.turn._beside_receipt if has_receipt else self.turn.notice)
@@ -112,7 +113,7 @@ def read_outcome(message_id: object, *, thread: object, turn: Turn | None = None
     is_latest = list(work.listed)[-1:] == [work.own.workflow_id]
     is_rolled_back = state == "failed" and judge_attempt(work.own) is Attempt.UNDONE
     may_run_again = state == "interrupted" or is_rolled_back
-    return Outcome(state, receipt, turn, is_latest and may_run_again, tuple(work.taken_back))
+    return Outcome(state, receipt, turn, is_latest and may_run_again, _describe_given_up(work.given_up))
 
 
 async def read_outcome_async(message_id: object, **options: Any) -> Outcome:
@@ -154,3 +155,13 @@ def _describe(receipt: Receipt) -> str:
         reason = Receipt(receipt.id, refusal=receipt.refusal).text()
         return f"{receipt.text()} {reason}"
     return receipt.text()
+
+
+def _describe_given_up(calls: list[StepEvent]) -> str:
+    """Say what has become of the calls that took effect although they failed. An email's undo leaves it in place."""
+    labels = defaultdict[str, list[str]](list)
+    for call in calls:
+        contract = decoded_contract(call.contract)
+        stays = contract is not None and stays_after_undo(contract)
+        labels["Done despite an error" if stays else "Undone after an error"].append(read_label(call))
+    return " ".join(f"{heading}: {', '.join(named)}." for heading, named in labels.items())

@@ -140,7 +140,7 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
         first = workflow.find(first_id)
         earlier = took_effect.setdefault(first_id, first if first and _is_kept(first, workflow) else step)
         if earlier is not step and all(each.kind != DUPLICATE_EFFECT for each in step.incidents):
-            reason = f"{step.tool_name} was retried after an unknown outcome, and both calls took effect"
+            reason = f"{step.tool_name} was retried, and both calls took effect"
             reason += f" (the earlier one is step {earlier.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
 

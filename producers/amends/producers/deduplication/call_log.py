@@ -118,7 +118,7 @@ _MAY_BE_THAT_TRY = (
 )
 _WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
 _SIMILAR = (
-    "workflow %r calls %s for the same item as before its resume, but with other arguments, so both calls take effect. "
+    "workflow %r calls %s with other arguments than before its resume, so both calls take effect. "
     "If they are one call, give them one call_id. If they are two, give each its own."
 )
 _UNCOMMITTED = "the same call has written in a transaction that was not committed, and cannot be sent again under a key"
@@ -152,7 +152,8 @@ class CallLog:
         self._requested: set[str] = set()  # digests of the calls for which an earlier scope asked approval
         # step id -> why it is unclear whether a counted call that matches is the same
         self._doubts: dict[str, str] = {}
-        self._renewed: set[str] = set()  # the steps that are sent again, because their secret has changed
+        self._renewed: set[str] = set()  # steps asked for with another secret, which are not met until they succeed
+        self._warned: set[str] = set()  # the tools of whose similar calls this scope has warned
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
         self._tools_with_undo: set[str] = set()
@@ -228,7 +229,7 @@ class CallLog:
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
             self.has_shared_key = self.has_shared_key or call.is_key_shared
         known = None if step is None else self._answer(call, identity, step, wall_ms)
-        if step is not None and not step.here:
+        if step is not None and not step.here and step.step_id not in self._renewed:
             self.earlier.met.add(step.step_id)
         if self.kept is not None:
             undos = self._self_undos
@@ -284,9 +285,8 @@ class CallLog:
         may_continue = self.kept is None and not self.earlier.met
         if step is not None and may_continue:
             is_credential = self.earlier.has_only_new_credentials(call, step.step_id)
-            if is_credential and can_send_again(call.contract, wall_ms - step.first_wall_ms):
-                self._renewed.add(step.step_id)
-            else:
+            self._renewed.add(step.step_id)
+            if not (is_credential and can_send_again(call.contract, wall_ms - step.first_wall_ms)):
                 self._doubts[step.step_id] = _MAY_BE_RENEWED
         return step
 
@@ -305,15 +305,18 @@ class CallLog:
 
         An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
         pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording then counts
-        only if the first got no answer, or if this scope has shown that it runs from the top.
+        only if the first got no answer, or if this scope has shown that it runs from the top. Without resources, the
+        call may be for a batch's next item, so it only gets a warning.
         """
         is_similar = False
         for step, likeness in self._list_like(call):
             is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
-            if likeness >= Likeness.REWORDED or self.earlier.met or not is_finished:
+            is_likely = likeness >= Likeness.REWORDED or self.earlier.met or not is_finished
+            if is_likely and (call.touches or likeness is Likeness.DISGUISED):
                 return retry_attempt(attempt, step.step_id)
             is_similar = True
-        if is_similar:
+        if is_similar and call.contract.tool_name not in self._warned:
+            self._warned.add(call.contract.tool_name)
             logger.warning(_SIMILAR, self._workflow_id, call.contract.tool_name)
         return attempt
 
@@ -551,6 +554,9 @@ class CallLog:
         self._retries.note(event)
         if event.status is SUCCEEDED or event.status in WITHOUT_EFFECT:
             self.unanswered.discard(event.attempt)
+        if event.status is SUCCEEDED and event.step_id in self._renewed:
+            self._renewed.remove(event.step_id)
+            self.earlier.met.add(event.step_id)
         self._join(event, here=True, kept=LATE in event.attributes and event.step_id in self._steps)
         if not is_awaited:
             self.release(event)

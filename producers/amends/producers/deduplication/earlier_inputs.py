@@ -84,7 +84,7 @@ def _compare(call: Admit, earlier: Write) -> Likeness:
     if digest_work(contract, call.arguments) == earlier.work:
         return Likeness.DISGUISED
     if not call.touches:
-        return Likeness.NONE
+        return Likeness.SIMILAR
 
     def digest_core(arguments: Mapping[str, Any]) -> str:
         wording = {name for name in call.optional if isinstance(arguments.get(name), str | None)}

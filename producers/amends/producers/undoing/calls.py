@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract, Effect
@@ -35,9 +36,9 @@ class Call(NamedTuple):
         state = UNCONFIRMED if self.is_unconfirmed and self.state is CallState.UNDOABLE else self.state.value
         call_id = started.call_id.partition("#")[0]
         label = read_label(started)
-        return Change(
-            started.tool_name, state, label, call_id, started, self.was_found, self.cause, self.is_unconfirmed
-        )
+        is_in_rollback = self.state is CallState.PENDING and self.task.phase in TURNED_PHASES
+        is_unconfirmed = self.is_unconfirmed and not is_in_rollback
+        return Change(started.tool_name, state, label, call_id, started, self.was_found, self.cause, is_unconfirmed)
 
 
 class Finding(NamedTuple):

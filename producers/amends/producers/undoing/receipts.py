@@ -87,8 +87,8 @@ class Change:
 
     @property
     def _shown_state(self) -> str:
-        """A payment without an answer prevents an undo, but must not read as made."""
-        is_unsure = self._is_unconfirmed and self.state in (CallState.STAYS, CallState.FINAL)
+        """A payment without an answer may prevent an undo or await one, but must not read as made."""
+        is_unsure = self._is_unconfirmed and self.state in (CallState.STAYS, CallState.FINAL, CallState.PENDING)
         return UNCONFIRMED if is_unsure else self.state
 
 

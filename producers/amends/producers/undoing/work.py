@@ -16,7 +16,7 @@ from amends.producers.model.ledger import HistoryGone
 from amends.producers.model.rollback_report import build_workflow_story
 from amends.producers.undoing.calls import Call, Finding
 from amends.producers.undoing.later_calls import NAMES_MAX, describe_kept, find_missed, find_reliance
-from amends.producers.undoing.receipts import Receipt, read_label
+from amends.producers.undoing.receipts import Receipt
 from amends.schemas.attributes.calls import OPEN_LABEL
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, UNDONE_BY
@@ -85,7 +85,7 @@ class Work:
         has_hints: Whether every compensator can read the whole of a `DryCheck`.
         listed: The tasks in the thread's index, by id.
         has_open_job: Whether any read has found a job that runs, or waits for its next try.
-        taken_back: The labels of the calls that got no result, and have been undone on their own.
+        given_up: The calls that took effect without a result, and whose undos have run on their own.
     """
 
     own: WorkflowEcho
@@ -97,7 +97,7 @@ class Work:
         self.calls: list[Call] = []
         self.listed: dict[str, WorkflowEcho] = {}
         self.has_open_job = False
-        self.taken_back: list[str] = []
+        self.given_up: list[StepEvent] = []
         self.kept = DryCheck()
         self.has_hints = True
         self._undone_later: list[WorkflowEcho] = []
@@ -161,21 +161,21 @@ class Work:
         yield from self._check_later_turns(later)
 
     def read_for_outcome(self) -> Flow[None]:
-        """Like `read`, and fill `taken_back`."""
+        """Like `read`, and fill `given_up`."""
         try:
             yield from self.read()
         except RefusedError:
-            yield from self._read_taken_back()
+            yield from self._read_given_up()
             raise
-        yield from self._read_taken_back()
+        yield from self._read_given_up()
 
-    def _read_taken_back(self) -> Flow[None]:
+    def _read_given_up(self) -> Flow[None]:
         for task in (each for each in self.tries if each.phase not in TURNED_PHASES):
             for step in reversed(build_workflow_story(task).undone):
                 if shorten(step.step_id) not in self._starts:
                     yield from self._read_events(task, require_offer(task))
                 if started := self._starts.get(shorten(step.step_id)):
-                    self.taken_back.append(read_label(started))
+                    self.given_up.append(started)
 
     def _check_later_turns(self, later: list[WorkflowEcho]) -> Flow[None]:
         left = [each for each in later if each not in self.tasks]

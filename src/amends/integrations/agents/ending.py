@@ -170,7 +170,7 @@ def find_replaced(calls: Sequence[CallRecord], optional: Collection[str]) -> lis
     return sorted(tools & {call.tool for call in calls if _is_failure(call, optional) and call._digest not in digests})
 
 
-def find_unanswered(calls: Sequence[CallRecord]) -> list[CallRecord]:
+def find_all_failed(calls: Sequence[CallRecord]) -> list[CallRecord]:
     """Return the failures and refused requests of which no equal call has succeeded."""
     digests = {call._digest for call in calls if call.succeeded}
     return [call for call in calls if call._digest not in digests and (call._is_refused or _is_failure(call, ()))]

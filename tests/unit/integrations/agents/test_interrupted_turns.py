@@ -569,21 +569,21 @@ def test_the_next_model_is_told_not_to_build_on_a_call_that_is_undone_after_an_o
             notes.append(task.note)
             task.finish("Hello.")
         shop.is_down = False
-    assert ["seats.hold got no result" in (each or "") for each in notes] == [True, False]
+    assert ["got no result" in (each or "") for each in notes] == [True, False]
     assert shop.done == []
 
 
 class Till:
     """Its first charge lands and times out, and the probe fails while `is_down`."""
 
-    def __init__(self, has_landed=True):
+    def __init__(self, has_landed=True, resources=("input.order",)):
         self.charges = {}
         self.parcels = []
         self.is_down = True
         self.refunds_fail = False
         errors = [TimeoutError]
 
-        @compensable("pay.charge", resources=["input.order"], key_ttl="24h")
+        @compensable("pay.charge", resources=resources, key_ttl="24h")
         def charge(order: str, key: str = KEY) -> str:
             if has_landed or not errors:
                 self.charges[key] = order
@@ -605,6 +605,7 @@ class Till:
 
         ship = compensable("post.ship", resources=["input.order"])(lambda order: self.parcels.append(order))
         ship.undo(idempotency="natural", commutes=True)(lambda: None)
+        self.ship = ship
         self.tools = protect({"charge": charge, "ship": ship}, chat="keep")
 
     def turn(self, *calls):
@@ -624,14 +625,16 @@ PAY, SHIP = ("charge", "A-1"), ("ship", "A-1")
         (False, [[SHIP]], [], []),
         (True, [[("ship", "B-2")]], [], []),
         (True, [[PAY, SHIP]], ["A-1"], []),
+        (True, [[SHIP, PAY]], ["A-1"], []),
         (True, [[PAY], [SHIP]], ["A-1"], []),
+        (True, [[("charge", "B-2"), SHIP]], ["A-1", "B-2"], ["abandoned_call"]),
     ],
-    ids=["shipped", "never paid", "another order", "paid again", "paid again in an earlier turn"],
 )
+@pytest.mark.parametrize("resources", [("input.order",), ()])
 def test_a_given_up_charge_is_not_refunded_once_a_later_turn_may_rely_on_it(
-    sandbox, has_landed, turns, charges, incidents
+    sandbox, has_landed, turns, charges, incidents, resources
 ):
-    till = Till(has_landed)
+    till = Till(has_landed, resources)
     till.turn(PAY)
     sandbox.advance("5m")
     began_ms = sandbox.now_ms
@@ -642,6 +645,20 @@ def test_a_given_up_charge_is_not_refunded_once_a_later_turn_may_rely_on_it(
     till.is_down = False
     sandbox.advance("1h")
     assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
+
+
+def test_the_next_turn_keeps_that_charge_for_a_turn_that_was_killed(sandbox):
+    till = Till()
+    till.turn(PAY)
+    with suppress(AgentKilled), till.tools.task(thread="chat") as task:
+        task.call_tools([("ship", {"order": "A-1"}, "call-1")])
+        sandbox.kill_in(till.ship, after_effect=False)
+        task.call_tools([("ship", {"order": "B-2"}, "call-2")])
+    sandbox.advance("10m")
+    till.turn()
+    till.is_down = False
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), till.parcels) == (["A-1"], ["A-1"])
 
 
 def test_an_operator_hears_of_it_if_that_refund_has_already_begun(sandbox):

@@ -283,16 +283,28 @@ def test_a_second_try(sandbox, situation, way):
     assert [office.read(situation.name), sorted({each.kind for each in sandbox.incidents()})] == expected
 
 
-@pytest.mark.parametrize("hand_over", [workflow.pause, workflow.leave_open])
+@pytest.mark.parametrize("hand_over", [lambda it: it.pause("approval"), lambda it: it.leave_open("30m")])
 def test_a_resumed_workflow_only_warns_of_a_call_that_may_pay_the_rest(sandbox, caplog, hand_over):
     office = Office()
     with workflow("flow") as opened:
         office.redeem("basket", "gift", 10)
-        hand_over(opened, "30m")
+        hand_over(opened)
     with workflow("flow", on_existing="resume_only"):
         office.redeem("basket", "gift", 90)
     assert (office.read("basket"), sandbox.incidents()) == (2, [])
-    assert "calls redeem for the same item as before its resume" in caplog.text
+    assert "calls redeem with other arguments than before its resume" in caplog.text
+
+
+def test_without_resources_a_resumed_workflow_warns_once_of_other_arguments(sandbox, caplog):
+    charge = compensable("charge")(lambda at: None)
+    charge.undo(idempotency="natural", commutes=True)(lambda: None)
+    with workflow("flow") as opened:
+        charge("09:00")
+        opened.pause("approval")
+    with workflow("flow", on_existing="resume_only"):
+        charge("10:00")
+        charge("11:00")
+    assert (caplog.text.count("calls charge with other arguments"), sandbox.incidents()) == (1, [])
 
 
 def test_that_call_is_reported_after_a_crash(sandbox):
@@ -314,6 +326,8 @@ def test_the_service_decides_whether_another_token_after_a_resume_is_the_same_re
 
     @compensable("pay", resources=["input.order"], key_ttl="24h", refused_by=(ValueError,))
     def pay(order: str, token: Annotated[str, Secret], key: str = KEY) -> str:
+        if token == "expired":
+            raise ValueError("this token has expired")
         body = (order, token) if is_card else order  # An access token is a header.
         if requests.setdefault(key, body) != body:
             raise ValueError("this key was used with other parameters")
@@ -324,6 +338,8 @@ def test_the_service_decides_whether_another_token_after_a_resume_is_the_same_re
         first = pay("A-1", "morning")
         opened.pause("30m")
     with workflow("flow", on_existing="resume_only"):
+        with pytest.raises(ValueError, match="expired"):
+            pay("A-1", "expired")
         if is_card:
             with pytest.raises(ValueError, match="other parameters"):
                 pay("A-1", "evening")

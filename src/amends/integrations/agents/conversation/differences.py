@@ -31,8 +31,8 @@ PAUSED_NOTE = (
 )
 REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. The other calls are still in effect."
 UNRESOLVED_NOTE = (
-    "An earlier call of {} got no result. If it has taken effect, it will be undone, so do not build on it even if a "
-    "lookup shows it."
+    "An earlier call of {} got no result. If it has taken effect, it may yet be undone, so do not build on it even if "
+    "a lookup shows it."
 )
 OPEN_CALL = "The request was interrupted before this call's result was stored."
 NO_RECORD = "Unless another note says otherwise, no effect of it is on record."

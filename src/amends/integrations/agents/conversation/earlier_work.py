@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection, Sequence
 
 from amends.integrations.agents.conversation.decisions import Action, Arrival, Decision
 from amends.integrations.agents.conversation.differences import (
@@ -16,6 +15,8 @@ from amends.integrations.agents.conversation.differences import (
     Shown,
     describe_foreign_rollbacks,
     describe_rollback,
+    name_maker,
+    quote_arguments,
 )
 from amends.integrations.agents.conversation.given_up_calls import GivenUpCalls
 from amends.integrations.agents.conversation.lost_calls import LostCalls
@@ -30,11 +31,12 @@ from amends.producers.extension.model import (
     build_workflow_story,
     order_of,
 )
+from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.contract import Contract
-from amends.schemas.facts import StepEvent
+from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.interrupted_turns import is_answered
 
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
@@ -80,7 +82,8 @@ class EarlierWork:
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
         self.open_calls: dict[str, str] = {}
-        self.given_up = GivenUpCalls()
+        self._given_up = GivenUpCalls()
+        self._can_keep_given_up = handle.config.fleet.can_finish_calls
         self.lost = LostCalls(writes, self._id, decision.continues)
 
     @property
@@ -188,16 +191,24 @@ class EarlierWork:
         return calls
 
     def _load_given_up(self) -> None:
-        self.given_up = GivenUpCalls()
+        """Read the given-up calls. A turn that was killed has not said whether it relies on one, so this run does."""
+        self._given_up = GivenUpCalls()
         for task in sorted(filter(self.view.is_of_conversation, self.view.tasks), key=order_of):
-            is_resolving = bool(task.open_undos) and is_answered(task)
-            if is_resolving or (self.given_up and task.phase in _ANSWERED):
-                self.given_up.add(task, read_calls(self._ledger, task), is_resolving=is_resolving)
+            is_resolving = task.open_undos and is_answered(task)
+            if is_resolving or (self._given_up.calls and task.phase in _ANSWERED):
+                calls = read_calls(self._ledger, task)
+                abandoned = steps_in(task.attributes, ABANDONED)
+                self.note_kept(
+                    [it for it in calls if it.status is StepStatus.SUCCEEDED and it.step_id not in abandoned]
+                )
+                if is_resolving:
+                    self._given_up.add(task, calls)
 
-    def note_success(self, contract: Contract, arguments: Mapping[str, Any]) -> None:
-        """Keep the given-up calls on which a call of this run may rely from being undone. Never waits."""
-        for beat in self.given_up.note_success(contract, arguments, clock.wall_ms()):
-            self._ledger.send(beat, lambda _: None)
+    def note_kept(self, calls: Sequence[StepEvent]) -> None:
+        """Keep the given-up calls on which these later ones may rely from being undone. Never waits."""
+        if self._can_keep_given_up:
+            for beat in self._given_up.follow(calls, clock.wall_ms()):
+                self._ledger.send(beat, lambda _: None)
 
     def describe_shown_rollbacks(self, shown: Shown, told: str, list_parameters: ListParameters) -> list[str]:
         """Describe the undone tasks whose calls a conversation shows, unless its notes, `told`, name those calls."""
@@ -230,7 +241,10 @@ class EarlierWork:
             parts.append(describe_foreign_rollbacks(foreign))
         parts.append(self.lost.describe(list_parameters))
         parts += map(REFUSED_NOTE.format, self.refused_later)
-        parts += map(UNRESOLVED_NOTE.format, self.given_up.list_tools())
+        for call, _ in self._given_up.calls:
+            parts.append(
+                UNRESOLVED_NOTE.format(name_maker(call) or call.tool_name + quote_arguments(call, list_parameters))
+            )
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._running):

@@ -7,69 +7,78 @@ tells the processor, which leaves the charge to an operator, as it does within o
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable, Sequence
 
-from amends.integrations.agents.conversation.overdue_undos import is_related
+from amends.integrations.agents.conversation.overdue_undos import list_values
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BUILT_ON
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import Contract, stays_after_undo
-from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.contract import stays_after_undo
+from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.jobs import is_run_again
-from amends.schemas.rules.repeats import may_overlap, sets_value
-from amends.tools.arguments.resource_keys import resource_digests
+from amends.schemas.rules.repeats import is_same_item, may_overlap, sets_value
 
 
 class GivenUpCalls:
-    """What one run knows of those calls. Parallel calls may report one twice, which does no harm."""
+    """What one run knows of those calls. Give it the thread's turns in order.
+
+    Attributes:
+        calls: Each of them that no later call has replaced or relied on, with its task.
+    """
 
     def __init__(self) -> None:
-        self._open: list[tuple[WorkflowEcho, StepEvent]] = []
+        self.calls: list[tuple[StepEvent, WorkflowEcho]] = []
 
-    def __bool__(self) -> bool:
-        return bool(self._open)
-
-    def list_tools(self) -> list[str]:
-        return sorted({call.tool_name for _, call in self._open})
-
-    def add(self, task: WorkflowEcho, calls: Iterable[StepEvent], *, is_resolving: bool) -> None:
-        """Add the calls of the thread's next task. `is_resolving` says that it has answered, and has open undos."""
+    def add(self, task: WorkflowEcho, calls: Iterable[StepEvent]) -> None:
+        """Add those of an answered task's calls that it has given up."""
         abandoned = steps_in(task.attributes, ABANDONED)
         for call in calls:
-            if (contract := decoded_contract(call.contract)) is None:
-                continue
-            if call.step_id not in abandoned:
-                if call.status is StepStatus.SUCCEEDED:
-                    self._drop_replaced(contract, call.touches)
-            elif is_resolving and contract.undo and not stays_after_undo(contract):
-                self._open.append((task, call))
+            contract = decoded_contract(call.contract)
+            if call.step_id in abandoned and contract and contract.undo and not stays_after_undo(contract):
+                self.calls.append((call, task))
 
-    def note_success(self, contract: Contract, arguments: Mapping[str, Any], now_ms: int) -> list[WorkflowEvent]:
-        """Note a call of this run, and return the heartbeats that name the calls on which it may rely."""
-        self._drop_replaced(contract, resource_digests(contract, arguments))
-        built_on = [(task, call) for task, call in self._open if is_related(contract, arguments, call)]
-        self._open = [each for each in self._open if each not in built_on]
-        return [
-            WorkflowEvent(
-                task.workflow_id,
-                task.epoch,
-                WorkflowStatus.HEARTBEAT,
-                workflow_offset=task.workflow_offset,
-                timestamp_ms=now_ms,
-                attributes={BUILT_ON: call.step_id},
-            )
-            for task, call in built_on
-        ]
+    def follow(self, finished: Sequence[StepEvent], now_ms: int) -> list[WorkflowEvent]:
+        """Note a later turn's finished calls. Return the heartbeats that name the calls on which they may rely."""
+        beats = []
+        for call, task in list(self.calls):
+            if any(_replaces(each, call) for each in finished):
+                self.calls.remove((call, task))
+            elif any(_may_rely_on(each, call) for each in finished):
+                self.calls.remove((call, task))
+                beats.append(_build_heartbeat(task, call, now_ms))
+        return beats
 
-    def _drop_replaced(self, contract: Contract, touches: Collection[str]) -> None:
-        """A second payment makes the first one surplus. The undo of a value would revert the second write too."""
-        if contract.captures or sets_value(contract, touches) or is_run_again(contract.tool_name):
-            return
-        self._open = [
-            (task, call)
-            for task, call in self._open
-            if call.tool_name != contract.tool_name or not may_overlap(call.touches, touches)
-        ]
+
+def _replaces(later: StepEvent, call: StepEvent) -> bool:
+    """A second payment makes the first one surplus. But the undo of a value would revert the second write too."""
+    contract = decoded_contract(call.contract)
+    if contract is None or later.tool_name != call.tool_name or is_run_again(call.tool_name):
+        return False
+    if contract.captures or sets_value(contract, call.touches):
+        return False
+    return is_same_item(later.touches, call.touches) if call.touches else later.call_digest == call.call_digest
+
+
+def _may_rely_on(later: StepEvent, call: StepEvent) -> bool:
+    """Return whether a call shares a resource with an earlier one or, if either has none, the value of an argument."""
+    contract = decoded_contract(later.contract)
+    if contract is not None and stays_after_undo(contract):  # such as the email that reports the failure
+        return False
+    has_sql = is_run_again(later.tool_name) or is_run_again(call.tool_name)
+    if later.touches and call.touches and not has_sql:
+        return may_overlap(later.touches, call.touches)
+    (ours, _), (theirs, _) = list_values(later), list_values(call)
+    return not ours.isdisjoint(theirs)
+
+
+def _build_heartbeat(task: WorkflowEcho, call: StepEvent, now_ms: int) -> WorkflowEvent:
+    return WorkflowEvent(
+        task.workflow_id,
+        task.epoch,
+        WorkflowStatus.HEARTBEAT,
+        workflow_offset=task.workflow_offset,
+        timestamp_ms=now_ms,
+        attributes={BUILT_ON: call.step_id},
+    )

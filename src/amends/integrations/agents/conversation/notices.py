@@ -6,8 +6,10 @@ an error, so an application can show it to its user as it is.
 
 from __future__ import annotations
 
+import glob
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
 from itertools import groupby
 
 from amends.integrations.agents.ending import CallRecord
@@ -88,7 +90,7 @@ class Notice:
     labels: dict[str, str] = field(default_factory=dict)  # by tool, for the calls whose values are unknown
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
     succeeded: set[str] = field(default_factory=set)  # tools
-    done: list[CallRecord] = field(default_factory=list)
+    done: list[CallRecord] = field(default_factory=list)  # their successful calls
     not_repeated: list[str] = field(default_factory=list)
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
     done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
@@ -133,7 +135,7 @@ class Notice:
         self.may_be_undone |= inner.may_be_undone
 
     def omit_receipt(self) -> Notice:
-        """Return a copy without what the request's receipt keeps current: its earlier tries, and its cut-off calls.
+        """Return a copy without what the request's receipt keeps current: its earlier tries, and its given-up calls.
 
         It also has each failed call whose label no success has. If seat 3C fails and seat 4D is booked, the model may
         have corrected itself, or the user may have wanted both.
@@ -143,8 +145,9 @@ class Notice:
             return [each for each in calls if shorten(each.workflow_id) not in self.continues]
 
         done = {self._label(each) for each in self.done}
-        replaced = [each for each in self.all_failed if self._label(each) not in done]
+        replaced = [it for it in self.all_failed if not any(_may_match(self._label(it), label) for label in done)]
         failed = [each for each in self.failed + replaced if each.took_effect is False or not self.is_cut_off]
+        failed = [each for each in failed if not self._is_taken_back(each)]
         return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed)
 
     def list_items(self) -> list[NoticeItem]:
@@ -167,7 +170,10 @@ class Notice:
         for call in self.failed + self.refused:
             is_gone = call.took_effect is False or call._step_id in self.undone_alone
             is_sure = is_gone and not call._may_land_for_good
-            items.append(self._name("not_done" if is_sure else "unknown", call.tool, call._step_id, call._label))
+            kind = "not_done" if is_sure else "unknown"
+            if is_sure and call.took_effect and self._stays(call._step_id):
+                kind = "stays"
+            items.append(self._name(kind, call.tool, call._step_id, call._label))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
             label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
@@ -177,6 +183,12 @@ class Notice:
             else:
                 items.append(self._name("not_repeated", tool, label=label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
+
+    def _is_taken_back(self, call: CallRecord) -> bool:
+        """Return whether an outcome reads from the ledger that this call has taken effect, and was then given up."""
+        started = self.starts.get(call._step_id)
+        is_own = started is not None and started.workflow_id == self.workflow_id
+        return is_own and bool(call.took_effect) and call._step_id in self.undone_alone
 
     def _label(self, call: CallRecord) -> str:
         return self._name("", call.tool, call._step_id, call._label).label
@@ -192,7 +204,7 @@ class Notice:
     def _list_undos(self, report: Story, prefix: str) -> list[NoticeItem]:
         if not report.complete:
             return [NoticeItem(f"{prefix}undoing")]
-        staying = tuple(filter(self._stays, report.undone))
+        staying = tuple(each for each in report.undone if self._stays(each.step_id))
         fates = {
             "undone": [it for it in report.undone if it not in staying],
             "stays": staying,
@@ -200,9 +212,9 @@ class Notice:
         }
         return [self._name(prefix + fate, name_step(it), it.step_id) for fate in fates for it in reversed(fates[fate])]
 
-    def _stays(self, step: ToldStep) -> bool:
+    def _stays(self, step_id: str) -> bool:
         """Return whether a step's undo has left it in place, as that of an email does."""
-        started = self.starts.get(step.step_id)
+        started = self.starts.get(step_id)
         contract = decoded_contract(started.contract) if started else None
         return contract is not None and stays_after_undo(contract)
 
@@ -239,6 +251,11 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
 def name_step(step: ToldStep) -> str:
     """Return a step's name for the user. In place of a tool's name, a child workflow has its id after a space."""
     return "delegated work" if " " in step.tool_name and not step.call_id else step.tool_name
+
+
+def _may_match(failed: str, done: str) -> bool:
+    """Return whether two labels read the same. That of a failed call has "…" in place of its result's fields."""
+    return fnmatchcase(done.casefold(), glob.escape(failed.casefold()).replace("…", "*"))
 
 
 def _classify_refusal(error: BaseException) -> str:

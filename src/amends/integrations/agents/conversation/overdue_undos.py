@@ -45,32 +45,21 @@ def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: Step
         return False
     if undone.status is StepStatus.SUCCEEDED and not undone.output_payload:
         return False  # the ledger has not kept the result
-    if is_related(contract, arguments, undone):
-        return False
-    if _list_comparable(contract, arguments, undone):
-        return True
+    words = _fold(decoded_form(dict(arguments)))
+    given, returned = list_values(undone)
+    has_sql = is_run_again(contract.tool_name) or is_run_again(undone.tool_name)
+    touches = resource_digests(contract, arguments) if undone.touches and not has_sql else ()
+    if touches:
+        return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
     if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
+        return False
+    if not words.isdisjoint(given | returned):
         return False
     if is_run_again(undone.tool_name):  # an undo of SQL compares its rows, and so overwrites nothing
         return True
     if contract.tool_name == undone.tool_name:  # the service may answer with the first call's record
         return False
     return _is_confined(other, undone)
-
-
-def is_related(contract: Contract, arguments: Mapping[str, Any], earlier: StepEvent) -> bool:
-    """Return whether a call names an earlier one's resource or result. Without resources, any of its values counts."""
-    words = _fold(decoded_form(dict(arguments)))
-    given, returned = map(_fold, _read_values(earlier))
-    if touches := _list_comparable(contract, arguments, earlier):
-        return may_overlap(earlier.touches, touches) or not words.isdisjoint(returned - given)
-    return not words.isdisjoint(given | returned)
-
-
-def _list_comparable(contract: Contract, arguments: Mapping[str, Any], earlier: StepEvent) -> tuple[str, ...]:
-    """Return a call's resources if the earlier call declares some too. That of a transaction is its whole database."""
-    has_sql = is_run_again(contract.tool_name) or is_run_again(earlier.tool_name)
-    return resource_digests(contract, arguments) if earlier.touches and not has_sql else ()
 
 
 def _is_confined(contract: Contract, call: StepEvent) -> bool:
@@ -89,12 +78,13 @@ def _is_confined(contract: Contract, call: StepEvent) -> bool:
     return not made.isdisjoint(target.names)
 
 
-def _read_values(call: StepEvent) -> tuple[object, object]:
-    """Return what a call was given, and what it has returned. For SQL, that is its tool's label and result."""
+def list_values(call: StepEvent) -> tuple[set[str], set[str]]:
+    """Return the words of a call's arguments and of its result. For SQL, its tool's label and result stand in."""
     if is_run_again(call.tool_name):
         result = call.attributes.get(MAKER_RESULT, "").partition(" ")[2]
-        return call.attributes.get(LABEL), decode_payload(result.encode() or b"null")
-    return decode_payload(call.input_payload or b"null"), decode_payload(call.output_payload or b"null")
+        return _fold(call.attributes.get(LABEL)), _fold(decode_payload(result.encode() or b"null"))
+    given, returned = (decode_payload(each or b"null") for each in (call.input_payload, call.output_payload))
+    return _fold(given), _fold(returned)
 
 
 def _fold(payload: object) -> set[str]:

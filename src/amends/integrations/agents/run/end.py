@@ -42,10 +42,10 @@ from amends.integrations.agents.conversation.turns import ask_rule, may_keep_aft
 from amends.integrations.agents.ending import (
     CallRecord,
     Ending,
+    find_all_failed,
     find_missing,
     find_refused,
     find_replaced,
-    find_unanswered,
     find_unexplained,
     find_unrecovered,
     is_objection,
@@ -575,7 +575,7 @@ class _End:
             notice.failed += find_unrecovered(calls, (), run.toolbox.alternatives())
             notice.failed += [call for call in find_unexplained(calls) if call not in notice.failed]
             notice.refused += find_refused(calls, run.toolbox.alternatives())
-            notice.all_failed += find_unanswered(calls)
+            notice.all_failed += find_all_failed(calls)
             notice.undone_alone |= self._list_undone_alone()
         invalid = self._calls.invalid_tool
         if invalid and invalid not in journal.not_run:
@@ -636,6 +636,8 @@ class _End:
         id = self._workflow.id
         if run.earlier is not None:
             run.earlier.close()
+            kept = (run.notice.starts.get(each._step_id) for each in run.notice.done + run.notice.done_before)
+            run.earlier.work.note_kept(list(filter(None, kept)))
         has_answered = not run.is_interrupted and run.notice.refusal is None
         if run.earlier is not None and isinstance(self._workflow.outcome, Succeeded) and has_answered:
             run.earlier.note_answer()

@@ -6,11 +6,10 @@ the call repeats an earlier one (`task_writes`), and acts on the answer.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.conversation.call_names import omit_secrets
@@ -23,7 +22,7 @@ from amends.integrations.agents.run.context import RunContext, find_position
 from amends.integrations.agents.run.repeated_calls import answer_lost, answer_other_agents, name_call
 from amends.integrations.agents.task_writes import LostWrite, NewCall, OpenWrite, RunWrite
 from amends.producers.extension import WorkflowHandle, unwrap_result
-from amends.producers.extension.model import AskPreflight, Call, CallFlow, Returned
+from amends.producers.extension.model import AskPreflight, Call, CallFlow
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.contract import Effect
@@ -51,14 +50,13 @@ def _chat_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pro
         if handle.is_unstarted:
             yield from handle.start_flow()
         if root.earlier.put_off:
-            may_pass = partial(may_pass_undo, call.contract, _read_asked(call))
+            _, invocation = find_position()
+            asked = invocation.call.arguments if invocation and is_run_again(call.contract.tool_name) else None
+            may_pass = partial(may_pass_undo, call.contract, asked or call.arguments)
             unwrap_result((yield AskPreflight(partial(root.settle, may_pass))))
             if root.stopped is not None:
                 raise root.stopped
-        result = yield from _check_flow(run, handle, call, proceed)
-        if root.earlier.work.given_up and isinstance(result, Returned) and handle.config.fleet.can_finish_calls:
-            root.earlier.work.note_success(call.contract, _read_asked(call))
-        return result
+        return (yield from _check_flow(run, handle, call, proceed))
     finally:
         if root.undo_gate is not None:
             root.undo_gate.leave(effect)
@@ -76,13 +74,6 @@ def await_own_undo(run: RunContext, call: ToolCall) -> None:
             run.root.settle(lambda undone: undone.attributes.get(MADE_BY) != maker)
             if run.root.stopped is not None:
                 run.open_calls().stop(run.root.stopped)
-
-
-def _read_asked(call: Call) -> Mapping[str, Any]:
-    """Return a call's arguments. A transaction records no values, so those of the model's call stand in."""
-    _, invocation = find_position()
-    asked = invocation.call.arguments if invocation and is_run_again(call.contract.tool_name) else None
-    return asked or call.arguments
 
 
 def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
