@@ -28,8 +28,11 @@ from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, decision_names
 from amends.schemas.rules.interrupted_turns import is_interrupted
 
 DECISIONS_MAX = 60
-TRIES_MAX = 2
-"""The processor ignores the retry of an undo that lacks its arguments, and another decision is then needed."""
+TRIES_MAX = 3
+"""The processor ignores the retry of an undo that lacks its arguments, and another decision is then needed.
+
+The console also refuses for a while if the ledger has kept only a late duplicate of a call's start.
+"""
 WAITS_MS = 10_000
 """After this long, the requests that were in flight have arrived."""
 CLOSE_BY_THEMSELVES = frozenset({"approval", "breaker_open", "child_waits", "paused", "start_gone"})
