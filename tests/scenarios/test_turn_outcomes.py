@@ -85,7 +85,10 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
 
 @pytest.mark.parametrize(
     ("residue", "told", "kind"),
-    [("", "Undone after an error: a text.", "not_done"), ("she has it", "Done despite an error: a text.", "stays")],
+    [
+        ("", "Undone after an error: a text.", "not_done"),
+        ("she has it", "Possibly done despite an error: a text.", "stays"),
+    ],
 )
 def test_a_call_that_has_landed_without_an_answer_is_named_once(desk, residue, told, kind):
     send = compensable("texts.send", label="a text")(lambda to: None)

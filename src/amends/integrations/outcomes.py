@@ -158,10 +158,11 @@ def _describe(receipt: Receipt) -> str:
 
 
 def _describe_given_up(calls: list[StepEvent]) -> str:
-    """Say what has become of the calls that took effect although they failed. An email's undo leaves it in place."""
+    """Say what has become of the calls that were undone after an error. An email's undo leaves it in place."""
     labels = defaultdict[str, list[str]](list)
     for call in calls:
         contract = decoded_contract(call.contract)
         stays = contract is not None and stays_after_undo(contract)
-        labels["Done despite an error" if stays else "Undone after an error"].append(read_label(call))
+        heading = "Possibly done despite an error" if stays else "Undone after an error"
+        labels[heading].append(read_label(call))
     return " ".join(f"{heading}: {', '.join(named)}." for heading, named in labels.items())

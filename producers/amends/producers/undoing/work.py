@@ -85,7 +85,7 @@ class Work:
         has_hints: Whether every compensator can read the whole of a `DryCheck`.
         listed: The tasks in the thread's index, by id.
         has_open_job: Whether any read has found a job that runs, or waits for its next try.
-        given_up: The calls that took effect without a result, and whose undos have run on their own.
+        given_up: The calls that got no result, and whose undos have run on their own.
     """
 
     own: WorkflowEcho

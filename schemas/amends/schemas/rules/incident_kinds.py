@@ -299,8 +299,8 @@ _KINDS = {
         happened="A call was repeated after an unknown outcome, without a shared idempotency key, and both went "
         "through. Or a client retried a request by itself, and the rollback could undo only its last try. Or the "
         "probe finds the retry's effect, and cannot show whether the first request has landed too. Or a resumed "
-        "workflow made a call again with other arguments. Or two agents ran "
-        "the workflow at once, and both made the call.",
+        "workflow made a call again with other arguments. Or two agents ran the workflow at once, and both made the "
+        "call.",
         at_stake="Something was done twice, or may have been, such as a charge.",
         check="Find both effects at the service.",
         press="Revert one of the two calls yourself and use `mark-undone`, or keep both with `accept-loss`. After a "

@@ -171,8 +171,8 @@ class Notice:
             is_gone = call.took_effect is False or call._step_id in self.undone_alone
             is_sure = is_gone and not call._may_land_for_good
             kind = "not_done" if is_sure else "unknown"
-            if is_sure and call.took_effect and self._stays(call._step_id):
-                kind = "stays"
+            if is_sure and call.took_effect is not False and self._stays(call._step_id):
+                kind = "stays" if call.took_effect else "unknown"  # an email's undo has taken nothing back
             items.append(self._name(kind, call.tool, call._step_id, call._label))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
