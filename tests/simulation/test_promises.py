@@ -14,7 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
-    12300273403: "limit: the console refused every decision while the ledger held only a late duplicate of a call's start",
+    12300273403: "limit: the console refused every decision while the ledger held only a late duplicate of a STARTED",
     12200277881: "checker: nobody retried a breaker's incident after a rebuild from a snapshot had left it open",
     12200274500: "checker: a write that a parallel write's undo had removed counted again once the agent wrote anew",
     12200276859: "checker: the operator reverted only a client's hidden first try, and marked the whole call as undone",
