@@ -34,7 +34,7 @@ from amends.producers.model.ledger import History, KnownJob, Listener, OnWritten
 from amends.producers.reference import _refer_to
 from amends.schemas._record import replace
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import UNKNOWN_OFFSET, StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import UNKNOWN_OFFSET, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.fleet import Fleet
 from amends.schemas.keys import archive_key, forward_key
 from amends.schemas.policy import encode_policy
@@ -372,7 +372,7 @@ class AgentProcess(LedgerReader):
                 if isinstance(noted, StepEvent):
                     self._note_call(pipeline.diary.announced, noted.step_id, noted.workflow_offset)
                 self._note_return(noted)
-                self._append(noted, lambda result: answer(scope.events.written(event, as_write(result))))
+                self._append(noted, lambda result: answer(self._note_write(event, as_write(result))))
             case (
                 effects.AwaitStatus()
                 | effects.AwaitEnd()
@@ -410,6 +410,8 @@ class AgentProcess(LedgerReader):
                 self._run_together(effect, answer)
             case effects.Invoke():
                 self._note_call(pipeline.diary.sent, effect.step_id, effect.workflow_offset)
+                if scope.latest_status is not None and not scope.latest_status.is_foreign:
+                    self.worker.calls_as_owner[effect.attempt] = effect.started_offset
                 self._agent.transaction.write_row(strand.agent.calling[0], effect.step_id)
                 self._invoke(effect, *strand.agent.calling, answer)
             case effects.ReadImage():
@@ -448,6 +450,12 @@ class AgentProcess(LedgerReader):
             strand.task.throw(error)
         else:
             strand.task.answer(answer)
+
+    def _note_write(self, event: StepEvent | WorkflowEvent, write: Write) -> Write:
+        """Note the offset of an acknowledged start, and pass the write's result to the scope."""
+        if event.status is WorkflowStatus.STARTED and isinstance(write, Acknowledged):
+            self.worker.start_offset = write.offset
+        return self._scope.events.written(event, write)
 
     def _note_return(self, event: StepEvent | WorkflowEvent) -> None:
         """Note that a tool has run to its end. Any earlier kill counts as one inside the tool."""

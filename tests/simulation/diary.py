@@ -47,6 +47,8 @@ class Worker:
     dropped: set[str] = field(default_factory=set)  # the ids that it got after a savepoint to which it then went back
     choice: str = ""  # what `once` has returned
     chose_ms: int = 0
+    start_offset: int = -1  # the offset with which its latest start was acknowledged
+    calls_as_owner: dict[str, int] = field(default_factory=dict)  # by attempt, offsets until it heard of a takeover
     row_writers: set[str] = field(default_factory=set)  # the tools whose rows it takes to be in its database
     reported_success_ms: int = 0
     has_given_up: bool = False  # it has failed for good, and no policy tolerates that

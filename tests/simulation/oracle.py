@@ -41,6 +41,10 @@ class Limit(Enum):
         "protects against two processes that race."
     )
     REPLACED_CALLER = "A call that only that process makes can stay without an incident"
+    REPLACED_CHOOSER = (
+        "Until the first worker learns of that, it can make calls with a choice of its own, and they can stay without "
+        "an incident."
+    )
     PAST_AN_OPERATOR = "An incident opens, and by default amends still refunds the payment"
     LEFT_BY_A_SAVEPOINT = "If `undo_to` reports an undo as waiting, that undo may run after the agent's next calls."
     STARTED_DURING_ROLLBACK = "A call that starts just as the rollback begins is undone too, but possibly out of order"
@@ -253,12 +257,14 @@ class Oracle:
                     yield Finding(7, f"{worker.name} has succeeded without the row of {tool}")
             earlier = (each for each in self._effects.get(worker.run, ()) if each.landed_at_ms < worker.chose_ms)
             known = (each for each in earlier if each is not self._world.first_tries.get(each.reference))
-            makers = (workers.get(each.attempt.partition("/")[0]) for each in known)
-            choices = sorted({each.choice for each in makers if each})
+            makers = {each.attempt: workers.get(each.attempt.partition("/")[0]) for each in known}
+            choices = sorted({each.choice for each in makers.values() if each})
             has_acted = worker.results or any(sent.worker is worker for sent in self._diary.sent.values())
             is_late = any(0 < each.reported_success_ms < worker.chose_ms for each in self._list_workers(worker.run))
             if choices and worker.choice not in choices and (has_acted or not is_late):
-                yield Finding(7, f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}")
+                message = f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}"
+                is_excused = all(_missed_takeover(each, attempt, worker) for attempt, each in makers.items() if each)
+                yield Finding(7, message, Limit.REPLACED_CHOOSER if is_excused else None)
 
     def _check_reports(self) -> Iterator[Finding]:
         """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""
@@ -559,6 +565,11 @@ def _relies_on(worker: Worker, effect: AppliedEffect) -> bool:
     """Whether an agent has an effect's result, or was told that the service had accepted the same request."""
     is_promised = effect.tool in worker.unsure and effect.reference in worker.accepted_keys
     return is_promised or effect.id in worker.results.values()
+
+
+def _missed_takeover(replaced: Worker, attempt: str, successor: Worker) -> bool:
+    """Whether an agent announced a call after its successor had taken over, and sent it before it heard of that."""
+    return replaced.start_offset < successor.start_offset < replaced.calls_as_owner.get(attempt, -1)
 
 
 def _run_of(incident: Incident) -> RunId:
