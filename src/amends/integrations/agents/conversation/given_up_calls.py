@@ -69,7 +69,8 @@ def _may_rely_on(later: StepEvent, call: StepEvent) -> bool:
     has_sql = is_run_again(later.tool_name) or is_run_again(call.tool_name)
     if later.touches and call.touches and not has_sql:
         return may_overlap(later.touches, call.touches)
-    (ours, _), (theirs, _) = list_values(later), list_values(call)
+    ours, _ = list_values(later)
+    theirs, _ = list_values(call)
     return not ours.isdisjoint(theirs)
 
 
