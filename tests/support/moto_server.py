@@ -10,6 +10,7 @@ import threading
 from dataclasses import dataclass, field
 
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
+from moto.s3.models import s3_backends
 from tests.support.http_server import served
 from werkzeug.serving import make_server
 from werkzeug.wrappers import Request, Response
@@ -50,6 +51,7 @@ def _matches(text, described):
 @contextlib.contextmanager
 def running_moto(middleware=lambda backend: backend):
     """Yield a running `Moto`. `middleware` wraps moto's WSGI application, behind the faults."""
+    s3_backends.reset()  # All servers of a process share their buckets, so an earlier test's would still exist.
     moto, backend, lock = Moto(), middleware(DomainDispatcherApplication(create_backend_app)), threading.RLock()
 
     def application(environ, start_response):
