@@ -298,7 +298,7 @@ class ToolInvocation(CallInterceptor):
     def finish(self) -> None:
         """Count the call as failed if the model gets an error for it although all its steps succeeded."""
         if self.journal.all_not_run and self.verdict is Verdict.OK and self.refusal is None:
-            self.journal.all_not_run.pop(self._identify(), None)
+            self.journal.all_not_run.pop(self.name_call(), None)
         if self.verdict is not Verdict.ERROR:
             return
         self.give_up()
@@ -313,10 +313,11 @@ class ToolInvocation(CallInterceptor):
     def _note_not_run(self, label: str, error: str = "") -> None:
         record = CallRecord(self.call.name, False, False, error, _turn=self.call.turn, _label=label)
         self.journal.not_run[self.call.name] = record
-        self.journal.all_not_run[self._identify()] = record
+        self.journal.all_not_run[self.name_call()] = record
 
-    def _identify(self) -> tuple[str, str]:
-        return self.call.name, call_ids.digest(self.public_arguments())
+    def name_call(self) -> str:
+        """See `call_ids.name_call`."""
+        return call_ids.name_call(self.call.name, self.public_arguments())
 
     # --- the ledger's side ------------------------------------------------------------------------------------------
 

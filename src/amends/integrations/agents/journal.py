@@ -57,7 +57,7 @@ class Journal:
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
         self.questioned: dict[str, str] = {}  # by digest, the tools of those that the model may yet insist on
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that has failed without making a step
-        self.all_not_run: dict[tuple[str, str], CallRecord] = {}  # all such calls, by tool and digest of the arguments
+        self.all_not_run: dict[str, CallRecord] = {}  # all such calls, by `call_ids.name_call`
         self.inherited: set[str] = set()  # the steps of earlier processes
 
     def note_insisting(self, digest: str) -> None:

@@ -106,3 +106,8 @@ def _describe(value: object) -> object:
     if isinstance(value, set | frozenset):
         return sorted(map(digest, value))
     return type(value).__name__ if type(value).__repr__ is object.__repr__ else repr(value)
+
+
+def name_call(tool: str, public_arguments: dict[str, Any]) -> str:
+    """Return a name that equal calls of a model share. It is the `MADE_BY` of the steps that their code makes."""
+    return f"{tool} {digest(public_arguments)}"

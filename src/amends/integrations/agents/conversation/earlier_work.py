@@ -198,9 +198,8 @@ class EarlierWork:
             if is_resolving or (self._given_up.calls and task.phase in _ANSWERED):
                 calls = read_calls(self._ledger, task)
                 abandoned = steps_in(task.attributes, ABANDONED)
-                self.note_kept(
-                    [it for it in calls if it.status is StepStatus.SUCCEEDED and it.step_id not in abandoned]
-                )
+                finished = (each for each in calls if each.status is StepStatus.SUCCEEDED)
+                self.note_kept([each for each in finished if each.step_id not in abandoned])
                 if is_resolving:
                     self._given_up.add(task, calls)
 
@@ -242,9 +241,8 @@ class EarlierWork:
         parts.append(self.lost.describe(list_parameters))
         parts += map(REFUSED_NOTE.format, self.refused_later)
         for call, _ in self._given_up.calls:
-            parts.append(
-                UNRESOLVED_NOTE.format(name_maker(call) or call.tool_name + quote_arguments(call, list_parameters))
-            )
+            named = name_maker(call) or call.tool_name + quote_arguments(call, list_parameters)
+            parts.append(UNRESOLVED_NOTE.format(named))
         # A framework that has saved nothing of a paused task names an older task, or none.
         is_previous_open = previous is not None and previous.phase is Phase.RUNNING
         if is_previous_open or (self._paused_id is not None and self._paused_id not in self._running):

@@ -168,12 +168,7 @@ class Notice:
             return [*items, NoticeItem("failed"), *self._list_undos(self.report, "")]
         items += [self._name("kept", call.tool, call._step_id) for call in self.done_before]
         for call in self.failed + self.refused:
-            is_gone = call.took_effect is False or call._step_id in self.undone_alone
-            is_sure = is_gone and not call._may_land_for_good
-            kind = "not_done" if is_sure else "unknown"
-            if is_sure and call.took_effect is not False and self._stays(call._step_id):
-                kind = "stays" if call.took_effect else "unknown"  # an email's undo has taken nothing back
-            items.append(self._name(kind, call.tool, call._step_id, call._label))
+            items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
             label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
@@ -183,6 +178,14 @@ class Notice:
             else:
                 items.append(self._name("not_repeated", tool, label=label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
+
+    def _classify_failure(self, call: CallRecord) -> str:
+        is_gone = call.took_effect is False or call._step_id in self.undone_alone
+        if not is_gone or call._may_land_for_good:
+            return "unknown"
+        if call.took_effect is False or not self._stays(call._step_id):
+            return "not_done"
+        return "stays" if call.took_effect else "unknown"  # an email's undo has taken nothing back
 
     def _is_taken_back(self, call: CallRecord) -> bool:
         """Return whether an outcome reads from the ledger that this call has taken effect, and was then given up."""

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, NoReturn
 
 from amends.integrations._changed_rows import find_changed
-from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import RESULT_NOT_KEPT, ToolInvocation
@@ -103,7 +102,7 @@ def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
     The row in its way may also be a colleague's, so the model gets the error too, and the user is warned.
     """
     index = root.open_calls().index
-    maker = name_call(invocation.call.name, invocation.public_arguments())
+    maker = invocation.name_call()
     lost = [it for it in index.writes.list_of(LostWrite) if it.maker == maker and it.is_news]
     first = next((each for each in lost if not index.writes.is_met(each)), None)
     if first is None or not (steps := _take_steps(index.writes, first, index.member)):
@@ -136,11 +135,6 @@ def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostW
     for each in steps:
         writes.note_repeated(each)
     return steps
-
-
-def name_call(name: str, public_arguments: dict[str, Any]) -> str:
-    """Return the `MADE_BY` of the steps that the code of a model's call makes."""
-    return f"{name} {digest(public_arguments)}"
 
 
 def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, str]:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.conversation.call_ids import name_call
 from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.overdue_undos import may_pass_undo
 from amends.integrations.agents.errors import EarlierTaskOpen, with_advice
@@ -19,7 +20,7 @@ from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.repeats.index import build_key
 from amends.integrations.agents.repeats.own_calls import check_own_repeat
 from amends.integrations.agents.run.context import RunContext, find_position
-from amends.integrations.agents.run.repeated_calls import answer_lost, answer_other_agents, name_call
+from amends.integrations.agents.run.repeated_calls import answer_lost, answer_other_agents
 from amends.integrations.agents.task_writes import LostWrite, NewCall, OpenWrite, RunWrite
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import AskPreflight, Call, CallFlow
@@ -122,7 +123,7 @@ def _add_maker(call: Call, invocation: ToolInvocation, *, is_chat: bool) -> Call
     """Describe the model's call, which has no step of its own if only its code's calls are recorded."""
     attributes = {**(call.attributes or {}), **invocation.describe_label()}
     if is_chat:
-        attributes[MADE_BY] = name_call(invocation.call.name, invocation.public_arguments())
+        attributes[MADE_BY] = invocation.name_call()
     return replace(call, attributes=attributes) if attributes else call
 
 
