@@ -304,15 +304,14 @@ class CallLog:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
 
         An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
-        pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording then counts
-        only if the first got no answer, or if this scope has shown that it runs from the top. Without resources, the
-        call may be for a batch's next item, so it only gets a warning.
+        pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording or a
+        timestamp then counts only if the first got no answer, or if this scope has shown that it runs from the top.
+        Without resources, such a call may be for a batch's next item, so it only gets a warning.
         """
         is_similar = False
         for step, likeness in self._list_like(call):
             is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
-            is_likely = likeness >= Likeness.REWORDED or self.earlier.met or not is_finished
-            if is_likely and (call.touches or likeness is Likeness.DISGUISED):
+            if likeness >= Likeness.REWORDED or (call.touches and (self.earlier.met or not is_finished)):
                 return retry_attempt(attempt, step.step_id)
             is_similar = True
         if is_similar and call.contract.tool_name not in self._warned:

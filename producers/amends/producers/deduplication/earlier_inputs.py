@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from amends.producers.deduplication.known_steps import decoded_contract
+from amends.producers.deduplication.timestamps import differ_in_timestamps
 from amends.producers.model.effects import Admit
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.contract import Effect, stays_after_undo
@@ -83,6 +84,8 @@ def _compare(call: Admit, earlier: Write) -> Likeness:
     contract = call.contract
     if digest_work(contract, call.arguments) == earlier.work:
         return Likeness.DISGUISED
+    if differ_in_timestamps(earlier.arguments, decoded_form(dict(call.arguments)), earlier.started.timestamp_ms):
+        return Likeness.REWORDED
     if not call.touches:
         return Likeness.SIMILAR
 

@@ -3,6 +3,7 @@
 import uuid
 from collections import Counter
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Annotated, NamedTuple
 
 import pytest
@@ -305,6 +306,35 @@ def test_without_resources_a_resumed_workflow_warns_once_of_other_arguments(sand
         charge("10:00")
         charge("11:00")
     assert (caplog.text.count("calls charge with other arguments"), sandbox.incidents()) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("write_time", "is_reported"),
+    [
+        (lambda at: at, True),
+        (lambda at: at.isoformat(), True),
+        (lambda at: f"Paid at {at.astimezone(timezone(timedelta(hours=-8))):%Y-%m-%d %H:%M}.", True),
+        (lambda at: {"expires": at.timestamp() + 3_600, "born": "1990-05-01T10:00"}, True),
+        (lambda at: int(at.timestamp() * 1_000), True),
+        (lambda at: at.replace(minute=30, second=0, microsecond=0), False),  # the next slot
+        (lambda at: at - timedelta(days=30), False),  # the next event of an import
+        (lambda at: int(at.timestamp()) + 10**9, False),  # the next phone number
+        (lambda at: [at, at.hour], False),
+    ],
+)
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+def test_a_new_timestamp_after_a_pause_is_reported(sandbox, resources, write_time, is_reported):
+    @compensable("charge", resources=resources)
+    def charge(order: int, at: object) -> None: ...
+
+    charge.undo(idempotency="natural", commutes=True)(lambda: None)
+    for is_resumed in (False, True):
+        with workflow("flow", on_existing="resume") as opened:
+            charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
+            if not is_resumed:
+                opened.pause("approval", lasting="3h")
+        sandbox.advance("67m")
+    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * is_reported
 
 
 def test_that_call_is_reported_after_a_crash(sandbox):
