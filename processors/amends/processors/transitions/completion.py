@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests
+from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests, skipped_items
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
@@ -185,6 +185,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     the tool counts.
 
     A step that FAILED or is marked for compensation contradicts nothing, because the agent knew what happened to it.
+    Neither does the call for an item that a batch has skipped.
     """
     if step.number in workflow.marked or call_status(step) is not ABSENT:
         return False
@@ -205,7 +206,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
         is_superseded = call_status(other) is CallStatus.PRESENT or (is_late_refusal and _was_refused(other))
         if is_superseded:
             return False
-    return True
+    return not skipped_items.is_skipped(workflow, step)
 
 
 def _was_refused(step: Step) -> bool:

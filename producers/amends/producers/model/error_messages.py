@@ -144,7 +144,7 @@ def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> Ame
     )
     if DENIED in story:
         error.what_to_do += (
-            " If the code skips a failed call on purpose, as a batch does, list that error in the tool's `refused_by`, "
+            " If the code goes on without a failed call on purpose, list that error in the tool's `refused_by`, "
             "or give the workflow `undo_abandoned=True`."
         )
     return error
