@@ -35,6 +35,7 @@ from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, ids_in
 from amends.schemas.rules.interrupted_turns import SETTLED, TOLD
 from amends.schemas.rules.late_requests import PROMPT_MS
 
+BUILT_ON_REASON = "a later call names its resource or its values, and may rely on it"
 _NO_EFFECT = "it did not happen"  # releases up to 0.5.0 read this text during an upgrade
 _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 
@@ -159,7 +160,7 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
             return f"its undo could also revert {other.tool_name} (step {other.step_id})"
         if other.first_offset > step.first_offset and _builds_on(other, step, contract, target):
             return f"the later call {other.tool_name} (step {other.step_id}) uses or overwrites its resource"
-    return ""
+    return BUILT_ON_REASON if step.is_built_on else ""
 
 
 def _shares_undo(workflow: Workflow, step: Step, other: Step) -> bool:

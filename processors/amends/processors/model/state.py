@@ -284,6 +284,7 @@ class Step(Record, array_like=True, gc=False):
     is_request: bool = False  # it is one intercepted request
     is_cut_off: bool = False  # its turn was stopped or killed inside it, and its fate is open (`cut_off_calls`)
     inside: str = ""  # in a chat's turn, the step whose code has made this call
+    is_built_on: bool = False  # it gave no result, and a later call of its chat may rely on it
 
     @property
     def awaits_review(self) -> bool:

@@ -18,7 +18,6 @@ from amends.schemas.rules.late_requests import PROMPT_MS
 from amends.schemas.rules.parent_child import int_attribute
 
 _REASON = "the agent abandoned calls from which it got no result"
-_BUILT_ON = "a later turn's call names its resource or its values, and may rely on it"
 
 
 def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
@@ -124,13 +123,13 @@ def report_kept(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: 
 
 
 def keep_built_on(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Leave in place the abandoned calls on which a later turn may rely. If an undo has begun, report that instead."""
+    """Keep the calls on which later ones may rely from being undone alone. If an undo has begun, report that."""
     steps = filter(None, map(workflow.find, steps_in(event.attributes, BUILT_ON)))
-    for step in [each for each in steps if each.notes.undone_alone and not workflow.is_rolled_back]:
+    for step in [] if workflow.is_rolled_back else list(steps):
         if step.undo is None:
-            put(workflow, with_notes(step, undone_alone=False, left_in_place=_BUILT_ON), offset, at_ms)
-        else:
-            reason = f"{step.tool_name} got no result, and its undo has begun, but {_BUILT_ON}"
+            put(workflow, replace(step, is_built_on=True), offset, at_ms)
+        elif step.notes.undone_alone:
+            reason = f"{step.tool_name} got no result, and its undo has begun, but {abandoned_steps.BUILT_ON_REASON}"
             workflow.with_incident("failed_after_success", reason, offset, at_ms)
 
 

@@ -35,7 +35,7 @@ INTERRUPTION = declare("interruption", "WorkflowEvent WorkflowEcho", TEXT, "0.8.
 FINISHES_CALLS = declare("finishes_calls", "WorkflowEvent", FLAG, "0.9.0", WITHHELD)
 """On the STARTED of a turn or a job, the open calls of a silent owner are probed at once.
 
-A turn's cut-off call is also finished if it has begun.
+A turn's cut-off call is also finished if it has begun, and a job may skip an item whose call has failed.
 """
 
 INSIDE = declare("inside_step", "StepEvent", TEXT, "0.9.0", WITHHELD)
@@ -45,7 +45,7 @@ BEING_FINISHED = declare("being_finished", "WorkflowEcho", LIST, "0.9.0", IGNORE
 """The abandoned steps that will stay if they can be finished."""
 
 BUILT_ON = declare("built_on", "WorkflowEvent", LIST, "0.9.0", WITHHELD)
-"""On a HEARTBEAT for an answered turn, its abandoned steps on which a later turn's call may rely."""
+"""On a turn's HEARTBEAT, its steps without a result on which a later call of that or another turn may rely."""
 
 PROBE_FIRST = declare("probe_first", "ResendCommand", TEXT, "0.9.0", IGNORED)
 """The command finishes a cut-off call if this probe still finds it: the probe's kind, a space, and its handler."""

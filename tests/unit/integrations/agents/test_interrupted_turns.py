@@ -576,7 +576,7 @@ def test_the_next_model_is_told_not_to_build_on_a_call_that_is_undone_after_an_o
 class Till:
     """Its first charge lands and times out, and the probe fails while `is_down`."""
 
-    def __init__(self, has_landed=True, resources=("input.order",)):
+    def __init__(self, has_landed=True, resources=("input.order",), **options):
         self.charges = {}
         self.parcels = []
         self.is_down = True
@@ -606,7 +606,7 @@ class Till:
         ship = compensable("post.ship", resources=["input.order"])(lambda order: self.parcels.append(order))
         ship.undo(idempotency="natural", commutes=True)(lambda: None)
         self.ship = ship
-        self.tools = protect({"charge": charge, "ship": ship}, chat="keep")
+        self.tools = protect({"charge": charge, "ship": ship}, chat="keep", **options)
 
     def turn(self, *calls):
         with self.tools.task(thread="chat") as task:
@@ -645,6 +645,73 @@ def test_a_given_up_charge_is_not_refunded_once_a_later_turn_may_rely_on_it(
     till.is_down = False
     sandbox.advance("1h")
     assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
+
+
+@pytest.mark.parametrize(
+    ("has_landed", "responses", "charges", "incidents"),
+    [
+        (True, [[PAY], [SHIP]], ["A-1"], ["abandoned_call"]),
+        (True, [[PAY, SHIP]], ["A-1"], ["abandoned_call"]),
+        (True, [[SHIP, PAY]], ["A-1"], ["abandoned_call"]),
+        (False, [[PAY], [SHIP]], [], []),
+        (True, [[SHIP], [PAY]], [], []),
+        (True, [[PAY], [("ship", "B-2")]], [], []),
+        (True, [[PAY], [SHIP], [PAY]], ["A-1"], []),
+    ],
+)
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize("is_down", [False, True])
+def test_nor_is_it_refunded_if_its_own_turn_may_rely_on_it(
+    sandbox, has_landed, responses, charges, incidents, resources, is_down
+):
+    till = Till(has_landed, resources)
+    till.is_down = is_down
+    with till.tools.task(thread="chat") as task:
+        for calls in responses:
+            task.call_tools([(tool, {"order": order}, uuid.uuid4().hex) for tool, order in calls])
+        task.finish("Done.")
+    till.is_down = False
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
+
+
+def test_that_holds_if_the_turn_ships_after_a_pause(sandbox):
+    till = Till(resources=())
+    till.is_down = False
+    with till.tools.task(thread="chat") as task:
+        task.call_tools([("charge", {"order": "A-1"}, "call-1")])
+        task.pause()
+    with till.tools.task(thread="chat", resume=task.state) as task:
+        task.call_tools([("ship", {"order": "A-1"}, "call-2")])
+        task.finish("Done.")
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), till.parcels) == (["A-1"], ["A-1"])
+
+
+def test_a_tools_own_calls_do_not_rely_on_it(sandbox):
+    till = Till()
+    plans = set()
+
+    @compensable("trips.plan", key_ttl="24h")
+    def plan(order: str, key: str = KEY) -> None:
+        plans.add(key)
+        till.ship(order)
+        raise TimeoutError
+
+    plan.probe(lambda key=KEY: Present(key, evidence=key) if key in plans else Absent())
+    plan.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: plans.discard(id))
+    till.tools = protect({"make_plan": plan}, chat="keep")
+    till.turn(("make_plan", "A-1"))
+    sandbox.advance("1h")
+    assert (plans, sandbox.incidents()) == (set(), [])
+
+
+def test_a_declared_alternative_does_not_rely_on_the_call_that_it_replaces(sandbox):
+    till = Till(resources=(), alternatives={"charge": ["ship"]})
+    till.turn(PAY, SHIP)
+    till.is_down = False
+    sandbox.advance("1h")
+    assert (till.charges, sandbox.incidents()) == ({}, [])
 
 
 def test_the_next_turn_keeps_that_charge_for_a_turn_that_was_killed(sandbox):

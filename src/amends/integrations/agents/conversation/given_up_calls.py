@@ -1,8 +1,8 @@
-"""The calls that a chat's answered turns have given up, and that are yet to be found or undone. No I/O.
+"""The calls that a chat's turns have given up, and that are yet to be found or undone. No I/O.
 
-A charge times out, and its service goes down. The turn answers without it, so it is refunded if the probe finds it
-after the outage. If a later turn has shipped the order by then, that refund would leave it unpaid. So the later turn
-tells the processor, which leaves the charge to an operator, as it does within one turn.
+A charge times out, and the turn answers without it, so it is refunded if the probe finds it. If that turn or a later
+one has shipped the order by then, the refund would leave it unpaid. The processor sees only resources and ids within
+one turn, so the run that has shipped tells it, and it leaves the charge to an operator.
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ class GivenUpCalls:
         """Add those of an answered task's calls that it has given up."""
         abandoned = steps_in(task.attributes, ABANDONED)
         for call in calls:
-            contract = decoded_contract(call.contract)
-            if call.step_id in abandoned and contract and contract.undo and not stays_after_undo(contract):
+            if call.step_id in abandoned and can_be_undone(call):
                 self.calls.append((call, task))
 
     def follow(self, finished: Sequence[StepEvent], now_ms: int) -> list[WorkflowEvent]:
@@ -45,10 +44,16 @@ class GivenUpCalls:
         for call, task in list(self.calls):
             if any(_replaces(each, call) for each in finished):
                 self.calls.remove((call, task))
-            elif any(_may_rely_on(each, call) for each in finished):
+            elif any(may_rely_on(each, call) for each in finished):
                 self.calls.remove((call, task))
                 beats.append(_build_heartbeat(task, call, now_ms))
         return beats
+
+
+def can_be_undone(call: StepEvent) -> bool:
+    """Return whether a call has an undo that removes its effect."""
+    contract = decoded_contract(call.contract)
+    return contract is not None and contract.undo is not None and not stays_after_undo(contract)
 
 
 def _replaces(later: StepEvent, call: StepEvent) -> bool:
@@ -61,7 +66,7 @@ def _replaces(later: StepEvent, call: StepEvent) -> bool:
     return is_same_item(later.touches, call.touches) if call.touches else later.call_digest == call.call_digest
 
 
-def _may_rely_on(later: StepEvent, call: StepEvent) -> bool:
+def may_rely_on(later: StepEvent, call: StepEvent) -> bool:
     """Return whether a call shares a resource with an earlier one or, if either has none, the value of an argument."""
     contract = decoded_contract(later.contract)
     if contract is not None and stays_after_undo(contract):  # such as the email that reports the failure

@@ -94,6 +94,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     objection: str = ""
     paused_at: dict[str, str] = {}
     tool_result: tuple[list[str], str] | None = None
+    built_on: str = ""
 
     def to_attributes(self) -> dict[str, str]:
         """Return the attributes of the heartbeat."""

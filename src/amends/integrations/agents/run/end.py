@@ -53,6 +53,7 @@ from amends.integrations.agents.ending import (
 )
 from amends.integrations.agents.errors import REPEATED_ID, EarlierTaskOpen, NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.run import approvals
+from amends.integrations.agents.run.built_on import list_built_on
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.states import State
 from amends.integrations.agents.subagents.credits import find_credits
@@ -117,6 +118,7 @@ class _End:
         workflow = self._workflow
         settings = self._settings
         cancellation = await self._start_for_pause(mode) if run.is_ahead else None
+        self._save_built_on()
         cause: Cause = cancellation or self._find_cause()
         is_cut_off = is_duplicate = False
         try:
@@ -546,6 +548,19 @@ class _End:
             f" No stored message names it, so its pause lasts only {_UNSAVED_PAUSE}. For the whole pause, {remedy}."
         )
         return _UNSAVED_PAUSE
+
+    def _save_built_on(self) -> None:
+        """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits."""
+        run = self._run
+        handle = self._calls.handle
+        can_tell = handle is not None and handle.config.fleet.can_finish_calls
+        if not (self._settings.is_chat and can_tell and self._calls.journal.has_failed_call()):
+            return
+        of_sub_agents = list(filter(None, (run.notice.starts.get(each._step_id) for each in run.notice.done)))
+        is_stopped = self._reports.is_cancelled or not isinstance(self._error, Exception | None)
+        steps = list_built_on(self._calls.journal, of_sub_agents, run.toolbox.alternatives(), is_stopped=is_stopped)
+        if steps:
+            run.names.save(Note(built_on=" ".join(steps)))
 
     def _abandon_unreported(self) -> None:
         for step_id in sorted(self._calls.journal.unreported_steps()):
