@@ -259,13 +259,13 @@ class CallLog:
         if retried is not None and retried.may_double(call, step if continues_step(call, step) else resent):
             attempt = retry_attempt(attempt, retried.first_step_id)
         elif step is None and self._remembered and self.kept is None:
-            attempt = self._mark_if_reworded(call, attempt)
+            attempt = self._mark_if_reworded(call, attempt, wall_ms)
         return self._begin(call, identity, step, attempt, wall_ms, retried)
 
-    def _list_like(self, call: Admit) -> Iterator[tuple[KnownStep, Likeness]]:
+    def _list_like(self, call: Admit, wall_ms: int) -> Iterator[tuple[KnownStep, Likeness]]:
         """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
         is_by_code = can_be_retry(call) and call.own_key is None and not self._prefix
-        for id, likeness in self.earlier.list_like(call) if is_by_code else ():
+        for id, likeness in self.earlier.list_like(call, wall_ms) if is_by_code else ():
             step = self._steps.get(id)
             if step is None or not step.may_stand() or step.marked(call.status):
                 continue
@@ -281,7 +281,7 @@ class CallLog:
         """
         if not (call.touches and has_secret(call.arguments)):
             return None
-        step = next((step for step, likeness in self._list_like(call) if likeness is Likeness.DISGUISED), None)
+        step = next((it for it, likeness in self._list_like(call, wall_ms) if likeness is Likeness.DISGUISED), None)
         may_continue = self.kept is None and not self.earlier.met
         if step is not None and may_continue:
             is_credential = self.earlier.has_only_new_credentials(call, step.step_id)
@@ -300,7 +300,7 @@ class CallLog:
                 return step
         return None
 
-    def _mark_if_reworded(self, call: Admit, attempt: str) -> str:
+    def _mark_if_reworded(self, call: Admit, attempt: str, wall_ms: int) -> str:
         """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
 
         An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
@@ -309,7 +309,7 @@ class CallLog:
         Without resources, such a call may be for a batch's next item, so it only gets a warning.
         """
         is_similar = False
-        for step, likeness in self._list_like(call):
+        for step, likeness in self._list_like(call, wall_ms):
             is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
             if likeness >= Likeness.REWORDED or (call.touches and (self.earlier.met or not is_finished)):
                 return retry_attempt(attempt, step.step_id)

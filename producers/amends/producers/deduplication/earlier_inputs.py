@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Any
 
 from amends.producers.deduplication.known_steps import decoded_contract
-from amends.producers.deduplication.timestamps import differ_in_timestamps
+from amends.producers.deduplication.timestamps import Stamped, differ_in_timestamps, split_times
 from amends.producers.model.effects import Admit
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.contract import Effect, stays_after_undo
@@ -37,6 +37,7 @@ class EarlierInputs:
         self._by_item: dict[tuple[str, frozenset[str]], list[Write]] = defaultdict(list)  # by tool and resources
         self._unread: dict[str, list[Write]] = defaultdict(list)  # by tool, those that `_parameters` lacks
         self._parameters: dict[str, set[frozenset[str]]] = defaultdict(set)  # by tool
+        self._stamped: dict[Write, Stamped] = {}  # of those that a call was compared with
 
     def add(self, started: StepEvent) -> None:
         if (contract := decoded_contract(started.contract)) is not None:
@@ -59,7 +60,7 @@ class EarlierInputs:
         names = frozenset(parameters)
         return [names - each for each in sorted(signatures, key=sorted) if each < names]
 
-    def list_like(self, call: Admit) -> list[tuple[str, Likeness]]:
+    def list_like(self, call: Admit, wall_ms: int) -> list[tuple[str, Likeness]]:
         """Return the steps that this scope has not repeated, and that a new call may stand for in other words."""
         contract = call.contract
         if contract.effect is Effect.NONE or stays_after_undo(contract) or sets_value(contract, call.touches):
@@ -68,7 +69,16 @@ class EarlierInputs:
         others = [
             it for it in writes if it.started.step_id not in self.met and it.started.call_digest != call.call_digest
         ]
-        found = [(each.started.step_id, _compare(call, each)) for each in others]
+        if not others:
+            return []
+        work = digest_work(contract, call.arguments)
+        stamped = split_times(decoded_form(dict(call.arguments)), ignores_secrets=bool(call.touches))
+        found = []
+        for each in others:
+            if each not in self._stamped:
+                self._stamped[each] = split_times(each.arguments, ignores_secrets=bool(call.touches))
+            is_later = differ_in_timestamps(self._stamped[each], stamped, each.started.timestamp_ms, wall_ms)
+            found.append((each.started.step_id, _compare(call, work, each, has_new_timestamp=is_later)))
         found.sort(key=itemgetter(1), reverse=True)  # the closest first
         return [(id, likeness) for id, likeness in found if likeness is not Likeness.NONE]
 
@@ -80,11 +90,11 @@ class EarlierInputs:
         return all(_CREDENTIAL.fullmatch(name.lower()) for name in now if now[name] != earlier.get(name))
 
 
-def _compare(call: Admit, earlier: Write) -> Likeness:
+def _compare(call: Admit, work: str, earlier: Write, *, has_new_timestamp: bool) -> Likeness:
     contract = call.contract
-    if digest_work(contract, call.arguments) == earlier.work:
+    if work == earlier.work:
         return Likeness.DISGUISED
-    if differ_in_timestamps(earlier.arguments, decoded_form(dict(call.arguments)), earlier.started.timestamp_ms):
+    if has_new_timestamp:
         return Likeness.REWORDED
     if not call.touches:
         return Likeness.SIMILAR

@@ -316,7 +316,9 @@ def test_without_resources_a_resumed_workflow_warns_once_of_other_arguments(sand
         (lambda at: f"Paid at {at.astimezone(timezone(timedelta(hours=-8))):%Y-%m-%d %H:%M}.", True),
         (lambda at: {"expires": at.timestamp() + 3_600, "born": "1990-05-01T10:00"}, True),
         (lambda at: int(at.timestamp() * 1_000), True),
-        (lambda at: at.replace(minute=30, second=0, microsecond=0), False),  # the next slot
+        (lambda at: at.replace(minute=20, second=0, microsecond=0), False),  # the next slot
+        (lambda at: int(at.timestamp()) // 1_800 * 1_800, False),
+        (lambda at: [at, 10**5_000], False),
         (lambda at: at - timedelta(days=30), False),  # the next event of an import
         (lambda at: int(at.timestamp()) + 10**9, False),  # the next phone number
         (lambda at: [at, at.hour], False),
