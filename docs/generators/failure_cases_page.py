@@ -36,7 +36,7 @@ CASES = {
     "Rollbacks": {
         "C11": "A failed call that the agent works around causes no rollback.",
         "C12": "A reported success is not accepted while a step is unknown, or if that step proves to have had no "
-        "effect.",
+        "effect. A chat, a batch, and a job that has already returned keep their other calls instead.",
         "C13": "Fifty tasks or threads that fail at once cause one rollback, and each step is undone once.",
         "C14": "When an agent retries from a savepoint, each effect of each try is undone once.",
         "C15": "A failed child does not fail its parent. A failed parent undoes its finished children, in order.",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests, skipped_items
+from amends.processors.aggregate import abandoned_steps, caught_errors, doubted_refusals, handled_requests
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
@@ -17,6 +17,7 @@ from amends.processors.model.state import (
     Step,
     UndoState,
     replace,
+    truncate_text,
 )
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
@@ -97,9 +98,9 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         return
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
         return
-    denied = next((s for s in workflow.steps if _is_denied(s, workflow)), None)
-    reason = "" if denied is None else f"success was reported, but {denied.tool_name} {DENIED}"
-    if reason and not header.keeps_answer:
+    denied = [step for step in workflow.steps if _is_denied(step, workflow)]
+    reason = f"success was reported, but {denied[0].tool_name} {DENIED}" if denied else ""
+    if denied and not (caught_errors.keeps_work(workflow, denied) if header.retry_within_ms else header.keeps_answer):
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return
     for number in sorted(unsure):
@@ -118,8 +119,11 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     if header.resumptions:
         _report_races(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
-    if reason:
+    if denied and not header.retry_within_ms:
         workflow.with_incident("failed_after_success", f"{reason}; the chat's other calls are kept", offset, at_ms)
+    elif denied and not caught_errors.has_only_skipped(workflow, denied):
+        reason += f"; the job's other calls are kept. Steps that failed: {' '.join(step.step_id for step in denied)}"
+        workflow.with_incident("failed_after_success", truncate_text(reason), offset, at_ms)
     elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
@@ -185,7 +189,6 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     the tool counts.
 
     A step that FAILED or is marked for compensation contradicts nothing, because the agent knew what happened to it.
-    Neither does the call for an item that a batch has skipped.
     """
     if step.number in workflow.marked or call_status(step) is not ABSENT:
         return False
@@ -206,7 +209,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
         is_superseded = call_status(other) is CallStatus.PRESENT or (is_late_refusal and _was_refused(other))
         if is_superseded:
             return False
-    return not skipped_items.is_skipped(workflow, step)
+    return True
 
 
 def _was_refused(step: Step) -> bool:

@@ -222,6 +222,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         shared_children.apply_heartbeat(workflow, event, offset, at_ms)
         if INTERRUPTION in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
             interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
+        if KEEPS_ANSWER in event.attributes and workflow.header.phase is Phase.FINISHING:
+            workflow.put_header(replace(workflow.header, keeps_answer=True))
         if BUILT_ON in event.attributes:
             unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:

@@ -392,6 +392,9 @@ def succeed_flow(
         return Turned(latest)
     if end is None and status.superseded:
         return Unconfirmed(SUPERSEDED)
+    if end is None and config.retry_within_ms and config.fleet.can_finish_calls:  # no retry would follow a rollback
+        beat = workflow_event(config, status, WorkflowStatus.HEARTBEAT, now.wall_ms, instance=config.instance)
+        yield QueueEvent(replace(beat, attributes={KEEPS_ANSWER: "true"}))
     if end is None:
         return Unconfirmed(
             f"the report of success is in the ledger, but no processor confirmed it "

@@ -17,7 +17,8 @@ ROLLED_BACK_AT = declare("rolled_back_at_ms", "WorkflowEcho", NUMBER, "0.7.0", I
 KEEPS_ANSWER = declare("keeps_answer", "WorkflowEvent", FLAG, "0.7.0", WITHHELD)
 """On STARTED, a call that proves to have had no effect does not fail the task's success.
 
-Its user has read the answer by then. The other calls stay, as after an immediate refusal, and an incident opens.
+Its user has read the answer by then. The other calls stay, as after an immediate refusal, and an incident opens. On a
+HEARTBEAT, a job with `finishes_calls` says that it has returned, which does the same for the errors that it has caught.
 """
 
 REFUSED_LATER = declare("refused_later", "WorkflowEcho", LIST, "0.7.0", IGNORED)
@@ -35,7 +36,7 @@ INTERRUPTION = declare("interruption", "WorkflowEvent WorkflowEcho", TEXT, "0.8.
 FINISHES_CALLS = declare("finishes_calls", "WorkflowEvent", FLAG, "0.9.0", WITHHELD)
 """On the STARTED of a turn or a job, the open calls of a silent owner are probed at once.
 
-A turn's cut-off call is also finished if it has begun, and a job may skip an item whose call has failed.
+A turn's cut-off call is also finished if it has begun, and a job may succeed without a call whose error it has caught.
 """
 
 INSIDE = declare("inside_step", "StepEvent", TEXT, "0.9.0", WITHHELD)

@@ -322,11 +322,12 @@ _KINDS = {
         title="A successful workflow may be incomplete",
         happened="The agent reported a failure after the workflow's success was confirmed. Or a chat has given its "
         "answer, and a service has since refused a call that it had accepted. Or a job has succeeded without "
-        "redoing work that was undone after its earlier run, such as a payment. Or a chat's later turn may rely on a "
-        "call that got no result, and whose undo had already begun.",
+        "redoing work that was undone after its earlier run, such as a payment, or without a call whose error it has "
+        "caught. Or a chat's later turn may rely on a call that got no result, and whose undo had already begun.",
         at_stake="Work that the user counts on may be missing. This incident undoes nothing.",
         check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
-        "a job, check whether the skipped work is still needed, and whether the job's own records call it done.",
+        "a job, check whether the skipped work is still needed, and whether the job's own records call it done. If the "
+        "job may do without such a call, list its error in the tool's `refused_by`.",
         press="To take the work back, use `undo` on the workflow. Use `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,

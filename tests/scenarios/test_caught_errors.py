@@ -1,0 +1,160 @@
+"""A job catches an error that its tool's `refused_by` does not list, and goes on."""
+
+from contextlib import suppress
+
+import pytest
+
+from amends.producers import workflow
+from amends.testing import Sandbox
+from amends.tools import KEY, Absent, Present, Step, WorkflowTurned, compensable
+
+
+class Billing:
+    """Order 2 cannot be charged."""
+
+    def __init__(self, error=ValueError, resources=("input.order",)):
+        self.books = {}  # by key
+        self.is_down = False
+        self.resources = resources
+        self.undone = []
+        self.error = error
+        self.register, self.charge, self.ship, self.report = map(self.declare, ("register", "charge", "ship", "report"))
+
+    def declare(self, name):
+        @compensable(name, resources=self.resources, key_ttl="24h")
+        def tool(order: int, key: str = KEY) -> str:
+            if (name, order) == ("charge", 2):
+                raise self.error("no such card")
+            self.books[key] = (name, order)
+            return key
+
+        @tool.probe
+        def find(step: Step) -> Present | Absent:
+            if self.is_down:
+                raise ConnectionRefusedError
+            return Present(step.key, evidence=step.key) if step.key in self.books else Absent()
+
+        @tool.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)
+        def remove(id: str) -> None:
+            self.undone.append(self.books.pop(id))
+
+        return tool
+
+    def list_orders(self, name):
+        return sorted(order for tool, order in self.books.values() if tool == name)
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+def skip(billing, orders):
+    for order in orders:
+        with suppress(billing.error):
+            billing.charge(order)
+            billing.ship(order)
+
+
+def report_failures(billing, orders):
+    for order in orders:
+        try:
+            billing.charge(order)
+        except billing.error:
+            billing.report(order)
+        else:
+            billing.ship(order)
+
+
+def leave_half_a_record(billing, orders):
+    for order in orders:
+        billing.register(order)
+        skip(billing, [order])
+
+
+def ship_anyway(billing, orders):
+    for order in orders:
+        with suppress(billing.error):
+            billing.charge(order)
+        billing.ship(order)
+
+
+def list_incidents(sandbox):
+    sandbox.advance("2h")
+    return [each.kind for each in sandbox.incidents()]
+
+
+@pytest.mark.parametrize("error", [ValueError, TimeoutError])
+@pytest.mark.parametrize("orders", [(1, 2, 3), (2, 1, 3), (1, 3, 2)])
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize("job", [skip, report_failures])
+def test_a_batch_that_skips_a_record_keeps_the_others(sandbox, job, resources, orders, error):
+    billing = Billing(error, resources)
+    with workflow("batch", retry_within="30m"):
+        job(billing, orders)
+    assert (list_incidents(sandbox), billing.undone) == ([], [])
+    assert (billing.list_orders("charge"), billing.list_orders("ship")) == ([1, 3], [1, 3])
+
+
+def test_a_retry_may_skip_that_record_again(sandbox):
+    billing = Billing()
+    with suppress(ConnectionError), workflow("batch", retry_within="30m"):
+        skip(billing, (1, 2))
+        raise ConnectionError
+    with workflow("batch", retry_within="30m"):
+        skip(billing, (1, 2, 3))
+    assert (list_incidents(sandbox), billing.list_orders("ship"), billing.undone) == ([], [1, 3], [])
+
+
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize(
+    ("job", "orders"), [(ship_anyway, (1, 2, 3)), (leave_half_a_record, (1, 2, 3)), (skip, (1, 2))]
+)
+def test_any_other_batch_is_kept_and_reported(sandbox, job, orders, resources):
+    billing = Billing(resources=resources)
+    with workflow("batch", retry_within="30m"):
+        job(billing, orders)
+    assert (list_incidents(sandbox), billing.undone) == (["failed_after_success"], [])
+
+
+def test_so_is_one_that_ships_only_the_unpaid_order(sandbox):
+    billing = Billing()
+    with workflow("batch", retry_within="30m"):
+        billing.charge(1)
+        billing.charge(3)
+        ship_anyway(billing, [2])
+    assert list_incidents(sandbox) == ["failed_after_success"]
+
+
+def test_so_is_one_whose_child_ships_it(sandbox):
+    billing = Billing()
+    with workflow("batch", retry_within="30m"):
+        skip(billing, (1, 2, 3))
+        with workflow("parcel"):
+            billing.ship(2)
+    assert list_incidents(sandbox) == ["failed_after_success"]
+
+
+def test_a_job_for_one_order_is_undone_and_told(sandbox):
+    billing = Billing()
+    with pytest.raises(WorkflowTurned, match="refused_by"), workflow("order", retry_within="30m"):
+        ship_anyway(billing, [2])
+    assert (list_incidents(sandbox), billing.books) == ([], {})
+
+
+def test_it_is_reported_instead_if_it_has_returned_before_the_probe_can_answer(sandbox):
+    billing = Billing()
+    billing.is_down = True
+    with workflow("order", retry_within="30m"):
+        ship_anyway(billing, [2])
+    sandbox.advance("1h")
+    billing.is_down = False
+    assert (list_incidents(sandbox), billing.list_orders("ship")) == (["failed_after_success"], [2])
+
+
+def test_a_plain_workflow_is_all_or_nothing(sandbox):
+    billing = Billing()
+    with pytest.raises(WorkflowTurned), workflow("batch"):
+        skip(billing, (1, 2, 3))
+    assert (list_incidents(sandbox), billing.books) == ([], {})
