@@ -471,6 +471,7 @@ class ToolInvocation(CallInterceptor):
             return
         if isinstance(error, EarlierCallDone):
             self.journal.questioned[digest] = called_as(call.contract)
+            self.journal.reworded[self._find_label(call)] = call.contract.tool_name
             digest = self._reworded[digest]._digest if digest in self._reworded else digest
             self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
         self.doubt = self.doubt_if_repeat if error is None else ""

@@ -56,6 +56,7 @@ class Journal:
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
         self.questioned: dict[str, str] = {}  # by digest, the tools of those that the model may yet insist on
+        self.reworded: dict[str, str] = {}  # by label, the tools of calls that got a similar call's result
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that has failed without making a step
         self.all_not_run: dict[str, CallRecord] = {}  # all such calls, by `call_ids.name_call`
         self.inherited: set[str] = set()  # the steps of earlier processes

@@ -583,7 +583,7 @@ class Till:
         self.refunds_fail = False
         errors = [TimeoutError]
 
-        @compensable("pay.charge", resources=resources, key_ttl="24h")
+        @compensable("pay.charge", resources=resources, key_ttl="24h", label="the payment for {order}")
         def charge(order: str, key: str = KEY) -> str:
             if has_landed or not errors:
                 self.charges[key] = order
@@ -613,6 +613,7 @@ class Till:
             for tool, order in calls:
                 task.call_tools([(tool, {"order": order}, uuid.uuid4().hex)])
             task.finish("Done.")
+        return task.run.notice
 
 
 PAY, SHIP = ("charge", "A-1"), ("ship", "A-1")
@@ -686,6 +687,65 @@ def test_that_holds_if_the_turn_ships_after_a_pause(sandbox):
         task.finish("Done.")
     sandbox.advance("1h")
     assert (list(till.charges.values()), till.parcels) == (["A-1"], ["A-1"])
+
+
+def test_that_holds_if_the_turn_is_then_killed(sandbox):
+    till = Till(resources=())
+    till.is_down = False
+    with suppress(AgentKilled), till.tools.task(thread="chat") as task:
+        task.call_tools([("charge", {"order": "A-1"}, "call-1"), ("ship", {"order": "A-1"}, "call-2")])
+        sandbox.kill_in(till.ship, after_effect=False)
+        task.call_tools([("ship", {"order": "B-2"}, "call-3")])
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), till.parcels) == (["A-1"], ["A-1"])
+
+
+@pytest.mark.parametrize(
+    ("calls", "charges"),
+    [
+        ([("charge", "7"), ("ship", "7")], ["7"]),
+        ([("charge", "Paris"), ("ship", "Paris")], []),
+        ([("charge", "2027-03-01"), ("ship", "2027-03-01")], []),
+        ([PAY, ("charge", "A-1 again"), SHIP], ["A-1 again"]),
+    ],
+)
+def test_without_resources_only_an_id_that_no_other_charge_explains_keeps_it(sandbox, calls, charges):
+    till = Till(resources=())
+    till.is_down = False
+    till.turn(*calls)
+    sandbox.advance("1h")
+    assert list(till.charges.values()) == charges
+
+
+@pytest.mark.parametrize(
+    ("has_landed", "resources", "is_told"),
+    [(True, (), True), (True, ("input.order",), True), (False, ("input.order",), True), (False, (), False)],
+)
+def test_the_notice_names_a_failed_charge_although_another_order_was_paid(sandbox, has_landed, resources, is_told):
+    till = Till(has_landed, resources)
+    till.is_down = False
+    notice = till.turn(PAY, ("charge", "B-2"))
+    assert (list(till.charges.values()), notice) == (["B-2"], "The payment for A-1 was not done." * is_told)
+
+
+@pytest.mark.parametrize(("days", "is_told"), [(["Wed"], True), (["Wed", "Wed"], False), (["Tue"], False)])
+def test_the_notice_names_a_call_that_got_a_similar_calls_result(sandbox, days, is_told):
+    slots = {}
+
+    @compensable("post.book", resources=["input.order"], key_ttl="24h", label="the slot on {day}")
+    def book(order: str, day: str, memo: str = "", key: str = KEY) -> str:
+        slots[key] = day
+        return key
+
+    book.probe(lambda key=KEY: Present(key, evidence=key) if key in slots else Absent())
+    book.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: slots.pop(id) and None)
+    sandbox.lose_answer(book)
+    with protect([book], chat="keep").task(thread="chat") as task:
+        task.call_tools([("book", {"order": "A-1", "day": "Tue"}, "call-0")])
+        for day in days:
+            task.call_tools([("book", {"order": "A-1", "day": day, "memo": "again"}, uuid.uuid4().hex)])
+        task.finish("Done.")
+    assert ("was not done" in task.run.notice, len(slots)) == (is_told, len(days))
 
 
 def test_a_tools_own_calls_do_not_rely_on_it(sandbox):

@@ -20,6 +20,7 @@ from amends.schemas.commands import ToldStep
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.labels import fill_label
+from amends.schemas.rules.repeats import may_overlap
 from amends.schemas.rules.undo_requests import shorten
 from amends.tools.errors import AlreadyRunning, Rejected, WorkflowTurned
 
@@ -92,6 +93,7 @@ class Notice:
     succeeded: set[str] = field(default_factory=set)  # tools
     done: list[CallRecord] = field(default_factory=list)  # their successful calls
     not_repeated: list[str] = field(default_factory=list)
+    reworded: dict[str, str] = field(default_factory=dict)  # see `Journal`
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
     done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
@@ -132,6 +134,7 @@ class Notice:
         self.starts |= inner.starts
         self.undone_alone |= inner.undone_alone
         self.not_repeated += inner.not_repeated
+        self.reworded |= inner.reworded
         self.may_be_undone |= inner.may_be_undone
 
     def omit_receipt(self) -> Notice:
@@ -144,11 +147,21 @@ class Notice:
         def of_others(calls: list[StepEvent]) -> list[StepEvent]:
             return [each for each in calls if shorten(each.workflow_id) not in self.continues]
 
-        done = {self._label(each) for each in self.done}
-        replaced = [it for it in self.all_failed if not any(_may_match(self._label(it), label) for label in done)]
-        failed = [each for each in self.failed + replaced if each.took_effect is False or not self.is_cut_off]
+        failed = [
+            each for each in self.failed + self._list_unmatched() if each.took_effect is False or not self.is_cut_off
+        ]
         failed = [each for each in failed if not self._is_taken_back(each)]
-        return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed)
+        return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed, all_failed=[])
+
+    def _list_unmatched(self) -> list[CallRecord]:
+        """Return the failed calls whose label no success has."""
+        done = {self._label(each) for each in self.done} if self.all_failed else ()
+        return [it for it in self.all_failed if not any(_may_match(self._label(it), label) for label in done)]
+
+    def _is_for_other_item(self, failed: CallRecord) -> bool:
+        """Return whether a tool has succeeded only for other resources than those of its failed call."""
+        done = [each._touches for each in self.done if each.tool == failed.tool]
+        return bool(done) and not any(may_overlap(each, failed._touches) for each in done)
 
     def list_items(self) -> list[NoticeItem]:
         """Return what there is to tell, perhaps with repeats."""
@@ -167,7 +180,9 @@ class Notice:
         if self.report is not None:
             return [*items, NoticeItem("failed"), *self._list_undos(self.report, "")]
         items += [self._name("kept", call.tool, call._step_id) for call in self.done_before]
-        for call in self.failed + self.refused:
+        # A call that took effect is no slip that the model has corrected.
+        others = [it for it in self._list_unmatched() if it.took_effect or self._is_for_other_item(it)]
+        for call in self.failed + self.refused + others:
             items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
@@ -177,6 +192,9 @@ class Notice:
                 items += [NoticeItem("earlier_kept", tool, other), NoticeItem("not_done", tool, label)]
             else:
                 items.append(self._name("not_repeated", tool, label=label))
+        for label, tool in self.reworded.items():  # a slot on Tuesday is no answer to a request for Wednesday
+            if label and not any(_may_match(label, self._label(each)) for each in self.done):
+                items.append(NoticeItem("not_done", tool, label))
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
 
     def _classify_failure(self, call: CallRecord) -> str:
@@ -246,7 +264,8 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
         is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
         is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
         if is_replaced:
-            yield replace(notice, report=None, failed=[], refused=[], all_failed=[], not_repeated=[], done_before=[])
+            rest = replace(notice, report=None, failed=[], refused=[], all_failed=[], done_before=[])
+            yield replace(rest, not_repeated=[], reworded={})
         else:
             yield notice
 

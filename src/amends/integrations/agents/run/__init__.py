@@ -423,10 +423,13 @@ class Run:
         elif (earlier := run.root.earlier) is not None and earlier.put_off and not self._may_have_effects(call):
             await mode.blocking(await_own_undo, run, call)
         try:
-            return approvals.check_waiting(run, id, call) or await run.open_calls().make(mode, call, invoke)
+            made = approvals.check_waiting(run, id, call) or await run.open_calls().make(mode, call, invoke)
         except ApprovalPending as pending:
             approvals.hold(run, id, call, pending)
             raise
+        if run.settings.is_chat:
+            run.save_needed_calls()
+        return made
 
     def _may_have_effects(self, call: ToolCall) -> bool:
         with suppress(AmendsError):  # `Calls` reports a contract that does not fit

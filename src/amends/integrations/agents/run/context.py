@@ -32,6 +32,7 @@ from amends.integrations.agents.identity import IdForm, find_id_form, join_id, t
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run.children import Children
+from amends.integrations.agents.run.needed_calls import list_needed
 from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Request, State
 from amends.integrations.agents.run.undo_gate import UNDO_TOOL, UndoGate
@@ -112,6 +113,7 @@ class RunContext:
         if settings.keeps_finished and not self.keeps_finished:
             logger.warning('chat="keep" acts as chat=True in this run, because another workflow encloses it.')
         self.is_interrupted = False
+        self._needed: set[str] = set()  # the steps that `save_needed_calls` has named
         self.can_be_undone = "undo_for" in self.options and outer is None
         has_undo_tool = self.can_be_undone and any(name == UNDO_TOOL for name, _, _ in toolbox.listed)
         self.undo_gate = UndoGate() if has_undo_tool and settings.is_chat else None
@@ -385,6 +387,16 @@ class RunContext:
         if self.can_be_undone and shorten(id) not in self.continued:
             self.continued += f" {shorten(id)}"
             self.names.save(Note(continues=self.continued))
+
+    def save_needed_calls(self) -> None:
+        """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits."""
+        calls = self.open_calls()
+        if calls.handle is None or not (calls.handle.config.fleet.can_finish_calls and calls.journal.has_failed_call()):
+            return
+        of_sub_agents = list(filter(None, (self.notice.starts.get(each._step_id) for each in self.notice.done)))
+        if steps := list_needed(calls.journal, of_sub_agents, self.toolbox.alternatives()) - self._needed:
+            self._needed |= steps
+            self.names.save(Note(built_on=" ".join(sorted(steps))))
 
     def keep_open(self, reason: str, lasting: Duration | None = None) -> None:
         """Have the workflow pause until the thread's next message when its block ends."""

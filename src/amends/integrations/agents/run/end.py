@@ -53,7 +53,6 @@ from amends.integrations.agents.ending import (
 )
 from amends.integrations.agents.errors import REPEATED_ID, EarlierTaskOpen, NotProtected, RolledBack, build_bare_report
 from amends.integrations.agents.run import approvals
-from amends.integrations.agents.run.built_on import list_built_on
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.states import State
 from amends.integrations.agents.subagents.credits import find_credits
@@ -118,7 +117,6 @@ class _End:
         workflow = self._workflow
         settings = self._settings
         cancellation = await self._start_for_pause(mode) if run.is_ahead else None
-        self._save_built_on()
         cause: Cause = cancellation or self._find_cause()
         is_cut_off = is_duplicate = False
         try:
@@ -549,19 +547,6 @@ class _End:
         )
         return _UNSAVED_PAUSE
 
-    def _save_built_on(self) -> None:
-        """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits."""
-        run = self._run
-        handle = self._calls.handle
-        can_tell = handle is not None and handle.config.fleet.can_finish_calls
-        if not (self._settings.is_chat and can_tell and self._calls.journal.has_failed_call()):
-            return
-        of_sub_agents = list(filter(None, (run.notice.starts.get(each._step_id) for each in run.notice.done)))
-        is_stopped = self._reports.is_cancelled or not isinstance(self._error, Exception | None)
-        steps = list_built_on(self._calls.journal, of_sub_agents, run.toolbox.alternatives(), is_stopped=is_stopped)
-        if steps:
-            run.names.save(Note(built_on=" ".join(steps)))
-
     def _abandon_unreported(self) -> None:
         for step_id in sorted(self._calls.journal.unreported_steps()):
             self._workflow.abandon(step_id)
@@ -599,6 +584,7 @@ class _End:
         notice.failed += journal.not_run.values()
         notice.all_failed += journal.all_not_run.values()
         notice.not_repeated += journal.not_repeated
+        notice.reworded |= journal.reworded
         notice.may_be_undone |= self._may_lose_work(cause)
         if run.earlier is not None:
             lost = run.earlier.work.lost
