@@ -146,7 +146,7 @@ class Case:
         self._ended: set[tuple[str, int, int]] = set()
         self._undone: set[tuple[str, int]] = set()  # step and generation
         self._named: dict[str, set[tuple[object, ...]]] = defaultdict(set)  # step -> the dependencies of its attempts
-        self._provisional: set[tuple[str, int | None]] = set()  # step and number of a probe that has found nothing yet
+        self._provisional: dict[str, int] = {}  # step -> the latest probe that has found nothing yet of its last send
         self._epochs: dict[int, int] = {}
         self._reached = reached
         self._ledger = ledger
@@ -203,10 +203,10 @@ class Case:
 
     def _take_evidence(self, event: Resolution, record: StoredRecord) -> None:
         step_id = event.step_id or ""
-        if (step_id, event.probe_number) in self._provisional:
+        if event.probe_number is not None and event.probe_number <= self._provisional.get(step_id, -1):
             return  # a repeated command's finding is left to the recheck, which is already planned
         if event.attempts and event.decision is Decision.ABSENT and PROVISIONAL in event.attributes:
-            self._provisional.add((step_id, event.probe_number))
+            self._provisional[step_id] = event.probe_number or 0
         if event.decision is Decision.PRESENT and event.probe_number is not None and not event.attempts:
             self.found_early[step_id].append(record.offset)
         for attempt in event.attempts:
@@ -287,6 +287,7 @@ class Case:
         if event.attempt in self.attempted:  # a duplicate record
             return
         self.attempted[event.attempt] = (step_id, offset)
+        self._provisional.pop(step_id, None)  # the probes of a new send are numbered from 0 again
         if not self.present[step_id]:  # resending a call that took effect has no new effect
             self.starts[step_id].append((event.epoch, offset))
             named = (event.uses, event.touches, event.after)
