@@ -15,7 +15,7 @@ from typing import Any
 
 from tests.simulation.agent_behaviour import Agent, AgentFlow, AgentKnowledge, Begin, Think, Together
 from tests.simulation.decoding import decoded, encoded
-from tests.simulation.diary import Parent, Sent, Worker
+from tests.simulation.diary import Attempt, Parent, Sent, Worker
 from tests.simulation.external_services import AlreadyExists, AppliedEffect, Declined, Tool, register_of
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process, Task
@@ -371,6 +371,7 @@ class AgentProcess(LedgerReader):
                     self.worker.run = noted.workflow_id, noted.workflow_offset
                 if isinstance(noted, StepEvent):
                     self._note_call(pipeline.diary.announced, noted.step_id, noted.workflow_offset)
+                    self._note_attempt(noted)
                 self._note_return(noted)
                 self._append(noted, lambda result: answer(self._note_write(event, as_write(result))))
             case (
@@ -461,6 +462,13 @@ class AgentProcess(LedgerReader):
         """Note that a tool has run to its end. Any earlier kill counts as one inside the tool."""
         if isinstance(event, StepEvent) and event.status in (StepStatus.SUCCEEDED, StepStatus.UNKNOWN):
             self._pipeline.world.run_to_end.add(forward_key(event.step_id))
+
+    def _note_attempt(self, event: StepEvent) -> None:
+        unanswered = self._pipeline.diary.unanswered
+        if event.status is StepStatus.STARTED:
+            unanswered[event.attempt] = Attempt(event.step_id, event.tool_name)
+        elif event.status in (StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.NOT_EXECUTED):
+            unanswered.pop(event.attempt, None)
 
     def _note_call(self, calls: dict[str, Sent], step_id: str, run_offset: int) -> None:
         run = self.script.workflow_id, run_offset

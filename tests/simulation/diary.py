@@ -70,6 +70,13 @@ class Sent(NamedTuple):
     step_id: str
 
 
+class Attempt(NamedTuple):
+    """One try of a call."""
+
+    step_id: str
+    tool: str
+
+
 class Report(NamedTuple):
     """The answer to an `undo_to`."""
 
@@ -100,6 +107,7 @@ class Diary:
     workers: list[Worker] = field(default_factory=list)
     sent: dict[str, Sent] = field(default_factory=dict)  # by idempotency key
     announced: dict[str, Sent] = field(default_factory=dict)  # a compensator may send these in order to undo them
+    unanswered: dict[str, Attempt] = field(default_factory=dict)  # by name, the attempts that have no clear outcome
     reports: list[Report] = field(default_factory=list)
 
     asked_to_undo: set[str] = field(default_factory=set)  # the workflows that a user or an operator wanted undone

@@ -498,6 +498,7 @@ class Oracle:
         """Whether operators had been told by then of a problem with this call, with a later one, or with its service.
 
         A call also waits with a later write to its record, with its agent's own undo, and with a call that covers it.
+        A later call without an answer waits for its service's outage, even if it proves to have had no effect.
         """
         sent = self._sent(effect)
         since_ms = self._diary.announced[effect.reference].at_ms
@@ -506,6 +507,7 @@ class Oracle:
         covering = [each for each in effects if effect.tool in self._setup.tools[each.tool].extras.covers]
         steps = {*(each.step_id for each in (*calls, *map(self._sent, covering)))}
         tools = {each.tool for each in effects if self._sent(each).step_id in steps}
+        tools |= {each.tool for each in self._diary.unanswered.values() if each.step_id in steps}
         for incident in self._diary.incidents:
             if incident.state is not IncidentState.OPEN or incident.opened_at_ms > at_ms + CLOCK_ERROR_MS:
                 continue
