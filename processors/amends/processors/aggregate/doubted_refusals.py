@@ -11,6 +11,10 @@ Such a finding is never undone automatically, because a retry may have found the
 counts as unclear, which opens `undo_withheld` after a rollback, and `contradiction` after a success. Until the workflow
 ends, the agent may still repeat the call under its key, and then nothing is wrong. A job's next try gets the finding as
 the call's result, so from then on it is undone like any other call.
+
+A finding can also come first, because the open call of a silent owner is probed at once. If the owner then reports that
+the call was refused or never sent, the probe may have found another caller's booking. Nothing has checked that finding
+for the call's key, so `contradiction` opens at once, and its origin stays unclear even for a job's next try.
 """
 
 from __future__ import annotations
@@ -24,14 +28,31 @@ from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
 
 
+def is_finding_denied(before: Step, after: Step) -> bool:
+    """Whether a probe had found a call's effect, and the last attempt that could have made it has now had none."""
+    if not (before.present and before.probes):
+        return False
+    return _were_all_refused(after) and not _were_all_refused(before)
+
+
+def report_denied_finding(step: Step, offset: int, at_ms: int) -> Step:
+    """Return a step with an incident, and with a finding that only an operator can have undone."""
+    reason = (
+        f"the probe of {step.tool_name} found an effect, but the call was then reported as refused or not sent. "
+        "The effect may be another caller's, or the call's client may have tried twice"
+    )
+    if step.origin is Origin.OWN:
+        step = replace(step, origin=Origin.UNCLEAR)
+    return with_incident(step, "contradiction", reason, offset, at_ms)
+
+
 def after_refusal(step: Step, refusal: StepEvent, contract: Contract | None, at_ms: int) -> Step:
     """Return a step whose attempt has just been refused, with the time of its check if it needs one.
 
     A refusal that is not doubted cancels the check. A service may store a declined payment under the call's key, and
     the probe would find that. A key that the program has chosen is not checked, because another call may have used it.
     """
-    were_all_refused = all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
-    if contract is None or step.shared_key or not were_all_refused:
+    if contract is None or step.shared_key or not _were_all_refused(step):
         return step
     delay_ms = max(RECHECKS_MS[0], contract.call.settle_ms)
     return replace(step, is_doubted=True, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0)
@@ -53,3 +74,7 @@ def report_finding(step: Step, offset: int, at_ms: int) -> Step:
         return step
     reason = f"{step.tool_name} was refused, but it has had an effect. Its client has probably tried twice"
     return with_incident(step, "contradiction", reason, offset, at_ms)
+
+
+def _were_all_refused(step: Step) -> bool:
+    return all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
