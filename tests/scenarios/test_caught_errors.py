@@ -136,10 +136,19 @@ def test_so_is_one_whose_child_ships_it(sandbox):
     assert list_incidents(sandbox) == ["failed_after_success"]
 
 
-def test_a_job_for_one_order_is_undone_and_told(sandbox):
+def test_so_is_one_whose_last_call_may_cover_all_records(sandbox):
+    billing = Billing()
+    with workflow("batch", retry_within="30m"):
+        skip(billing, (1, 2, 3))
+        billing.register(0)
+    assert list_incidents(sandbox) == ["failed_after_success"]
+
+
+@pytest.mark.parametrize("parcels", [[2], [2, 2]])
+def test_a_job_for_one_order_is_undone_and_told(sandbox, parcels):
     billing = Billing()
     with pytest.raises(WorkflowTurned, match="refused_by"), workflow("order", retry_within="30m"):
-        ship_anyway(billing, [2])
+        ship_anyway(billing, parcels)
     assert (list_incidents(sandbox), billing.books) == ([], {})
 
 

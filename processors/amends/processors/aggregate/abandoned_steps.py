@@ -150,7 +150,10 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
         return f"its undo may delete the last copy of what {destroyer} destroyed"
     target = _undo_target(step)
     for other in workflow.steps:
-        if other.number == step.number or call_status(other) is ABSENT or workflow.is_marked_step(other):
+        if other.number == step.number or call_status(other) is ABSENT:
+            continue
+        may_be_finished = other.is_cut_off and not step.is_cut_off and other.tool_name != step.tool_name
+        if workflow.is_marked_step(other) and not may_be_finished:
             continue
         if other.queued_by:
             continue  # the call that queued it stands for it

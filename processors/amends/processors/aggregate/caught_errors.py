@@ -8,12 +8,13 @@ failed calls, unless the job has plainly just skipped them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
 from amends.processors.model.state import NO_EFFECT, PRESENT, Step
 from amends.processors.model.step_queries import call_status
+from amends.schemas.rules.data_flow import VALUE
 from amends.schemas.rules.jobs import is_run_again
 
 
@@ -24,30 +25,31 @@ def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
         return False
     if any(step.is_request or step.may_repeat or any(each.accepted for each in step.attempts) for step in failed):
         return False  # the job got a response, and may have taken it for a success
-    steps = (*_list_work(workflow), *failed)
-    calls = {(it.tool_name, it.call_digest) for it in steps if not is_run_again(it.tool_name)}  # all SQL has one name
-    is_batch = len(calls) > len({tool for tool, _ in calls})
+    steps = [step for step in (*_list_work(workflow), *failed) if not is_run_again(step.tool_name)]  # SQL has one name
+    records = {(step.tool_name, frozenset(declared_resources(step)) or step.call_digest) for step in steps}
+    is_batch = len(records) > len({step.tool_name for step in steps})
     return is_batch or header.keeps_answer
 
 
 def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether most calls of a tool have worked, and nothing else was done for the records of its failed ones.
-
-    Not every tool names its record. But one that was called more often than that tool has worked must have served them.
-    """
+    """Whether most records have had one call of each tool, and nothing was done for those whose calls have failed."""
     if any(step.child is not None and not step.queued_by for step in workflow.steps):  # its calls are not seen here
         return False
     work = _list_work(workflow)
     counts = Counter(step.tool_name for step in work)
-    most = max(counts.values(), default=0)
-    failures = Counter(step.tool_name for step in failed)
-    if any(counts[tool] < most or counts[tool] <= number for tool, number in failures.items()):
+    if len(set(counts.values())) != 1 or any(counts[step.tool_name] <= len(failed) for step in failed):
         return False
-    records = set[str]().union(*map(declared_resources, failed))
-    return all(records.isdisjoint(declared_resources(step)) for step in work)
+    tools = {step.tool_name for step in failed}
+    common = _list_ids(step for step in work if step.tool_name in tools)  # such as the id of the batch
+    names = (_list_ids(failed) - common).union(*map(declared_resources, failed))
+    return names.isdisjoint(_list_ids(work).union(*map(declared_resources, work)))
+
+
+def _list_ids(steps: Iterable[Step]) -> set[str]:
+    return {name for step in steps if step.flow for name in step.flow.uses if not name.startswith(VALUE)}
 
 
 def _list_work(workflow: Workflow) -> list[Step]:
     """Return the side effects that stay, except those by which an `except` block has reported a failure."""
-    steps = (step for step in workflow.steps if step.effect is not NO_EFFECT and not step.is_on_error)
+    steps = (it for it in workflow.steps if it.effect is not NO_EFFECT and it.child is None and not it.is_on_error)
     return [step for step in steps if call_status(step) is PRESENT and not workflow.is_marked_step(step)]

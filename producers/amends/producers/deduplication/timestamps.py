@@ -12,6 +12,7 @@ from amends.schemas.payload.placeholders import SecretDigest
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?|(?<![\d.])\d{10}(?:\d{3})*(?:\.\d+)?(?!\d)")
 """A date with a time of day, or a Unix time in seconds or a smaller unit."""
 _SLOT_S = 300
+_SLACK_S = 600  # A program may read the clock this long before it calls.
 _NEAR_S = 86_400  # This covers any time zone, and an expiry that is counted from now.
 
 
@@ -35,14 +36,20 @@ def split_times(arguments: Mapping[str, Any], *, ignores_secrets: bool) -> Stamp
 def differ_in_timestamps(earlier: Stamped, later: Stamped, earlier_at_ms: int, now_ms: int) -> bool:
     """Return whether two calls are equal, except for times that seem to have been read off a clock.
 
-    A time that is far from both calls, or a slot such as 09:00 that is followed by 09:20, was chosen instead.
+    A time that is far from its call, or a slot such as 09:00 that is followed by 09:20, was chosen instead.
     """
+
+    def is_reading(before: float, after: float) -> bool:
+        age_s = earlier_at_ms / 1_000 - before
+        if before % _SLOT_S == after % _SLOT_S == 0 or abs(age_s) > _NEAR_S:
+            return False
+        is_now_as_old = abs(now_ms / 1_000 - after - age_s) < _SLACK_S
+        return before < after < now_ms / 1_000 + _NEAR_S and (is_now_as_old or abs(age_s) < _SLACK_S)
+
     if earlier.rest != later.rest:
         return False
     changed = [pair for pair in zip(earlier.times, later.times, strict=False) if pair[0] != pair[1]]
-    if not changed or any(before % _SLOT_S == after % _SLOT_S == 0 for before, after in changed):
-        return False
-    return all(earlier_at_ms / 1_000 - _NEAR_S < before < after < now_ms / 1_000 + _NEAR_S for before, after in changed)
+    return bool(changed) and all(is_reading(*pair) for pair in changed)
 
 
 def _as_text(value: object) -> str:

@@ -24,6 +24,7 @@ from amends.integrations.agents.approvals.requests import HeldStep
 from amends.integrations.agents.conversation import call_ids
 from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.conversation.note_writer import save_notes
+from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import NotRun, Refused, ToolError
@@ -471,7 +472,7 @@ class ToolInvocation(CallInterceptor):
             return
         if isinstance(error, EarlierCallDone):
             self.journal.questioned[digest] = called_as(call.contract)
-            self.journal.reworded[self._find_label(call)] = call.contract.tool_name
+            self.journal.reworded[digest] = NoticeItem("not_done", called_as(call.contract), self._find_label(call))
             digest = self._reworded[digest]._digest if digest in self._reworded else digest
             self.journal.not_repeated.append(called_as(call.contract))  # it may have been meant as a further call
         self.doubt = self.doubt_if_repeat if error is None else ""

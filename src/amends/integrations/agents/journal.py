@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from amends.integrations.agents.conversation.notes import CallWithoutStep, Note, read_note
+from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, NotRun
@@ -56,13 +57,14 @@ class Journal:
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
         self.questioned: dict[str, str] = {}  # by digest, the tools of those that the model may yet insist on
-        self.reworded: dict[str, str] = {}  # by label, the tools of calls that got a similar call's result
+        self.reworded: dict[str, NoticeItem] = {}  # by digest, those that got a similar call's result
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that has failed without making a step
         self.all_not_run: dict[str, CallRecord] = {}  # all such calls, by `call_ids.name_call`
         self.inherited: set[str] = set()  # the steps of earlier processes
 
     def note_insisting(self, digest: str) -> None:
         """Stop reporting a questioned call as not repeated, now that it is made."""
+        self.reworded.pop(digest, None)
         if (tool := self.questioned.pop(digest, None)) in self.not_repeated:
             self.not_repeated.remove(tool)
 

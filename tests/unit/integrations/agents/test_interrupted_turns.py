@@ -605,6 +605,7 @@ class Till:
 
         ship = compensable("post.ship", resources=["input.order"])(lambda order: self.parcels.append(order))
         ship.undo(idempotency="natural", commutes=True)(lambda: None)
+        self.charge = charge
         self.ship = ship
         self.tools = protect({"charge": charge, "ship": ship}, chat="keep", **options)
 
@@ -689,6 +690,56 @@ def test_that_holds_if_the_turn_ships_after_a_pause(sandbox):
     assert (list(till.charges.values()), till.parcels) == (["A-1"], ["A-1"])
 
 
+def test_that_holds_for_a_resource_that_is_a_plain_word(sandbox):
+    till = Till()
+    till.is_down = False
+    with till.tools.task(thread="chat") as task:
+        task.call_tools([("ship", {"order": "lamp"}, "call-1"), ("charge", {"order": "lamp"}, "call-2")])
+        task.finish("Done.")
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), till.parcels) == (["lamp"], ["lamp"])
+
+
+def test_that_holds_for_letters_in_an_argument_that_is_named_like_an_id(sandbox):
+    paid = {}
+
+    @compensable("air.pay", key_ttl="24h")
+    def pay(booking_ref: str, key: str = KEY) -> str:
+        paid[key] = booking_ref
+        return key
+
+    pay.probe(lambda key=KEY: Present(key, evidence=key) if key in paid else Absent())
+    pay.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: paid.pop(id) and None)
+    issue = compensable("air.issue")(lambda booking_ref: None)
+    issue.undo(idempotency="natural", commutes=True)(lambda: None)
+    sandbox.lose_answer(pay)
+    with protect({"pay": pay, "issue": issue}, chat="keep").task(thread="chat") as task:
+        task.call_tools([(tool, {"booking_ref": "QXZKPL"}, tool) for tool in ("pay", "issue")])
+        task.finish("Done.")
+    sandbox.advance("1h")
+    assert list(paid.values()) == ["QXZKPL"]
+
+
+def test_that_holds_for_a_shipment_that_is_cut_off_and_may_be_finished(sandbox):
+    till = Till()
+    till.is_down = False
+    parcels = {}
+
+    @compensable("post.send", resources=["input.order"], key_ttl="24h")
+    def send(order: str, key: str = KEY) -> str:
+        parcels[key] = order
+        return key
+
+    send.probe(lambda key=KEY: Present(key, evidence=key) if key in parcels else Absent())
+    send.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: parcels.pop(id) and None)
+    till.tools = protect({"charge": till.charge, "ship": send}, chat="keep")
+    sandbox.kill_in(send)
+    with pytest.raises(AgentKilled):
+        till.turn(PAY, SHIP)
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), list(parcels.values())) == (["A-1"], ["A-1"])
+
+
 def test_that_holds_if_the_turn_is_then_killed(sandbox):
     till = Till(resources=())
     till.is_down = False
@@ -728,8 +779,9 @@ def test_the_notice_names_a_failed_charge_although_another_order_was_paid(sandbo
     assert (list(till.charges.values()), notice) == (["B-2"], "The payment for A-1 was not done." * is_told)
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
 @pytest.mark.parametrize(("days", "is_told"), [(["Wed"], True), (["Wed", "Wed"], False), (["Tue"], False)])
-def test_the_notice_names_a_call_that_got_a_similar_calls_result(sandbox, days, is_told):
+def test_the_notice_names_a_call_that_got_a_similar_calls_result(sandbox, days, is_told, is_interrupted):
     slots = {}
 
     @compensable("post.book", resources=["input.order"], key_ttl="24h", label="the slot on {day}")
@@ -740,10 +792,12 @@ def test_the_notice_names_a_call_that_got_a_similar_calls_result(sandbox, days, 
     book.probe(lambda key=KEY: Present(key, evidence=key) if key in slots else Absent())
     book.undo(arguments={"id": "output"}, key_ttl="24h")(lambda id, key=KEY: slots.pop(id) and None)
     sandbox.lose_answer(book)
-    with protect([book], chat="keep").task(thread="chat") as task:
+    with suppress(ConnectionError), protect([book], chat="keep").task(thread="chat") as task:
         task.call_tools([("book", {"order": "A-1", "day": "Tue"}, "call-0")])
         for day in days:
             task.call_tools([("book", {"order": "A-1", "day": day, "memo": "again"}, uuid.uuid4().hex)])
+        if is_interrupted:
+            raise ConnectionError
         task.finish("Done.")
     assert ("was not done" in task.run.notice, len(slots)) == (is_told, len(days))
 

@@ -322,6 +322,7 @@ def test_without_resources_a_resumed_workflow_warns_once_of_other_arguments(sand
         (lambda at: at - timedelta(days=30), False),  # the next event of an import
         (lambda at: int(at.timestamp()) + 10**9, False),  # the next phone number
         (lambda at: [at, at.hour], False),
+        (lambda at: at - timedelta(hours=5, minutes=at.hour % 2 * 30), False),  # the next event of today
     ],
 )
 @pytest.mark.parametrize("resources", [("input.order",), ()])

@@ -93,7 +93,7 @@ class Notice:
     succeeded: set[str] = field(default_factory=set)  # tools
     done: list[CallRecord] = field(default_factory=list)  # their successful calls
     not_repeated: list[str] = field(default_factory=list)
-    reworded: dict[str, str] = field(default_factory=dict)  # see `Journal`
+    reworded: list[NoticeItem] = field(default_factory=list)  # the calls that got a similar call's result
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
     done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
@@ -134,7 +134,7 @@ class Notice:
         self.starts |= inner.starts
         self.undone_alone |= inner.undone_alone
         self.not_repeated += inner.not_repeated
-        self.reworded |= inner.reworded
+        self.reworded += inner.reworded
         self.may_be_undone |= inner.may_be_undone
 
     def omit_receipt(self) -> Notice:
@@ -155,12 +155,14 @@ class Notice:
 
     def _list_unmatched(self) -> list[CallRecord]:
         """Return the failed calls whose label no success has."""
-        done = {self._label(each) for each in self.done} if self.all_failed else ()
-        return [it for it in self.all_failed if not any(_may_match(self._label(it), label) for label in done)]
+        return [each for each in self.all_failed if not self._is_done(self._label(each))]
+
+    def _is_done(self, label: str) -> bool:
+        return any(_may_match(label, self._label(each)) for each in self.done + self.done_before)
 
     def _is_for_other_item(self, failed: CallRecord) -> bool:
         """Return whether a tool has succeeded only for other resources than those of its failed call."""
-        done = [each._touches for each in self.done if each.tool == failed.tool]
+        done = [each._touches for each in self.done + self.done_before if each.tool == failed.tool]
         return bool(done) and not any(may_overlap(each, failed._touches) for each in done)
 
     def list_items(self) -> list[NoticeItem]:
@@ -192,9 +194,8 @@ class Notice:
                 items += [NoticeItem("earlier_kept", tool, other), NoticeItem("not_done", tool, label)]
             else:
                 items.append(self._name("not_repeated", tool, label=label))
-        for label, tool in self.reworded.items():  # a slot on Tuesday is no answer to a request for Wednesday
-            if label and not any(_may_match(label, self._label(each)) for each in self.done):
-                items.append(NoticeItem("not_done", tool, label))
+        # A slot on Tuesday is no answer to a request for Wednesday.
+        items += [each for each in self.reworded if each.label and not self._is_done(each.label)]
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
 
     def _classify_failure(self, call: CallRecord) -> str:
@@ -265,7 +266,7 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
         is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
         if is_replaced:
             rest = replace(notice, report=None, failed=[], refused=[], all_failed=[], done_before=[])
-            yield replace(rest, not_repeated=[], reworded={})
+            yield replace(rest, not_repeated=[], reworded=[])
         else:
             yield notice
 

@@ -584,7 +584,7 @@ class _End:
         notice.failed += journal.not_run.values()
         notice.all_failed += journal.all_not_run.values()
         notice.not_repeated += journal.not_repeated
-        notice.reworded |= journal.reworded
+        notice.reworded += journal.reworded.values()
         notice.may_be_undone |= self._may_lose_work(cause)
         if run.earlier is not None:
             lost = run.earlier.work.lost

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from amends.integrations.agents.conversation.given_up_calls import can_be_undone, may_rely_on
 from amends.integrations.agents.conversation.overdue_undos import list_values
@@ -10,7 +10,8 @@ from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.journal import Journal
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.facts import StepEvent
-from amends.schemas.rules.data_flow import is_id
+from amends.schemas.payload.codec import decode_payload
+from amends.schemas.rules.data_flow import id_fields, is_id
 
 
 def list_needed(journal: Journal, of_sub_agents: Sequence[StepEvent], alternatives: Mapping[str, set[str]]) -> set[str]:
@@ -41,15 +42,21 @@ def _may_follow(call: CallRecord, failed: CallRecord) -> bool:
 
 
 def _is_needed(call: StepEvent, later: Sequence[StepEvent]) -> bool:
-    """Return whether another tool has named one of a call's ids, for which no further try of that call has worked."""
+    """Return whether another tool has named a call's resource or id, for which no further try has worked."""
     contract = decoded_contract(call.contract)
     own_undo = contract.undo.agent_tool if contract and contract.undo else ""
-    ids = _list_ids([call]) - _list_ids(each for each in later if each.tool_name == call.tool_name)
-    others = (each for each in later if each.tool_name != own_undo and may_rely_on(each, call))
-    return not ids.isdisjoint(_list_ids(others))
+    tries = [each for each in later if each.tool_name == call.tool_name]
+    others = [each for each in later if each.tool_name not in (call.tool_name, own_undo) and may_rely_on(each, call)]
+    resources = set(call.touches).difference(*(each.touches for each in tries))
+    ids = _list_ids([call]) - _list_ids(tries)
+    return any(resources.intersection(each.touches) for each in others) or not ids.isdisjoint(_list_ids(others))
 
 
-def _list_ids(calls: Iterable[StepEvent]) -> set[str]:
+def _list_ids(calls: Sequence[StepEvent]) -> set[str]:
     """Return the arguments that may name an item, as 7 and "A-1" may. A city, a currency or a date does not."""
-    words = (word for call in calls for word in list_values(call)[0])
-    return {word for word in words if is_id(word) or (word.isalnum() and not word.isalpha())}
+    ids = set[str]()
+    for call in calls:
+        words, _ = list_values(call)
+        ids.update(word for word in words if is_id(word) or (word.isalnum() and not word.isalpha()))
+        ids.update(str(each).casefold() for each in id_fields(decode_payload(call.input_payload or b"{}")).values())
+    return ids
