@@ -6,7 +6,7 @@ import pytest
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, Present, Step, WorkflowTurned, compensable
+from amends.tools import KEY, Absent, NotConfirmed, Present, Step, WorkflowTurned, compensable
 
 
 class Billing:
@@ -160,6 +160,20 @@ def test_it_is_reported_instead_if_it_has_returned_before_the_probe_can_answer(s
     sandbox.advance("1h")
     billing.is_down = False
     assert (list_incidents(sandbox), billing.list_orders("ship")) == (["failed_after_success"], [2])
+
+
+def test_it_is_still_undone_if_it_has_raised_instead_so_that_its_queue_retries_it(sandbox):
+    billing = Billing()
+    billing.is_down = True
+    options = {"retry_within": "30m", "remember_for": "14d", "confirm": "raise"}
+    with pytest.raises(NotConfirmed), workflow("order", **options):
+        ship_anyway(billing, [2])
+    sandbox.advance("1m")
+    billing.is_down = False
+    assert (list_incidents(sandbox), billing.books) == ([], {})
+    with workflow("order", **options):
+        billing.charge(1)
+    assert billing.list_orders("charge") == [1]
 
 
 def test_a_plain_workflow_is_all_or_nothing(sandbox):

@@ -585,6 +585,7 @@ class Session:
                 undo_abandoned=self._options.undo_abandoned,
                 handled=scope.events.handled(),
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
+                raises_if_unconfirmed=self._options.confirm == "raise",
                 result=self.result,
             )
         else:
