@@ -45,7 +45,13 @@ from amends.processors.aggregate.agent_undo import (
 from amends.processors.aggregate.safeguards.relative_undos import find_doubts
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, ClosedBy, Step, Undo, UndoState, replace
-from amends.processors.model.step_queries import call_status, is_covered, may_still_land, settles_at_ms
+from amends.processors.model.step_queries import (
+    call_status,
+    has_open_attempt,
+    is_covered,
+    may_still_land,
+    settles_at_ms,
+)
 from amends.processors.steps import undo_attempts
 from amends.schemas.contract import Contract, Effect, Idempotency, does_calls_later
 
@@ -220,10 +226,19 @@ def _kept_and_cancelled(workflow: WorkflowView, step: Step, *, surely: bool) -> 
 
 
 def waits_for_agents_undo(workflow: WorkflowView, step: Step) -> bool:
-    """Whether the outcome is still pending of an agent's call that may have undone a kept step covering this one."""
-    return any(
-        is_being_reconciled(workflow, call, step) for _, call in _kept_and_cancelled(workflow, step, surely=False)
-    )
+    """Whether it is not decided yet if the agent has undone a step that covers this one."""
+    calls = (call for _, call in _kept_and_cancelled(workflow, step, surely=False))
+    if any(is_being_reconciled(workflow, call, step) for call in calls):
+        return True
+    return any(_may_close_after_attempt(workflow, coverer) for coverer in may_cover(workflow, step))
+
+
+def _may_close_after_attempt(workflow: WorkflowView, step: Step) -> bool:
+    """Whether an agent can undo this step, and only an open attempt, such as a dead agent's, keeps it from closing."""
+    contract = workflow.contract_of(step)
+    if contract is None or contract.undo is None or not contract.undo.agent_tool:
+        return False
+    return step.number in workflow.outstanding and call_status(step) is CallStatus.PRESENT and has_open_attempt(step)
 
 
 def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract | None) -> bool:

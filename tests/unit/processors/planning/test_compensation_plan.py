@@ -673,6 +673,25 @@ def test_a_covered_step_counts_as_undone_if_the_agent_reverted_the_covering_step
     assert on.phase == "COMPENSATED"
 
 
+@pytest.mark.parametrize(("cancel", "undone"), [(StepStatus.SUCCEEDED, []), (StepStatus.FAILED, [["b1"]])])
+def test_a_covered_step_waits_for_a_dead_agents_attempt_at_the_covering_step(
+    cancel: StepStatus, undone: list[list[str]]
+) -> None:
+    on = ledger()
+    on.start()
+    contract = booking(covers=("item",))
+    begin(on, "b1", ["flight-7"], contract=contract, attempt="p0")
+    book(on, "b1", "bk-1", contract)
+    did(on, "i1", ["bk-1"], contract=contract_of("item"))
+    begin(on, "c1", ["bk-1"], contract=CANCEL)
+    on.ended("c1", cancel)
+    fail(on)
+    assert commanded(on) == []
+    on.ended("b1", StepStatus.NOT_EXECUTED, attempt="p0")
+    assert commanded(on) == undone
+    assert on.phase == ("TURNED" if undone else "COMPENSATED")
+
+
 @pytest.mark.parametrize(("later_ms", "incidents"), [(999, {"undo_failed": "OPEN"}), (1_000, {})])
 def test_an_unknown_call_is_covered_by_the_agents_revert_only_if_it_had_settled(
     later_ms: int, incidents: dict[str, str]
