@@ -79,7 +79,7 @@ from amends.producers.execution import clock
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import Succeeded
 from amends.producers.model.effects import Instant
-from amends.schemas.facts import Carry, UndoEvent, UndoStatus
+from amends.schemas.facts import Carry, Timeout, TimeoutKind, UndoEvent, UndoStatus
 
 FAULT_PERIOD_MS = 40_000
 AHEAD_MAX_MS = SETTLE_MS - LANDS_MAX_MS - LAG_MAX_MS
@@ -582,7 +582,8 @@ class Run:
         included = {key: each.folded_to for key, each in snapshots if each.workflow_offset < start}
         for record, event in events:
             is_failure = isinstance(event, UndoEvent) and event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN)
-            if is_failure and start <= record.offset <= included.get(record.key, -1):
+            is_lost_lease = isinstance(event, Timeout) and event.kind is TimeoutKind.UNDO
+            if (is_failure or is_lost_lease) and start <= record.offset <= included.get(record.key, -1):
                 diary.skipped_undo_ms = max(diary.skipped_undo_ms, record.appended_at_ms)
 
     def _new_worker(self, group: PartitionProcesses) -> None:
