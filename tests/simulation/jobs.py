@@ -84,7 +84,10 @@ def check_retries(case: Case, world: World, workflow_id: str, grace_ms: int) -> 
             step_id, sent_at = case.attempted.get(effect.attempt, ("", 0))
             if earlier.find(step_id) is None or sent_at > start.offset or effect.attempt in world.late_senders:
                 continue
+            retried_ms = start.appended_at_ms + JITTER_MS
+            if world.was_restored_past(effect, retried_ms):
+                continue  # the undo of a parallel write has removed this one too
             gone_ms = gone_at_ms(case, world, earlier, effect)
-            if gone_ms is None or gone_ms > start.appended_at_ms + JITTER_MS:
+            if gone_ms is None or gone_ms > retried_ms:
                 violations.append(Violation(4, f"{workflow_id} was retried while effect {effect.number} remained"))
     return violations

@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    12700274331: "checker: a write that a parallel write's undo had removed counted as remaining at its job's retry",
     12600275741: "checker: like 12200277881, where the undo had failed because its lease had expired",
     12600271951: "a covered step was undone again while a dead agent's attempt kept its covering step open",
     12600271164: "an unconfirmed job that its queue retried was kept as a success, although it had done nothing",
