@@ -37,12 +37,15 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
         return False
     work = _list_work(workflow)
     counts = Counter(step.tool_name for step in work)
-    if len(set(counts.values())) != 1 or any(counts[step.tool_name] <= len(failed) for step in failed):
+    are_tools_even = len(set(counts.values())) == 1
+    have_most_worked = all(counts[step.tool_name] > len(failed) for step in failed)
+    if not (are_tools_even and have_most_worked):
         return False
     tools = {step.tool_name for step in failed}
     common = _list_ids(step for step in work if step.tool_name in tools)  # such as the id of the batch
-    names = (_list_ids(failed) - common).union(*map(declared_resources, failed))
-    return names.isdisjoint(_list_ids(work).union(*map(declared_resources, work)))
+    of_failed = (_list_ids(failed) - common).union(*map(declared_resources, failed))
+    of_work = _list_ids(work).union(*map(declared_resources, work))
+    return of_failed.isdisjoint(of_work)
 
 
 def _list_ids(steps: Iterable[Step]) -> set[str]:

@@ -124,8 +124,9 @@ def report_kept(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: 
 
 def keep_built_on(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Keep the calls on which later ones may rely from being undone alone. If an undo has begun, report that."""
-    steps = filter(None, map(workflow.find, steps_in(event.attributes, BUILT_ON)))
-    for step in [] if workflow.is_rolled_back else list(steps):
+    if workflow.is_rolled_back:
+        return
+    for step in filter(None, map(workflow.find, steps_in(event.attributes, BUILT_ON))):
         if step.undo is None:
             put(workflow, replace(step, is_built_on=True), offset, at_ms)
         elif step.notes.undone_alone:

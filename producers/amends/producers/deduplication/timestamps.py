@@ -41,10 +41,13 @@ def differ_in_timestamps(earlier: Stamped, later: Stamped, earlier_at_ms: int, n
 
     def is_reading(before: float, after: float) -> bool:
         age_s = earlier_at_ms / 1_000 - before
-        if before % _SLOT_S == after % _SLOT_S == 0 or abs(age_s) > _NEAR_S:
+        are_slots = before % _SLOT_S == after % _SLOT_S == 0
+        if are_slots or abs(age_s) > _NEAR_S:
             return False
+        has_moved_on = before < after < now_ms / 1_000 + _NEAR_S
+        was_current = abs(age_s) < _SLACK_S
         is_now_as_old = abs(now_ms / 1_000 - after - age_s) < _SLACK_S
-        return before < after < now_ms / 1_000 + _NEAR_S and (is_now_as_old or abs(age_s) < _SLACK_S)
+        return has_moved_on and (was_current or is_now_as_old)
 
     if earlier.rest != later.rest:
         return False

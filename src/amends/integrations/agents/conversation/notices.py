@@ -147,9 +147,8 @@ class Notice:
         def of_others(calls: list[StepEvent]) -> list[StepEvent]:
             return [each for each in calls if shorten(each.workflow_id) not in self.continues]
 
-        failed = [
-            each for each in self.failed + self._list_unmatched() if each.took_effect is False or not self.is_cut_off
-        ]
+        failed = self.failed + self._list_unmatched()
+        failed = [each for each in failed if each.took_effect is False or not self.is_cut_off]
         failed = [each for each in failed if not self._is_taken_back(each)]
         return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed, all_failed=[])
 
