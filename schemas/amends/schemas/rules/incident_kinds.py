@@ -323,7 +323,7 @@ _KINDS = {
         happened="The agent reported a failure after the workflow's success was confirmed. Or a chat has given its "
         "answer, and a service has since refused a call that it had accepted. Or a job has succeeded without "
         "redoing work that was undone after its earlier run, such as a payment, or without a call whose error it has "
-        "caught. Or a chat's later turn may rely on a call that got no result, and whose undo had already begun.",
+        "caught. Or a chat's later call may rely on one that got no result, and whose undo had already begun.",
         at_stake="Work that the user counts on may be missing. This incident undoes nothing.",
         check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
         "a job, check whether the skipped work is still needed, and whether the job's own records call it done. If the "

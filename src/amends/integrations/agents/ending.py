@@ -53,7 +53,7 @@ class CallRecord:
     _effect: Effect = field(default=Effect.COMPENSABLE, repr=False)
     _digest: str = field(default="", repr=False)  # equal for equal tool and arguments
     _step_id: str = field(default="", repr=False)
-    _began: int = field(default=0, repr=False)  # positions in the order of the run's events
+    _began: int = field(default=0, repr=False)  # positions in the order of the process's events
     _ended: int = field(default=0, repr=False)
     _turn: str | None = field(default=None, repr=False)
     _call_id: str = field(default="", repr=False)

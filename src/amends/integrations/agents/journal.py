@@ -35,6 +35,9 @@ def build_note(call: CallRecord) -> Note:
     return Note(call_without_step=saved)
 
 
+_clock = itertools.count(1)  # All journals share it, so that a sub-agent's calls can be ordered among its parent's.
+
+
 class AttemptListener(Protocol):
     """Receives a journal's attempts with side effects. `repeats.index.CallIndex` implements it."""
 
@@ -48,7 +51,6 @@ class Journal:
 
     def __init__(self, listener: AttemptListener) -> None:
         self._attempts: dict[str, CallRecord] = {}
-        self._clock = itertools.count(1)
         self._dropped: set[str] = set()  # steps that a service accepted and never carried out
         self._given_up: set[str] = set()  # attempts whose result nobody waits for
         self._wrappers: dict[str, bool] = {}  # call id of a wrapper's own step -> whether it succeeded
@@ -122,7 +124,7 @@ class Journal:
 
     def begin(self, event: StepEvent, contract: Contract, turn: str | None) -> None:
         """Add an attempt from its STARTED event."""
-        now = next(self._clock)
+        now = next(_clock)
         name = called_as(contract)
         effect = declared_effect(contract)
         record = CallRecord(name, False, None, "", effect, event.call_digest, event.step_id, now, now, turn)
@@ -164,7 +166,7 @@ class Journal:
         is_unanswered = status is StepStatus.UNKNOWN and not (error and error.type in (ACCEPTED, _ERROR_TEXT))
         record._may_land_for_good = is_unanswered and record._effect is Effect.IRREVERSIBLE
         if LATE not in event.attributes and event.attempt not in self._given_up:  # or else nobody received it
-            record._ended = next(self._clock)
+            record._ended = next(_clock)
             error = None if event.may_repeat else error  # the caller got the result of the client's last try
             record.succeeded = error is None or (error.type == ACCEPTED and event.output_payload is not None)
             record.error = "" if error is None else error.message or error.type.rpartition(".")[2]
@@ -174,12 +176,12 @@ class Journal:
         """Count an attempt that is still running as failed from now on, because its caller has stopped waiting."""
         self._given_up.add(attempt)
         if (record := self._attempts.get(attempt)) is not None:
-            record._ended = next(self._clock)
+            record._ended = next(_clock)
             record.error = "it did not finish in time"
 
     def add(self, record: CallRecord) -> CallRecord:
         """Add a call for which no event was written, because it was rejected or answered from the record."""
-        record._began = record._ended = next(self._clock)
+        record._began = record._ended = next(_clock)
         for call in self.calls():
             if call._step_id == record._step_id != "":
                 record._payloads = call._payloads

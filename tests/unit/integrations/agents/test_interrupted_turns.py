@@ -18,7 +18,7 @@ from amends.producers import undo, workflow
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, Rejected, Secret, Step, compensable, contract, irreversible
+from amends.tools import KEY, Absent, Present, Rejected, Secret, Step, compensable, contract, irreversible, read_only
 
 
 class Desk:
@@ -618,6 +618,50 @@ class Till:
 
 
 PAY, SHIP = ("charge", "A-1"), ("ship", "A-1")
+
+
+@pytest.mark.parametrize(
+    ("responses", "is_down", "charges", "incidents"),
+    [
+        ([[[PAY]], [SHIP]], False, [], ["failed_after_success"]),
+        ([[[PAY]], [SHIP]], True, ["A-1"], ["abandoned_call"]),
+        ([[[PAY]], [[SHIP]]], False, [], ["failed_after_success"]),
+        ([[SHIP, [PAY]]], False, [], ["failed_after_success"]),
+        ([[[PAY, SHIP]]], False, ["A-1"], ["abandoned_call"]),
+        ([[[PAY]], [PAY], [SHIP]], False, ["A-1"], []),
+        ([[[PAY]], [("ship", "B-2")]], False, [], []),
+        ([[SHIP], [[PAY]]], False, [], []),
+        ([[[SHIP, PAY]]], False, [], []),
+    ],
+)
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+def test_a_sub_agents_given_up_charge_is_not_refunded_in_silence(
+    sandbox, responses, is_down, charges, incidents, resources
+):
+    """In a response, a list stands for a sub-agent that makes those calls."""
+    till = Till(resources=resources)
+    till.is_down = is_down
+    tools = {"charge": till.charge, "ship": till.ship}
+    inner = protect(tools, succeeded=lambda ending: True)
+
+    def ask(task, calls):
+        named = (("delegate", {"calls": it}) if isinstance(it, list) else (it[0], {"order": it[1]}) for it in calls)
+        task.call_tools([(*each, uuid.uuid4().hex) for each in named])
+
+    def delegate(calls: list) -> str:
+        with inner.task() as task:
+            for each in calls:
+                ask(task, [tuple(each)])
+            task.finish("Done.")
+        return "Done."
+
+    with protect({**tools, "delegate": read_only("delegate")(delegate)}, chat="keep").task(thread="chat") as task:
+        for calls in responses:
+            ask(task, calls)
+        task.finish("Done.")
+    till.is_down = False
+    sandbox.advance("1h")
+    assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ class GivenUpCalls:
                 self.calls.remove((call, task))
             elif any(may_rely_on(each, call) for each in finished):
                 self.calls.remove((call, task))
-                beats.append(_build_heartbeat(task, call, now_ms))
+                beats.append(build_heartbeat(task, call.step_id, now_ms))
         return beats
 
 
@@ -79,12 +79,13 @@ def may_rely_on(later: StepEvent, call: StepEvent) -> bool:
     return not ours.isdisjoint(theirs)
 
 
-def _build_heartbeat(task: WorkflowEcho, call: StepEvent, now_ms: int) -> WorkflowEvent:
+def build_heartbeat(task: WorkflowEcho | StepEvent, step_id: str, now_ms: int) -> WorkflowEvent:
+    """Return the event that names a step of another task as built on."""
     return WorkflowEvent(
         task.workflow_id,
         task.epoch,
         WorkflowStatus.HEARTBEAT,
         workflow_offset=task.workflow_offset,
         timestamp_ms=now_ms,
-        attributes={BUILT_ON: call.step_id},
+        attributes={BUILT_ON: step_id},
     )

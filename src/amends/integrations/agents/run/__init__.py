@@ -427,7 +427,7 @@ class Run:
         except ApprovalPending as pending:
             approvals.hold(run, id, call, pending)
             raise
-        if run.settings.is_chat:
+        if run.root.settings.is_chat:
             run.save_needed_calls()
         return made
 

@@ -22,6 +22,7 @@ from amends.integrations.agents.conversation.decisions import (
 )
 from amends.integrations.agents.conversation.differences import Shown, describe_standing
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
+from amends.integrations.agents.conversation.given_up_calls import build_heartbeat
 from amends.integrations.agents.conversation.messages import join_turn
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import Notice
@@ -32,13 +33,13 @@ from amends.integrations.agents.identity import IdForm, find_id_form, join_id, t
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run.children import Children
-from amends.integrations.agents.run.needed_calls import list_needed
+from amends.integrations.agents.run.needed_calls import Made, list_made, list_needed
 from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.states import NEXT, Request, State
 from amends.integrations.agents.run.undo_gate import UNDO_TOOL, UndoGate
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers import Runtime, Story, current_run_id, look_up, workflow
-from amends.producers.extension import Exclusive, configure, find_handle, pause_for_message, recording_runtime
+from amends.producers.extension import Exclusive, clock, configure, find_handle, pause_for_message, recording_runtime
 from amends.producers.extension.model import Tracking, build_workflow_story
 from amends.schemas.attributes.undo_requests import CONTINUES, MESSAGE
 from amends.schemas.rules.threads import Access, name_thread
@@ -114,6 +115,7 @@ class RunContext:
             logger.warning('chat="keep" acts as chat=True in this run, because another workflow encloses it.')
         self.is_interrupted = False
         self._needed: set[str] = set()  # the steps that `save_needed_calls` has named
+        self.made_by_sub_agents: list[Made] = []
         self.can_be_undone = "undo_for" in self.options and outer is None
         has_undo_tool = self.can_be_undone and any(name == UNDO_TOOL for name, _, _ in toolbox.listed)
         self.undo_gate = UndoGate() if has_undo_tool and settings.is_chat else None
@@ -388,15 +390,27 @@ class RunContext:
             self.continued += f" {shorten(id)}"
             self.names.save(Note(continues=self.continued))
 
+    def list_made(self) -> list[Made]:
+        """Return the calls of this run and of its finished sub-agents."""
+        return list_made(self.open_calls().journal) + self.made_by_sub_agents
+
     def save_needed_calls(self) -> None:
-        """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits."""
+        """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits.
+
+        A sub-agent's call has usually been undone when that sub-agent ended, so the processor reports it instead.
+        """
         calls = self.open_calls()
-        if calls.handle is None or not (calls.handle.config.fleet.can_finish_calls and calls.journal.has_failed_call()):
+        has_failure = calls.journal.has_failed_call() or not all(it.record.succeeded for it in self.made_by_sub_agents)
+        if calls.handle is None or not (calls.handle.config.fleet.can_finish_calls and has_failure):
             return
-        of_sub_agents = list(filter(None, (self.notice.starts.get(each._step_id) for each in self.notice.done)))
-        if steps := list_needed(calls.journal, of_sub_agents, self.toolbox.alternatives()) - self._needed:
-            self._needed |= steps
-            self.names.save(Note(built_on=" ".join(sorted(steps))))
+        for call in list_needed(self.list_made(), self.toolbox.alternatives()):
+            if call.step_id in self._needed:
+                continue
+            self._needed.add(call.step_id)
+            if call.step_id in calls.journal.starts:
+                self.names.save(Note(built_on=call.step_id))
+            else:
+                calls.handle.queue(build_heartbeat(call, call.step_id, clock.wall_ms()))
 
     def keep_open(self, reason: str, lasting: Duration | None = None) -> None:
         """Have the workflow pause until the thread's next message when its block ends."""

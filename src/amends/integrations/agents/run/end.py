@@ -607,6 +607,9 @@ class _End:
             notice.report = run.report or Story("The run has stopped.", complete=False)
         if run.outer is not None:
             run.outer.notice.include(notice)
+            if cause is None:
+                turn = None if run.outer_call is None else run.outer_call.call.turn
+                run.outer.made_by_sub_agents += [each._replace(turn=turn) for each in run.list_made()]
             for step in () if notice.report is None else notice.report.steps:
                 took_effect = None if step.is_open else False
                 failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from amends.integrations.agents.conversation.given_up_calls import can_be_undone, may_rely_on
 from amends.integrations.agents.conversation.overdue_undos import list_values
@@ -14,28 +15,44 @@ from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.data_flow import id_fields, is_id
 
 
-def list_needed(journal: Journal, of_sub_agents: Sequence[StepEvent], alternatives: Mapping[str, set[str]]) -> set[str]:
-    """Return the steps without a result on which a later call, or one of the same response, may rely.
+class Made(NamedTuple):
+    """A call that has succeeded, or whose model has gone on without its result."""
+
+    record: CallRecord
+    started: StepEvent
+    turn: str | None  # the response that has asked for it, or for its sub-agent
+
+
+def list_made(journal: Journal) -> list[Made]:
+    """Return such calls of one run."""
+    unreported = journal.unreported_steps()
+    calls = (each for each in journal.calls() if each.succeeded or (each._step_id in unreported and each.error))
+    return [Made(it, journal.starts[it._step_id], it._turn) for it in calls if it._step_id in journal.starts]
+
+
+def list_needed(calls: Sequence[Made], alternatives: Mapping[str, set[str]]) -> list[StepEvent]:
+    """Return the calls without a result on which a later call, or one of the same response, may rely.
 
     Args:
-        of_sub_agents: The finished calls of the turn's sub-agents.
+        calls: Those of a run and of its finished sub-agents.
         alternatives: For each tool, the tools that replace it.
     """
-    unreported = journal.unreported_steps()
-    calls = [each for each in journal.calls() if each._step_id in journal.starts]
-    needed = set()
-    for failed in (each for each in calls if each._step_id in unreported and each.error):
-        call = journal.starts[failed._step_id]
-        kept = (each for each in calls if each.succeeded and each.tool not in alternatives.get(failed.tool, ()))
-        later = [journal.starts[each._step_id] for each in kept if _may_follow(each, failed)]
-        later += [each for each in of_sub_agents if each.timestamp_ms >= call.timestamp_ms]
-        if can_be_undone(call) and _is_needed(call, later):
-            needed.add(call.step_id)
+    needed = []
+    for failed in (each for each in calls if not each.record.succeeded):
+        replacing = alternatives.get(failed.record.tool, ())
+        kept = (each for each in calls if each.record.succeeded and each.record.tool not in replacing)
+        later = [each.started for each in kept if _may_follow(each, failed)]
+        if can_be_undone(failed.started) and _is_needed(failed.started, later):
+            needed.append(failed.started)
     return needed
 
 
-def _may_follow(call: CallRecord, failed: CallRecord) -> bool:
+def _may_follow(made: Made, failure: Made) -> bool:
     """Return whether a call began later, or in the same response, all of whose calls the model expects to succeed."""
+    call = made.record
+    failed = failure.record
+    if made.started.workflow_id != failure.started.workflow_id:
+        return call._began > failed._began or (made.turn is not None and made.turn == failure.turn)
     if call._call_id.partition("#")[0] == failed._call_id.partition("#")[0]:  # the failed call may have made it
         return call._began > failed._ended
     return call._began > failed._began or (call._turn is not None and call._turn == failed._turn)
