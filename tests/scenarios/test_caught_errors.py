@@ -67,6 +67,12 @@ def report_failures(billing, orders):
             billing.ship(order)
 
 
+def send_summary(billing, orders):
+    billing.register(900)
+    skip(billing, orders)
+    billing.report("2 were billed, and order 2 has failed")
+
+
 def leave_half_a_record(billing, orders):
     for order in orders:
         billing.register(order)
@@ -88,7 +94,7 @@ def list_incidents(sandbox):
 @pytest.mark.parametrize("error", [ValueError, TimeoutError])
 @pytest.mark.parametrize("orders", [(1, 2, 3), (2, 1, 3), (1, 3, 2)])
 @pytest.mark.parametrize("resources", [("input.order",), ()])
-@pytest.mark.parametrize("job", [skip, report_failures])
+@pytest.mark.parametrize("job", [skip, report_failures, send_summary])
 def test_a_batch_that_skips_a_record_keeps_the_others(sandbox, job, resources, orders, error):
     billing = Billing(error, resources)
     with workflow("batch", retry_within="30m"):
@@ -127,20 +133,34 @@ def test_so_is_one_that_ships_only_the_unpaid_order(sandbox):
     assert list_incidents(sandbox) == ["failed_after_success"]
 
 
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize(("parcel", "is_reported"), [([1, 3], False), ([1, 2, 3], True)])
+def test_so_is_one_whose_last_call_names_it(sandbox, resources, parcel, is_reported):
+    billing = Billing(resources=resources)
+    with workflow("batch", retry_within="30m"):
+        skip(billing, (1, 2, 3))
+        billing.report(parcel)
+    assert list_incidents(sandbox) == ["failed_after_success"] * is_reported
+
+
+@pytest.mark.parametrize(("with_parcel", "is_reported"), [((1, 4), False), ((2,), True), ((2, 4), True)])
+def test_so_is_one_that_ships_some_orders_under_another_id(sandbox, with_parcel, is_reported):
+    billing = Billing()
+    with workflow("batch", retry_within="30m"):
+        for order in (1, 2, 3, 4):
+            with suppress(billing.error):
+                billing.charge(order)
+            if order in with_parcel:
+                billing.ship(order + 100)
+    assert list_incidents(sandbox) == ["failed_after_success"] * is_reported
+
+
 def test_so_is_one_whose_child_ships_it(sandbox):
     billing = Billing()
     with workflow("batch", retry_within="30m"):
         skip(billing, (1, 2, 3))
         with workflow("parcel"):
             billing.ship(2)
-    assert list_incidents(sandbox) == ["failed_after_success"]
-
-
-def test_so_is_one_whose_last_call_may_cover_all_records(sandbox):
-    billing = Billing()
-    with workflow("batch", retry_within="30m"):
-        skip(billing, (1, 2, 3))
-        billing.register(0)
     assert list_incidents(sandbox) == ["failed_after_success"]
 
 

@@ -40,13 +40,13 @@ class DeclinedError(Exception):
 
 
 class Bank:
-    def __init__(self, *, has_keys=True, wrap=dict, **options):
+    def __init__(self, *, has_keys=True, wrap=dict, name="bank.charge", **options):
         self.statement = []
         self.payments = {}  # by key
         self.declined = set()
         self.is_down = False
 
-        @compensable("bank.charge", refused_by=(DeclinedError,), **options)
+        @compensable(name, refused_by=(DeclinedError,), **options)
         def charge(order: int, note: str = "", key: str = KEY if has_keys else ""):
             key = key or current_step().key
             if note in self.declined:
@@ -221,6 +221,41 @@ def test_a_batch_goes_on_with_another_invoice_of_an_order_that_it_has_passed(san
     with job():
         batch.run(invoices, follows_cursor=follows_cursor)
     assert_statement(sandbox, batch.bank, 1, 2, 1, 3, 2)
+
+
+@pytest.mark.parametrize("failing", [1, 3])
+@pytest.mark.parametrize("is_noted", [False, True])
+def test_a_batch_without_resources_follows_its_own_notes(sandbox, failing, is_noted):
+    banks = Bank(), Bank(name="fees.charge")
+    paid = set()
+
+    def charge_unpaid(stops_at=0):
+        for order in sorted({1, 2, 3, 4} - paid):
+            for bank in banks:
+                bank.charge(order, str(order))
+            if order == stops_at:
+                return
+            paid.add(order)
+
+    if is_noted:
+        banks[0].declined.add(str(failing))
+        stumble(charge_unpaid, DeclinedError)
+        banks[0].declined.clear()
+    else:
+        stumble(lambda: charge_unpaid(failing))
+    with job():
+        charge_unpaid()
+    for bank in banks:
+        assert_statement(sandbox, bank, 1, 2, 3, 4)
+
+
+@pytest.mark.parametrize("retry", [((3, ""), (2, ""), (1, "10:01")), ((3, ""), (1, "10:01"), (2, ""))])
+def test_another_order_of_calls_does_not_hide_a_new_timestamp(sandbox, retry):
+    bank = Bank()
+    stumble(lambda: [bank.charge(*each) for each in ((1, "10:00"), (2, ""), (3, ""))])
+    stumble(lambda: [bank.charge(*each) for each in retry], Rejected)
+    sandbox.advance("45m")
+    assert (sum(bank.statement), sandbox.incidents()) == (0, [])
 
 
 def test_a_batch_that_marks_each_item_goes_on_from_the_call_at_which_it_failed(sandbox):
@@ -504,6 +539,43 @@ def test_a_success_that_skips_undone_work_is_reported(sandbox, caplog, options, 
     assert ("without calling bank.charge" in caplog.text) == (does == "booking")
     is_incident = does == "booking" and "retry_within" in options
     assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_incident
+
+
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize(
+    ("runs", "is_reported"),
+    [
+        ([(1, 2, 3), (4, 5)], True),
+        ([(1, 2), (2, 3)], True),
+        ([(1,), (2, 3)], True),
+        ([(1, 2), (3,), (3, 4)], True),
+        ([(1, 2, 3), (1,), (3, 2, 1, 4)], False),
+        ([(1, 2, 3), (2, 3)], False),  # one customer has left
+        ([(1,), (2,), (3,)], False),  # each run makes another choice
+    ],
+)
+def test_a_batch_that_skips_undone_items_is_reported(sandbox, resources, runs, is_reported):
+    bank = Bank(resources=resources)
+    for orders in runs:
+        with job() as opened:
+            for order in orders:
+                bank.charge(order, str(uuid.uuid4()))
+            if orders is not runs[-1]:
+                opened.fail("given up")
+    assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_reported
+
+
+@pytest.mark.parametrize("resources", [("input.note",), ()])
+def test_the_ids_that_a_run_has_got_are_not_missed_in_the_next(sandbox, resources):
+    bank = Bank(resources=["input.order"])
+    fees = Bank(name="fees.charge", resources=resources)
+    for is_given_up in (True, False):
+        with job() as opened:
+            for order in (1, 2):
+                fees.charge(0, bank.charge(order)["id"])
+            if is_given_up:
+                opened.fail("given up")
+    assert_statement(sandbox, bank, 1, 2, -2, -1, 1, 2)
 
 
 def test_a_tool_of_the_error_handling_is_not_missed_in_a_good_run(sandbox):

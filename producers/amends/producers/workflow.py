@@ -733,7 +733,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def _activate(self) -> None:
         runner = self._session.runner()
         self._block = Block(runner, None if isinstance(runner, ScopeRunner) else BareRunner())
-        self._block.enter(sys._getframe(2), asyncio.current_task)  # the caller of `__enter__` or `__aenter__`
+        opener = sys._getframe(2)  # the caller of `__enter__` or `__aenter__`
+        self._block.enter(opener, asyncio.current_task)
+        if (live := self._session.live) is not None:
+            live.scope.opener = opener.f_code
         if self._session.span is not None:
             self._session.span.attach()
 

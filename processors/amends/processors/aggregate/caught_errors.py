@@ -14,7 +14,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
 from amends.processors.model.state import NO_EFFECT, PRESENT, Step
 from amends.processors.model.step_queries import call_status
-from amends.schemas.rules.data_flow import VALUE
+from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE
 from amends.schemas.rules.jobs import is_run_again
 
 
@@ -32,24 +32,36 @@ def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
 
 
 def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether most records have had one call of each tool, and nothing was done for those whose calls have failed."""
+    """Whether most records have worked, and nothing was done for those whose calls have failed.
+
+    A tool that has more calls than the failed one has successes may have served a failed record. One that has fewer
+    may have done so if it names the record, or if it comes right after the failed call and is not a closing summary.
+    """
     if any(step.child is not None and not step.queued_by for step in workflow.steps):  # its calls are not seen here
         return False
     work = _list_work(workflow)
     counts = Counter(step.tool_name for step in work)
-    are_tools_even = len(set(counts.values())) == 1
-    have_most_worked = all(counts[step.tool_name] > len(failed) for step in failed)
-    if not (are_tools_even and have_most_worked):
-        return False
     tools = {step.tool_name for step in failed}
-    common = _list_ids(step for step in work if step.tool_name in tools)  # such as the id of the batch
-    of_failed = (_list_ids(failed) - common).union(*map(declared_resources, failed))
+    records = max(counts.values(), default=0)
+    if records <= len(failed) or any(counts[tool] < records for tool in tools):
+        return False
+    worked = [step for step in work if step.tool_name in tools]  # what they share, such as a batch's id, is no record
+    of_failed = (_list_ids(failed) - _list_ids(worked)).union(*map(declared_resources, failed))
     of_work = _list_ids(work).union(*map(declared_resources, work))
-    return of_failed.isdisjoint(of_work)
+    rarer = [step for step in work if counts[step.tool_name] < records]
+    places = {step.number + 1 for step in failed}
+    if any(step.number in places and (counts[step.tool_name] > 1 or step.number < worked[-1].number) for step in rarer):
+        return False
+    values_of_failed = (_list_values(failed) - _list_values(worked)).union(*map(declared_resources, failed))
+    return of_failed.isdisjoint(of_work) and _list_values(rarer).isdisjoint({*values_of_failed, UNKNOWN_ID})
 
 
 def _list_ids(steps: Iterable[Step]) -> set[str]:
     return {name for step in steps if step.flow for name in step.flow.uses if not name.startswith(VALUE)}
+
+
+def _list_values(steps: Iterable[Step]) -> set[str]:
+    return {name for step in steps for name in step.values.split()}
 
 
 def _list_work(workflow: Workflow) -> list[Step]:

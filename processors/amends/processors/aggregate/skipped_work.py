@@ -1,35 +1,116 @@
 """Notice a job that succeeds without redoing what an earlier run's rollback has undone.
 
 Suppose that a job charges a card, notes "paid" in a table that amends does not record, and is rolled back. Its next run
-reads "paid", and ships the order unpaid. The only sign is that it never calls the tool. That misses a batch that skips
-some items, and it also matches a run that pays in another way, so nothing is undone for it.
+reads "paid", and ships the order unpaid. The only sign is that it never calls the tool or, in a batch, that it calls it
+for other items. That also matches a run that pays in another way, so nothing is undone for it.
+
+An item is known by its *marks*: its call's resources or, without those, each argument that no other call of the tool
+has had. A new timestamp therefore does not make it another item.
 """
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, PRESENT
+from amends.processors.model.same_record import as_resources, declared_resources, name_of, record_address
+from amends.processors.model.state import NO_EFFECT, PRESENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status, has_undone_any
 from amends.schemas.contract import stays_after_undo
+from amends.schemas.rules.data_flow import UNKNOWN_ID, newly_made
+from amends.schemas.rules.jobs import UNDONE_IDS_LENGTH_MAX, is_run_again
 
 TOOLS_MAX = 20
+ITEMS_MAX = 4
+"""How many items of each tool are handed on. A batch that follows its notes skips the first ones."""
+
+Marks = frozenset[str]
 
 
 def list_undone_tools(workflow: Workflow) -> str:
     """Return the `UNDONE_TOOLS` of a run that was rolled back."""
-    tools = set(workflow.header.undone_tools.splitlines())
-    regular = {step.tool_name for step in workflow.steps if not step.is_on_error}
-    for step in filter(has_undone_any, workflow.steps):
-        contract = workflow.contract_of(step)
-        is_gone = contract is not None and contract.undo is not None and not stays_after_undo(contract)
-        if is_gone and step.tool_name in regular:
-            tools.add(step.tool_name)
+    tools = {*workflow.header.undone_tools.splitlines(), *(step.tool_name for step in _list_undone(workflow))}
     return "\n".join(sorted(tools)[:TOOLS_MAX])
+
+
+def list_undone_items(workflow: Workflow) -> str:
+    """Return the `UNDONE_ITEMS` of a run that was rolled back. Those that it has skipped itself are handed on again."""
+    made = {} if _must_choose_again(workflow) else _mark_items(_without_derived(workflow, _list_undone(workflow)))
+    items = made | _find_skipped_items(workflow)
+    lines = (f"{tool}\t{' '.join(sorted(marks))}\n" for tool in items for marks in items[tool][:ITEMS_MAX])
+    return "".join(lines)[:UNDONE_IDS_LENGTH_MAX].rpartition("\n")[0]
 
 
 def list_skipped_tools(workflow: Workflow) -> str:
     """Return the `UNDONE_TOOLS` of a success. A run that has changed nothing, as for a cancelled order, has none."""
     if not any(step.effect is not NO_EFFECT and call_status(step) is PRESENT for step in workflow.steps):
         return ""
-    called = {step.tool_name for step in workflow.steps}
-    return "\n".join(tool for tool in workflow.header.undone_tools.splitlines() if tool not in called)
+    redone = {step.tool_name for step in workflow.steps} - _find_skipped_items(workflow).keys()
+    return "\n".join(tool for tool in workflow.header.undone_tools.splitlines() if tool not in redone)
+
+
+def _must_choose_again(workflow: Workflow) -> bool:
+    """Whether a job with choices has ended at a refusal, such as "sold out". Its next run should have other items."""
+    regular = [step for step in workflow.steps if not step.is_on_error]
+    last = regular[-1].attempts[-1:] if regular else ()
+    return workflow.header.has_choices and any(each.state is AttemptState.FAILED for each in last)
+
+
+def _list_undone(workflow: Workflow) -> list[Step]:
+    """Return the steps whose effect is gone, except those of tools that only an `except` block has called."""
+    regular = {step.tool_name for step in workflow.steps if not step.is_on_error}
+    undone = []
+    for step in filter(has_undone_any, workflow.steps):
+        contract = workflow.contract_of(step)
+        is_gone = contract is not None and contract.undo is not None and not stays_after_undo(contract)
+        if is_gone and step.tool_name in regular:
+            undone.append(step)
+    return undone
+
+
+def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
+    """Return the undone items of each tool that this run has called for at most half of them."""
+    undone: dict[str, list[Marks]] = defaultdict(list)
+    for line in workflow.header.undone_items.splitlines():
+        tool, _, marks = line.rpartition("\t")
+        undone[tool].append(frozenset(marks.split()))
+    made = _mark_items(step for step in workflow.steps if step.tool_name in undone)
+    skipped = {}
+    for tool, items in undone.items():
+        seen = set[str]().union(*made.get(tool, ()))
+        is_other_choice = len(items) == len(made.get(tool, ())) == 1  # such as a train for a flight
+        if not is_other_choice and 2 * sum(map(seen.isdisjoint, items)) >= len(items):
+            skipped[tool] = items
+    return skipped
+
+
+def _mark_items(steps: Iterable[Step]) -> dict[str, list[Marks]]:
+    """Return each tool's items, in their order. SQL and the calls of older producers show none."""
+    by_tool: dict[str, list[Marks]] = defaultdict(list)
+    for step in steps:
+        if is_run_again(step.tool_name):
+            continue
+        if resources := declared_resources(step):
+            by_tool[step.tool_name].append(frozenset({name_of(sorted(resources))}))
+        elif step.values:
+            by_tool[step.tool_name].append(frozenset({step.call_digest, *step.values.split()}) - {UNKNOWN_ID})
+    return {tool: _drop_shared_marks(list(dict.fromkeys(items))) for tool, items in by_tool.items()}
+
+
+def _drop_shared_marks(items: Sequence[Marks]) -> list[Marks]:
+    counts = Counter(mark for marks in items for mark in marks)
+    return [frozenset(mark for mark in marks if counts[mark] == 1) for marks in items]
+
+
+def _without_derived(workflow: Workflow, steps: Sequence[Step]) -> Iterable[Step]:
+    """Yield the steps that name no id from another tool's result. Such an id is new in each run."""
+    makers: dict[str, set[str]] = defaultdict(set)
+    for step in steps:
+        uses = () if step.flow is None else step.flow.uses
+        names = declared_resources(step) or {*uses, *step.values.split()}
+        if all(makers[name] <= {step.tool_name} for name in names):
+            yield step
+        returned = as_resources(record_address(step, workflow.contract_of(step), "output"))
+        for name in (*returned, *newly_made((step.flow and step.flow.makes) or (), uses)):
+            makers[name].add(step.tool_name)

@@ -196,6 +196,6 @@ def _is_within(part: frozenset[str], whole: frozenset[str]) -> bool:
 def _read_values(undo_arguments: bytes, names: tuple[str, ...], types: tuple[type, ...]) -> frozenset[str]:
     try:
         values = [decode_payload(undo_arguments).get(name) for name in names]
-    except (UnreadablePayload, AttributeError):
+        return frozenset(str(value).rstrip("/") for value in values if type(value) in types)
+    except (UnreadablePayload, AttributeError, ValueError):  # `str` refuses an integer of thousands of digits
         return frozenset()
-    return frozenset(str(value).rstrip("/") for value in values if type(value) in types)

@@ -285,6 +285,8 @@ class Step(Record, array_like=True, gc=False):
     is_cut_off: bool = False  # its turn was stopped or killed inside it, and its fate is open (`cut_off_calls`)
     inside: str = ""  # in a chat's turn, the step whose code has made this call
     is_built_on: bool = False  # it gave no result, and a later call of its chat may rely on it
+    values: str = ""  # its `VALUES`
+    may_stand_for: str = ""  # the earlier step that `DOUBLED` pairs it with
 
     @property
     def awaits_review(self) -> bool:
@@ -462,6 +464,8 @@ class Header(Record, array_like=True, gc=False):
     objection: str = ""
     is_edited: bool = False
     finishes_calls: bool = False  # its STARTED has `FINISHES_CALLS`
+    undone_items: str = ""  # the `UNDONE_ITEMS` of its job's earlier runs
+    has_choices: bool = False  # its job uses `once`
 
     @property
     def grace_from_ms(self) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amends.processors.aggregate import cut_off_calls
-from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_tools
+from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_items, list_undone_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step, UndoState
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
@@ -13,7 +13,15 @@ from amends.processors.transitions.waiting_jobs import find_takeover
 from amends.schemas.attributes.calls import ABANDONED, AT_ONCE
 from amends.schemas.attributes.chats import BEING_FINISHED, BOOKMARK, INTERRUPTION, REFUSED_LATER
 from amends.schemas.attributes.children import CALLERS, CALLERS_JSON, SHARED
-from amends.schemas.attributes.jobs import REVOKED, STALLED, TAKEOVER, UNDONE_IDS, UNDONE_TOOLS, WITH_PARENT
+from amends.schemas.attributes.jobs import (
+    REVOKED,
+    STALLED,
+    TAKEOVER,
+    UNDONE_IDS,
+    UNDONE_ITEMS,
+    UNDONE_TOOLS,
+    WITH_PARENT,
+)
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, UNDONE_BY
 from amends.schemas.attributes.undos import PROVISIONAL, UNCHANGED
 from amends.schemas.attributes.workflows import BLOCKED, OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL
@@ -97,6 +105,7 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
         undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
         undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
         found[UNDONE_TOOLS] = list_undone_tools(workflow)
+        found[UNDONE_ITEMS] = list_undone_items(workflow)
     elif header.phase is Phase.SUCCEEDED:
         found[UNDONE_TOOLS] = list_skipped_tools(workflow)
     found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]

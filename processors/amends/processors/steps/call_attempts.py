@@ -48,7 +48,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.attributes.calls import LATE, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INSIDE
-from amends.schemas.attributes.jobs import ON_ERROR
+from amends.schemas.attributes.jobs import ON_ERROR, VALUES
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import holds_lost_value
@@ -301,6 +301,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 changes["is_on_error"] = True
             if INSIDE in event.attributes:
                 changes["inside"] = truncate_text(event.attributes[INSIDE])
+            if VALUES in event.attributes:
+                changes["values"] = truncate_text(event.attributes[VALUES])
             if event.is_request or event.shared_key:
                 changes["is_request"] = event.is_request
                 changes.update(

@@ -22,10 +22,11 @@ from amends.processors.model.state import (
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
+from amends.schemas.attributes.calls import DOUBLED
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Origin
+from amends.schemas.facts import Origin, WorkflowEvent
 from amends.schemas.keys import is_attempt_of, retried_step
-from amends.schemas.rules.abandoned_calls import DENIED
+from amends.schemas.rules.abandoned_calls import DENIED, steps_in
 from amends.schemas.rules.jobs import describe_skipped_work
 
 _FINISHING: Final = Phase.FINISHING
@@ -129,6 +130,14 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 
+def note_doubled(workflow: Workflow, success: WorkflowEvent) -> None:
+    """Note the calls that a resumed workflow may have made again with other arguments."""
+    ids = steps_in(success.attributes, DOUBLED)
+    for later, earlier in zip(ids[::2], ids[1::2], strict=False):
+        if (step := workflow.find(later)) is not None:
+            workflow.put(replace(step, may_stand_for=truncate_text(earlier)))
+
+
 def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Open an incident for each retry that took effect although an earlier try of the same call did too.
 
@@ -172,7 +181,7 @@ def _find_first_try(step: Step) -> str:
     for attempt in step.attempts:
         if first_id := retried_step(attempt.name):
             return first_id
-    return ""
+    return step.may_stand_for
 
 
 def _is_kept(step: Step, workflow: Workflow) -> bool:

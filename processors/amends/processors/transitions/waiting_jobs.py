@@ -19,7 +19,7 @@ from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.processors.transitions.unanswered_calls import with_early_probe
-from amends.schemas.attributes.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_TOOLS
+from amends.schemas.attributes.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_ITEMS, UNDONE_TOOLS
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Origin, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
@@ -36,6 +36,7 @@ def read_options(workflow: Workflow, started: WorkflowEvent) -> None:
             retry_within_ms=max(0, int_attribute(started, RETRY_WITHIN)),
             remember_for_ms=max(0, int_attribute(started, REMEMBER_FOR)),
             undone_tools=started.attributes.get(UNDONE_TOOLS, workflow.header.undone_tools)[:UNDONE_IDS_LENGTH_MAX],
+            undone_items=started.attributes.get(UNDONE_ITEMS, workflow.header.undone_items)[:UNDONE_IDS_LENGTH_MAX],
         )
     )
 

@@ -47,7 +47,7 @@ from amends.processors.transitions import (
 )
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
 from amends.processors.transitions.failure_detection import Action, Signal
-from amends.schemas.attributes.calls import RESOLVE, UNDO_ABANDONED
+from amends.schemas.attributes.calls import DOUBLED, RESOLVE, UNDO_ABANDONED
 from amends.schemas.attributes.chats import (
     BOOKMARK,
     BUILT_ON,
@@ -58,7 +58,7 @@ from amends.schemas.attributes.chats import (
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
-from amends.schemas.attributes.jobs import RETRY_WITHIN, UNDONE_IDS
+from amends.schemas.attributes.jobs import CHOICE, RETRY_WITHIN, UNDONE_IDS
 from amends.schemas.attributes.lookups import CHILD_SKIPS
 from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
 from amends.schemas.attributes.undos import REPLIES_WITHIN
@@ -224,6 +224,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
         if KEEPS_ANSWER in event.attributes and workflow.header.phase is Phase.FINISHING:
             workflow.put_header(replace(workflow.header, keeps_answer=True))
+        if CHOICE in event.attributes:
+            workflow.put_header(replace(workflow.header, has_choices=True))
         if BUILT_ON in event.attributes:
             unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
@@ -289,6 +291,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 workflow.put_header(workflow.header.with_stop(None))
             workflow.put_header(replace(workflow.header, phase=Phase.FINISHING))
             unanswered_calls.abandon(workflow, event, offset, at_ms)
+            if DOUBLED in event.attributes:
+                completion.note_doubled(workflow, event)
             if workflow.header.retry_within_ms:
                 waiting_jobs.keep_earlier_calls(workflow)
         case Action.INCIDENT:

@@ -33,6 +33,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Iterator
 
+from amends.producers.deduplication.call_sites import CallSites
 from amends.producers.deduplication.earlier_inputs import EarlierInputs
 from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.kept_calls import KeptCalls
@@ -164,6 +165,7 @@ class CallLog:
         self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
         self.earlier = EarlierInputs()
+        self.sites = CallSites()
         self.open_writes = OpenWrites()
         self.kept: KeptCalls | None = None  # set if the scope continues a job's earlier tries
 
@@ -194,6 +196,7 @@ class CallLog:
                 self.replay.requests.setdefault(event.epoch, event if event.writer is Party.AGENT else None)
             elif isinstance(event, WorkflowEvent):
                 self.children.remember([(offset, event)])
+                self.sites.remember(event)
             elif isinstance(event, Resolution):
                 self._resolve(event)
             elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP and event.step_id in self._steps:
@@ -242,6 +245,7 @@ class CallLog:
             step = None
         if step is not None and known is not None:
             self._own_keys.record(call, step)
+            self.sites.reach(call, step.step_id)
             self.replay.note(step)
             self.replay.learn(call, step)
             step.is_unanswered &= not isinstance(known, Recorded)
@@ -266,11 +270,19 @@ class CallLog:
         """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
         is_by_code = can_be_retry(call) and call.own_key is None and not self._prefix
         for id, likeness in self.earlier.list_like(call, wall_ms) if is_by_code else ():
-            step = self._steps.get(id)
-            if step is None or not step.may_stand() or step.marked(call.status):
-                continue
-            if not self._self_undos.has_reverted(step, call):
-                yield step, likeness
+            if self._is_left(id, call):
+                yield self._steps[id], likeness
+
+    def _is_left(self, step_id: str, call: Admit) -> bool:
+        """Return whether another scope's step is in effect at a call, and this scope has not repeated it."""
+        step = self._steps.get(step_id)
+        if step is None or step_id in self.earlier.met or not step.may_stand() or step.marked(call.status):
+            return False
+        return not self._self_undos.has_reverted(step, call)
+
+    def describe_doubled(self) -> str:
+        """Return the `DOUBLED` of a success."""
+        return self.sites.describe_doubled(self._is_left)
 
     def _find_with_other_secret(self, call: Admit, wall_ms: int) -> KnownStep | None:
         """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
@@ -306,14 +318,22 @@ class CallLog:
         An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
         pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording or a
         timestamp then counts only if the first got no answer, or if this scope has shown that it runs from the top.
-        Without resources, such a call may be for a batch's next item, so it only gets a warning.
+        Without resources, such a call may be for a batch's next item. It counts only after a crash, and if the first
+        call is the only one with its first argument. `call_sites` reports more, once the workflow succeeds.
         """
         is_similar = False
+        unfinished = set()
         for step, likeness in self._list_like(call, wall_ms):
             is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
             if likeness >= Likeness.REWORDED or (call.touches and (self.earlier.met or not is_finished)):
                 return retry_attempt(attempt, step.step_id)
             is_similar = True
+            if not is_finished:
+                unfinished.add(step.step_id)
+        if unfinished:
+            same = self.earlier.list_for_item(call)
+            if len(same) == 1 and same <= unfinished:
+                return retry_attempt(attempt, same.pop())
         if is_similar and call.contract.tool_name not in self._warned:
             self._warned.add(call.contract.tool_name)
             logger.warning(_SIMILAR, self._workflow_id, call.contract.tool_name)
@@ -359,6 +379,7 @@ class CallLog:
             self.replay.learn(call, step)
         if self.kept is not None:
             self.kept.made.append(step)
+        self.sites.reach(call, step.step_id)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)

@@ -12,10 +12,9 @@ from amends.producers.deduplication.known_steps import decoded_contract
 from amends.producers.deduplication.timestamps import Stamped, differ_in_timestamps, split_times
 from amends.producers.model.effects import Admit
 from amends.schemas.attributes.workflows import PAUSED
-from amends.schemas.contract import Effect, stays_after_undo
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.schemas.payload.codec import decoded_form
-from amends.schemas.rules.repeats import Likeness, Write, digest_work, sets_value
+from amends.schemas.rules.repeats import Likeness, Write, digest_work, is_work, name_item
 
 _CREDENTIAL = re.compile(r"token|\w*((access|auth|api|bearer|session)_?(token|key)|authorization|credentials?|jwt)")
 """The names of secrets that say nothing of the work, unlike `card_token` or `license_key`."""
@@ -63,7 +62,7 @@ class EarlierInputs:
     def list_like(self, call: Admit, wall_ms: int) -> list[tuple[str, Likeness]]:
         """Return the steps that this scope has not repeated, and that a new call may stand for in other words."""
         contract = call.contract
-        if contract.effect is Effect.NONE or stays_after_undo(contract) or sets_value(contract, call.touches):
+        if not is_work(contract, call.touches):
             return []
         writes = self._by_item.get((contract.tool_name, frozenset(call.touches)), ())
         others = [
@@ -81,6 +80,13 @@ class EarlierInputs:
             found.append((each.started.step_id, _compare(call, work, each, has_new_timestamp=is_later)))
         found.sort(key=itemgetter(1), reverse=True)  # the closest first
         return [(id, likeness) for id, likeness in found if likeness is not Likeness.NONE]
+
+    def list_for_item(self, call: Admit) -> set[str]:
+        """Return the steps of a tool without resources that have a call's first argument."""
+        item = name_item((), call.arguments)
+        name = next(iter(call.arguments), "")
+        writes = self._by_item[call.contract.tool_name, frozenset()]
+        return {it.started.step_id for it in writes if name_item((), {name: it.arguments.get(name)}) == item}
 
     def has_only_new_credentials(self, call: Admit, step_id: str) -> bool:
         """Return whether each secret in which a call differs from a step is named like a credential."""

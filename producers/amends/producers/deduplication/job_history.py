@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, decoded_contract
 from amends.schemas.attributes.jobs import COMMITTED, NAMED, UNCOMMITTED
-from amends.schemas.contract import Contract, Effect, Idempotency, stays_after_undo
+from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import Write, is_same_item, sets_value
@@ -45,11 +45,6 @@ class EarlierCall(Write):
     @property
     def value(self) -> Value:
         return name_value(self.contract, self.started.touches)
-
-    @property
-    def is_work(self) -> bool:
-        """Whether a changed repeat would double it. A value is overwritten, and no rollback takes an email back."""
-        return not (stays_after_undo(self.contract) or sets_value(self.contract, self.started.touches))
 
     def is_for(self, tool_name: str, touches: tuple[str, ...]) -> bool:
         """Whether it is a call of this tool, and no declared resource tells the two apart."""

@@ -5,8 +5,9 @@ rejected, the run is rolled back, and the next try starts afresh.
 
 **An equal call is the same call**, so it is replayed or sent under its first key. **A different call is other work,
 unless a kept call of its tool and resources still lies ahead of the retry.** It may then be that call with a new
-timestamp, and the retry diverges. A kept call no longer lies ahead once the retry has repeated it, or has repeated such
-a call from after the job's next recorded progress. Progress alone proves nothing, because the job may never read it.
+timestamp, and the retry diverges. A kept call no longer lies ahead once the retry has repeated it, or has *passed* it:
+a batch that follows its own notes skips such calls, and repeats a later one. If the retry then repeats a finished call
+that it has passed, it has only changed its order, and has passed nothing.
 
 A call that sets a value is like SQL: the retry may set another, as it does to move its cursor on. If a try has set a
 status to "active" and then to "failed", a replay of "active" would be untrue, so such a value is set again.
@@ -35,7 +36,7 @@ from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Re
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.schemas.facts import Fact, StepEvent
-from amends.schemas.rules.repeats import can_send_again, list_built_on, sets_value
+from amends.schemas.rules.repeats import can_send_again, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
@@ -103,8 +104,11 @@ class KeptCalls:
             it.started.step_id: it for it in calls if it.has_succeeded and it.started.step_id not in built_on
         }
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
-        self._unrepeated = {id: each for id, each in kept.items() if each.is_work}
-        self._ahead = dict(self._unrepeated)
+        self._unrepeated = {id: each for id, each in kept.items() if is_work(each.contract, each.started.touches)}
+        self._places = {each.started.step_id: -number for number, each in enumerate(reversed(calls))}  # likewise
+        self._passed: set[str] = set()
+        self._has_reordered = False
+        self._gone_on_with = ""  # a tool whose new call was let through because the retry had passed its kept ones
         self._fallbacks = find_fallbacks(calls)
         self._writes = Counter(each.value for each in kept.values())  # with those of this try
         self._last_writes = {each.value: each.progress for each in kept.values()}
@@ -156,7 +160,6 @@ class KeptCalls:
             return ""
         for id in self._inside[name]:
             self._unrepeated.pop(id, None)
-            self._ahead.pop(id, None)
             if id in self._lost:
                 self._diverge(_CHOICE_ROLLED_BACK, name)
         return self._choices[name]
@@ -215,6 +218,8 @@ class KeptCalls:
         if not sets_value(call.contract, call.touches):
             if not call.is_named and self._list_ahead(call):
                 self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
+            elif not call.is_named and self._list_unrepeated(call):
+                self._gone_on_with = call.contract.tool_name
         elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
             self._before_cursor.add(self._last_step_id)
         self._writes[value] += 1
@@ -223,12 +228,21 @@ class KeptCalls:
         """Note that the retry has reached a call of an earlier try, which may be the one at which that try failed."""
         if self._unrepeated.pop(step.step_id, None) and not call.is_named:
             self._replayed[step.step_id] = call
-        for id in self._list_ahead(call):
-            if id == step.step_id or self._progress[id] < self._progress.get(step.step_id, 0):
-                del self._ahead[id]
+        if step.step_id in self._passed and step.present and not step.here:
+            self._has_reordered = True
+            self._passed.clear()
+            if self._gone_on_with:
+                self._diverge(_OTHER_ARGUMENTS, self._gone_on_with)
+        elif step.step_id in self._places and not self._has_reordered:
+            earlier = {id for id in self._unrepeated if self._places[id] < self._places[step.step_id]}
+            if earlier & self._list_ahead(call):
+                self._passed |= earlier
+
+    def _list_unrepeated(self, call: Admit) -> set[str]:
+        return {id for id, each in self._unrepeated.items() if each.is_for(call.contract.tool_name, call.touches)}
 
     def _list_ahead(self, call: Admit) -> set[str]:
-        return {id for id, each in self._ahead.items() if each.is_for(call.contract.tool_name, call.touches)}
+        return self._list_unrepeated(call) - self._passed
 
     def _diverge(self, why: str, name: str) -> None:
         self.divergence = self.divergence or why.format(name)

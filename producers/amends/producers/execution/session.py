@@ -574,7 +574,9 @@ class Session:
         if self.leave_lease_ms is not None:
             reason = "left open" if self.pause_reason is None else f"paused: {self.pause_reason}"
             paused = self._pause_attributes()
-            return leave_flow(scope.terms, self.leave_lease_ms, reason, paused, is_unstarted=bool(scope.late_start))
+            sites = scope.events.describe_sites()
+            is_unstarted = bool(scope.late_start)
+            return leave_flow(scope.terms, self.leave_lease_ms, reason, paused, is_unstarted=is_unstarted, sites=sites)
         if error is not None and awaits_retry:
             return leave_for_retry_flow(scope.terms, failure(error, scope.secrets))
         if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
@@ -587,6 +589,7 @@ class Session:
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
                 raises_if_unconfirmed=self._options.confirm == "raise",
                 result=self.result,
+                doubled=scope.events.describe_doubled() if scope.events.call_log.earlier.has_any else "",
             )
         else:
             replies_within_ms = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Callable
 from typing import Protocol
 
@@ -13,7 +14,7 @@ from amends.producers.model.effects import Admit, Admitted, CallFlow, StatusView
 from amends.producers.model.outcome import Call, Limits, undo_arguments_known_before
 from amends.schemas._record import Record, field, replace
 from amends.schemas.attributes.calls import AMOUNT, FENCE, OWN_KEY, UNSET
-from amends.schemas.attributes.jobs import IN_CHOICES
+from amends.schemas.attributes.jobs import IN_CHOICES, NAMED, ON_ERROR, VALUES
 from amends.schemas.contract import STRICT, Contract, Idempotency
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.facts import Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
@@ -23,7 +24,7 @@ from amends.schemas.payload.encrypted import EncryptionContext
 from amends.schemas.rules.amounts import money_attributes, money_of
 from amends.schemas.rules.data_flow import RULES, bounded, call_digest, ids_in, values_in
 from amends.tools.arguments.expressions import search
-from amends.tools.arguments.resource_keys import resource_digests
+from amends.tools.arguments.resource_keys import resource_digests, value_digests
 from amends.tools.overrides.precedence import ContractSources
 
 APPROVAL_MS = 24 * 60 * 60 * 1000
@@ -100,6 +101,7 @@ def build_admit(
         call.rebuilder,
         call.arguments,
         call.optional,
+        call.lines,
     )
 
 
@@ -159,6 +161,15 @@ def _attributes(call: Call, own_key: str, *, approved: bool) -> dict[str, str]:
         attributes[IN_CHOICES] = call.choices
     if own_key:
         attributes[OWN_KEY] = own_key
+    return attributes
+
+
+def describe_jobs_call(admit: Admit) -> dict[str, str]:
+    """Return the STARTED attributes that only a job's calls have."""
+    marks = {NAMED: admit.is_named, ON_ERROR: sys.exception() is not None}
+    attributes = {name: "true" for name in marks if marks[name]}
+    if admit.contract.effect is not EffectClass.NONE and (values := value_digests(admit.arguments)):
+        attributes[VALUES] = " ".join(values)
     return attributes
 
 

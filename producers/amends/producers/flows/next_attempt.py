@@ -52,6 +52,7 @@ from amends.schemas.attributes.jobs import (
     STALLED,
     TAKEOVER,
     UNDONE_IDS,
+    UNDONE_ITEMS,
     UNDONE_TOOLS,
     WITH_PARENT,
 )
@@ -129,7 +130,7 @@ def _read_result(success: WorkflowEcho) -> Generator[Effect, Any, str]:
 
 def _list_undone(status: Status) -> dict[str, str]:
     """Return the attributes that an undone run hands on to the next one."""
-    names = (UNDONE_IDS, UNDONE_TOOLS) if status.phase is Phase.COMPENSATED else ()
+    names = (UNDONE_IDS, UNDONE_TOOLS, UNDONE_ITEMS) if status.phase is Phase.COMPENSATED else ()
     return {name: status.attributes[name] for name in names if name in status.attributes}
 
 

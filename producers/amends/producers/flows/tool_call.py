@@ -27,7 +27,6 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Generator
 from typing import Any
 
@@ -40,6 +39,7 @@ from amends.producers.flows.intent import (
     build_admit,
     build_approval_request,
     build_started,
+    describe_jobs_call,
     encrypt_undo_secrets,
 )
 from amends.producers.flows.missing_effects import is_gone_flow
@@ -87,7 +87,7 @@ from amends.producers.model.outcome import (
 )
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import FENCE, LATE
-from amends.schemas.attributes.jobs import NAMED, ON_ERROR, UNDONE_IDS
+from amends.schemas.attributes.jobs import UNDONE_IDS
 from amends.schemas.facts import ApprovalTerms, StepEvent, StepStatus
 from amends.schemas.keys import digest, forward_key
 from amends.schemas.payload.codec import decoded_form, encode_payload, opaque_in
@@ -146,8 +146,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         asked = yield ReadClock()  # a slow check must not count against the half lease
     started = build_started(call, config, status, admit, admission, payload, asked.wall_ms)
     if config.retry_within_ms:
-        marks = {NAMED: admit.is_named, ON_ERROR: sys.exception() is not None}
-        started = replace(started, attributes={**started.attributes, **{name: "true" for name in marks if marks[name]}})
+        started = replace(started, attributes={**started.attributes, **describe_jobs_call(admit)})
     if encrypted:
         started = replace(started, attributes={**started.attributes, **encrypted})
     if approval_ms is not None:

@@ -122,6 +122,7 @@ class Call(SelectiveRecord):
         added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
         optional: The parameters that have defaults. Empty if no other scope has made a call.
         choices: The call's `IN_CHOICES`.
+        lines: Where the program makes it. None for a job's call, and for one that has an id.
         has_run: The call is recorded after it was made, so it does not start a pre-flight gate.
     """
 
@@ -159,6 +160,7 @@ class Call(SelectiveRecord):
     added: tuple[frozenset[str], ...] = ()
     optional: tuple[str, ...] = ()
     choices: str = ""
+    lines: str | None = None
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 

@@ -8,6 +8,12 @@ FENCE = declare("fence", "StepEvent", TEXT, "0.2.0", IGNORED)
 OWN_KEY = declare("own_key", "StepEvent", TEXT, "0.3.0", IGNORED)
 """On STARTED, the caller's own idempotency key, which was sent in place of the step's."""
 
+SITES = declare("sites", "WorkflowEvent", LIST, "0.9.0", IGNORED)
+"""On the HEARTBEAT of a pause or `leave_open`, pairs of a step and a digest of its item and its lines of code."""
+
+DOUBLED = declare("doubled", "WorkflowEvent", LIST, "0.9.0", IGNORED)
+"""On SUCCEEDED, pairs of steps: one of the resumed workflow, and an earlier one of its site that it may stand for."""
+
 UNSET = declare("unset", "StepEvent", JSON, "0.2.0", IGNORED)
 """On STARTED, a list of the unset fields of each pydantic model among the arguments, for a re-send.
 

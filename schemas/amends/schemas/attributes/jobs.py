@@ -1,6 +1,17 @@
 """Jobs that are tried again."""
 
-from amends.schemas.attributes.declaration import DROPPED, FLAG, IGNORED, JSON, NUMBER, REFUSED, TEXT, WITHHELD, declare
+from amends.schemas.attributes.declaration import (
+    DROPPED,
+    FLAG,
+    IGNORED,
+    JSON,
+    LIST,
+    NUMBER,
+    REFUSED,
+    TEXT,
+    WITHHELD,
+    declare,
+)
 
 AFTER_RUN = declare("after_run", "WorkflowEvent", NUMBER, "0.7.0", WITHHELD)
 """On STARTED, it begins a new run if the run at this offset is its id's newest, and is COMPENSATED.
@@ -43,6 +54,15 @@ UNDONE_TOOLS = declare("undone_tools", "WorkflowEcho WorkflowEvent", TEXT, "0.8.
 
 A retry's STARTED hands the list on to its run. After a success, it has only those that the run has skipped.
 """
+
+UNDONE_ITEMS = declare("undone_items", "WorkflowEcho WorkflowEvent", TEXT, "0.9.0", DROPPED)
+"""The first items for which each of those tools was called, one on each line: the tool, a tab, and digests.
+
+It is handed on in the same way (`processors.aggregate.skipped_work`).
+"""
+
+VALUES = declare("values", "StepEvent", LIST, "0.9.0", IGNORED)
+"""On a job's STARTED, the digests that the plain values in the call's arguments would have as resources."""
 
 RESULT = declare("job_result", "WorkflowEvent", JSON, "0.8.0", IGNORED)
 """On SUCCEEDED, what the job's function has returned.

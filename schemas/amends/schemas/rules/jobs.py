@@ -65,8 +65,8 @@ def follow_commits(uncommitted: set[str], event: Fact) -> None:
 def describe_skipped_work(undone_tools: str) -> str:
     """Return the report of a success whose status has `UNDONE_TOOLS`."""
     return (
-        f"the job has succeeded without calling {', '.join(undone_tools.splitlines())}, which was undone after its "
-        "earlier run. Its own records may still count that work as done"
+        f"the job has succeeded without calling {', '.join(undone_tools.splitlines())} for work that was undone after "
+        "its earlier run. Its own records may still count that work as done"
     )
 
 

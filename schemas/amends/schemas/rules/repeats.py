@@ -21,7 +21,7 @@ from enum import Enum, IntEnum, auto
 from functools import cached_property
 from typing import Any
 
-from amends.schemas.contract import Contract, Idempotency, find_reads
+from amends.schemas.contract import Contract, Effect, Idempotency, find_reads, stays_after_undo
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import canonical_digest, decode_payload, decoded_form
 from amends.schemas.payload.placeholders import SecretDigest, UnreadablePayload
@@ -105,6 +105,16 @@ def sets_value(contract: Contract, touches: Collection[str]) -> bool:
     reads = find_reads(contract, contract.writes)
     is_absolute = bool(contract.writes) and not (reads.output or reads.captured)
     return is_absolute or contract.call.idempotency is Idempotency.NATURAL
+
+
+def is_work(contract: Contract, touches: Collection[str]) -> bool:
+    """Whether a changed repeat would double a call. A value is overwritten, and no rollback takes an email back."""
+    return not (contract.effect is Effect.NONE or stays_after_undo(contract) or sets_value(contract, touches))
+
+
+def name_item(touches: Collection[str], arguments: Mapping[str, Any]) -> str:
+    """Name the item of a resumed workflow's call. Without resources, its first argument stands for it."""
+    return " ".join(sorted(touches)) or canonical_digest(list(arguments.values())[:1])
 
 
 def is_same_item(one: Collection[str], other: Collection[str]) -> bool:

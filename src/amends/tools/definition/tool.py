@@ -202,6 +202,10 @@ class Tool:
             self._seal()
         return self._contract_bytes
 
+    def _read_encoded(self) -> tuple[Contract, bytes]:
+        """Return `contract` and `contract_bytes`, which each call needs."""
+        return self._contract or self.contract, self._contract_bytes
+
     def _with_contract(self, contract: Contract) -> Self:
         """Return a frozen copy whose calls are recorded under `contract`, which overrides the declared one."""
         tool = copy.copy(self)

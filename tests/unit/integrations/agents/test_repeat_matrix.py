@@ -331,12 +331,31 @@ def test_a_new_timestamp_after_a_pause_is_reported(sandbox, resources, write_tim
     def charge(order: int, at: object) -> None: ...
 
     charge.undo(idempotency="natural", commutes=True)(lambda: None)
-    for is_resumed in (False, True):
-        with workflow("flow", on_existing="resume") as opened:
-            charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
-            if not is_resumed:
-                opened.pause("approval", lasting="3h")
-        sandbox.advance("67m")
+    with workflow("flow") as opened:
+        charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
+        opened.pause("approval", lasting="3h")
+    sandbox.advance("67m")
+    with workflow("flow", on_existing="resume"):
+        charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
+    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_reported"), [([7], 7, True), ([6, 7], 7, True), ([7], 8, False), ([7, 7], 7, False)]
+)
+def test_without_resources_the_first_argument_names_the_item_after_a_crash(sandbox, before, after, is_reported):
+    office = Office()
+    book = compensable("book")(lambda order, slot: None)
+    book.undo(idempotency="natural", commutes=True)(lambda: None)
+    with suppress(AgentKilled), workflow("flow"):
+        for slot, order in enumerate(before):
+            book(order, slot)
+        sandbox.kill_in(office.tools["reserve"])
+        office.run_code([HALL])
+    with workflow("flow", on_existing="resume_only"):
+        book(after, 99)
+        office.run_code([HALL])
+    sandbox.advance("15m")
     assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * is_reported
 
 

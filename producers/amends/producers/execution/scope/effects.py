@@ -8,6 +8,7 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from types import CodeType
 from typing import Any
 
 from amends.common.monitoring.tracing import Span
@@ -97,6 +98,7 @@ class Scope:
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
     on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
     late_start: LateStart | None = None  # set while the start is put off, or has failed then
+    opener: CodeType | None = None  # the function that has the block
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
@@ -177,7 +179,7 @@ class Scope:
         if type(effect) is WriteEvent:
             write = self._ledger.write(self.events.outgoing(effect.fact))
             answer = self.events.written(effect.fact, write)
-            if (started := self._find_call_to_check(effect, write)) is not None:
+            if effect.fact.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
                 self._refuse_call(started, self._find_offset_problem())
             return answer
         if (answer := self.at_once_or_later(effect)) is not LATER:
@@ -212,7 +214,7 @@ class Scope:
         if isinstance(effect, WriteEvent):
             write = await self._ledger.write_async(self.events.outgoing(effect.fact))
             answer = self.events.written(effect.fact, write)
-            if (started := self._find_call_to_check(effect, write)) is not None:
+            if effect.fact.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
                 self._refuse_call(started, await asyncio.to_thread(self._find_offset_problem))
             return answer
         if isinstance(effect, Follow):
@@ -240,7 +242,7 @@ class Scope:
         Raises if its offset already shows that, because nothing would undo the call.
         """
         event = effect.fact
-        if type(write) is not Acknowledged or type(event) is not StepEvent or event.status is not StepStatus.STARTED:
+        if type(write) is not Acknowledged or type(event) is not StepEvent:
             return None
         if write.offset <= event.workflow_offset:
             self._withdraw_call(event)
