@@ -578,6 +578,19 @@ def test_the_ids_that_a_run_has_got_are_not_missed_in_the_next(sandbox, resource
     assert_statement(sandbox, bank, 1, 2, -2, -1, 1, 2)
 
 
+def test_nor_is_an_item_that_the_job_has_itself_taken_back(sandbox):
+    bank = Bank()
+    with job() as opened:
+        opened.savepoint("start")
+        bank.charge(1)
+        opened.undo_to("start", reason="too dear")
+        bank.charge(2)
+        opened.fail("given up")
+    with job():
+        bank.charge(2)
+    assert_statement(sandbox, bank, 1, -1, 2, -2, 2)
+
+
 def test_a_tool_of_the_error_handling_is_not_missed_in_a_good_run(sandbox):
     bank = Bank()
     with job() as opened:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import as_resources, declared_resources, name_of, record_address
-from amends.processors.model.state import NO_EFFECT, PRESENT, AttemptState, Step
+from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status, has_undone_any
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.rules.data_flow import UNKNOWN_ID, newly_made
@@ -36,8 +36,9 @@ def list_undone_tools(workflow: Workflow) -> str:
 
 def list_undone_items(workflow: Workflow) -> str:
     """Return the `UNDONE_ITEMS` of a run that was rolled back. Those that it has skipped itself are handed on again."""
-    made = {} if _must_choose_again(workflow) else _mark_items(_without_derived(workflow, _list_undone(workflow)))
-    items = made | _find_skipped_items(workflow)
+    left_out = _list_derived(workflow) | _list_taken_back(workflow)
+    wanted = (step for step in _list_undone(workflow) if step.number not in left_out)
+    items = ({} if _must_choose_again(workflow) else _mark_items(wanted)) | _find_skipped_items(workflow)
     lines = (f"{tool}\t{' '.join(sorted(marks))}\n" for tool in items for marks in items[tool][:ITEMS_MAX])
     return "".join(lines)[:UNDONE_IDS_LENGTH_MAX].rpartition("\n")[0]
 
@@ -75,12 +76,14 @@ def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
     for line in workflow.header.undone_items.splitlines():
         tool, _, marks = line.rpartition("\t")
         undone[tool].append(frozenset(marks.split()))
-    made = _mark_items(step for step in workflow.steps if step.tool_name in undone)
+    taken_back = _list_taken_back(workflow)
+    made = _mark_items(step for step in workflow.steps if step.tool_name in undone and step.number not in taken_back)
     skipped = {}
     for tool, items in undone.items():
         seen = set[str]().union(*made.get(tool, ()))
         is_other_choice = len(items) == len(made.get(tool, ())) == 1  # such as a train for a flight
-        if not is_other_choice and 2 * sum(map(seen.isdisjoint, items)) >= len(items):
+        is_unclear = tool not in made and any(step.tool_name == tool for step in workflow.steps)
+        if not (is_other_choice or is_unclear) and 2 * sum(map(seen.isdisjoint, items)) >= len(items):
             skipped[tool] = items
     return skipped
 
@@ -103,14 +106,23 @@ def _drop_shared_marks(items: Sequence[Marks]) -> list[Marks]:
     return [frozenset(mark for mark in marks if counts[mark] == 1) for marks in items]
 
 
-def _without_derived(workflow: Workflow, steps: Sequence[Step]) -> Iterable[Step]:
-    """Yield the steps that name no id from another tool's result. Such an id is new in each run."""
+def _list_taken_back(workflow: Workflow) -> set[int]:
+    """Return the steps after whose undo the run has gone on, as it does from a savepoint."""
+    last = max((step.first_offset for step in workflow.steps), default=NOWHERE)
+    return {step.number for step in workflow.steps if step.undo and NOWHERE < step.undo.over_offset < last}
+
+
+def _list_derived(workflow: Workflow) -> set[int]:
+    """Return the steps that name an id from another tool's result. Such an id is new in each run."""
+    derived = set()
     makers: dict[str, set[str]] = defaultdict(set)
-    for step in steps:
-        uses = () if step.flow is None else step.flow.uses
-        names = declared_resources(step) or {*uses, *step.values.split()}
-        if all(makers[name] <= {step.tool_name} for name in names):
-            yield step
+    for step in workflow.steps:
+        if step.flow is None:
+            continue
+        names = declared_resources(step) or {*step.flow.uses, *step.values.split()}
+        if any(makers[name] - {step.tool_name} for name in names):
+            derived.add(step.number)
         returned = as_resources(record_address(step, workflow.contract_of(step), "output"))
-        for name in (*returned, *newly_made((step.flow and step.flow.makes) or (), uses)):
+        for name in (*returned, *newly_made(step.flow.makes or (), step.flow.uses)):
             makers[name].add(step.tool_name)
+    return derived
