@@ -1,6 +1,9 @@
 """A paused workflow is resumed, and calls a tool with other arguments than before."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from contextvars import copy_context
 
 import pytest
 
@@ -47,6 +50,7 @@ def from_one_line(book, *scopes):
         ([[(7, "Monday")], [(8, "Monday")], [(9, "Monday")]], []),  # the next item
         ([[(7, "Monday")], [(7, "Tuesday")], []], []),  # a cart and its checkout
         ([[(7, "Monday"), (7, "Tuesday")], [(7, "Friday")]], []),  # the last page of a batch
+        ([[(7, "Monday")], [(7, "Tuesday"), (7, "Friday")]], []),
     ],
 )
 def test_a_line_that_books_again_is_reported(book, scopes, expected):
@@ -66,6 +70,14 @@ def test_another_line_may_pay_the_rest_through_the_same_function(book):
     assert list_incidents(*(lambda each=each: go_on(each) for each in (False, True))) == []
 
 
+def test_the_lines_of_a_pools_threads_say_nothing(book):
+    def pay(part):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(copy_context().run, book, 7, part).result()
+
+    assert list_incidents(lambda: pay("deposit"), lambda: pay("rest")) == []
+
+
 def test_calls_with_ids_of_their_own_are_meant(book):
     assert list_incidents(*(lambda day=day: book.options(call_id=day)(7, day) for day in ("Mon", "Tue"))) == []
 
@@ -76,8 +88,13 @@ def test_it_does_not_matter_who_resumes_the_workflow():
 
     book.undo(idempotency="natural", commutes=True)(lambda: None)
 
-    async def order(slot, is_approved):
+    @asynccontextmanager
+    async def open_order():
         async with workflow("flow", on_existing="resume") as opened:
+            yield opened
+
+    async def order(slot, is_approved):
+        async with open_order() as opened:
             await book(7, slot)
             if not is_approved:
                 opened.pause("approval")

@@ -134,7 +134,7 @@ def test_so_is_one_that_ships_only_the_unpaid_order(sandbox):
 
 
 @pytest.mark.parametrize("resources", [("input.order",), ()])
-@pytest.mark.parametrize(("parcel", "is_reported"), [([1, 3], False), ([1, 2, 3], True)])
+@pytest.mark.parametrize(("parcel", "is_reported"), [([1, 3], False), ([1, 2, 3], True), ({"1": 0, "2": 0}, True)])
 def test_so_is_one_whose_last_call_names_it(sandbox, resources, parcel, is_reported):
     billing = Billing(resources=resources)
     with workflow("batch", retry_within="30m"):
@@ -153,6 +153,17 @@ def test_so_is_one_that_ships_some_orders_under_another_id(sandbox, with_parcel,
             if order in with_parcel:
                 billing.ship(order + 100)
     assert list_incidents(sandbox) == ["failed_after_success"] * is_reported
+
+
+def test_so_is_one_that_has_charged_only_an_orders_postage(sandbox):
+    billing = Billing(resources=())
+    with workflow("batch", retry_within="30m"):
+        for order in (1, 2, 3):
+            with suppress(billing.error):
+                billing.charge(order)
+            billing.charge([order, "postage"])
+            billing.ship(order)
+    assert list_incidents(sandbox) == ["failed_after_success"]
 
 
 def test_so_is_one_whose_child_ships_it(sandbox):

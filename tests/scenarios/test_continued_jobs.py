@@ -249,10 +249,11 @@ def test_a_batch_without_resources_follows_its_own_notes(sandbox, failing, is_no
         assert_statement(sandbox, bank, 1, 2, 3, 4)
 
 
-@pytest.mark.parametrize("retry", [((3, ""), (2, ""), (1, "10:01")), ((3, ""), (1, "10:01"), (2, ""))])
-def test_another_order_of_calls_does_not_hide_a_new_timestamp(sandbox, retry):
-    bank = Bank()
-    stumble(lambda: [bank.charge(*each) for each in ((1, "10:00"), (2, ""), (3, ""))])
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize("retry", [((3, ""), (1, "10:01")), ((1, "fee"), (1, "10:01"))])
+def test_another_order_of_calls_does_not_hide_a_new_timestamp(sandbox, retry, resources):
+    bank = Bank(resources=resources)
+    stumble(lambda: [bank.charge(*each) for each in ((1, "10:00"), (1, "fee"), (3, ""))])
     stumble(lambda: [bank.charge(*each) for each in retry], Rejected)
     sandbox.advance("45m")
     assert (sum(bank.statement), sandbox.incidents()) == (0, [])
@@ -551,6 +552,7 @@ def test_a_success_that_skips_undone_work_is_reported(sandbox, caplog, options, 
         ([(1, 2), (3,), (3, 4)], True),
         ([(1, 2, 3), (1,), (3, 2, 1, 4)], False),
         ([(1, 2, 3), (2, 3)], False),  # one customer has left
+        ([(1, 2), (1, 3)], False),  # another return flight
         ([(1,), (2,), (3,)], False),  # each run makes another choice
     ],
 )
@@ -576,6 +578,17 @@ def test_the_ids_that_a_run_has_got_are_not_missed_in_the_next(sandbox, resource
             if is_given_up:
                 opened.fail("given up")
     assert_statement(sandbox, bank, 1, 2, -2, -1, 1, 2)
+
+
+@pytest.mark.parametrize("write", ["draft {}".format, "2027-01-04T10:0{}".format, "Dear Ann, no.{}".format])
+def test_nor_are_its_texts_and_times(sandbox, write):
+    bank = Bank()
+    stumble(lambda: [bank.charge(7, note) for note in (write(1), write(2), "fee")])
+    stumble(lambda: bank.charge(7, write(3)), Rejected)
+    with job():
+        for note in (write(4), write(5), "fee"):
+            bank.charge(7, note)
+    assert_statement(sandbox, bank, 7, 7, 7, -7, -7, -7, 7, 7, 7)
 
 
 def test_nor_is_an_item_that_the_job_has_itself_taken_back(sandbox):

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
 
 from amends.producers.execution.binding import bind, bind_async_generator, bind_generator
+from amends.producers.execution.call_site import find_opener
 from amends.producers.execution.drivers import drive, drive_async
 from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.scope import Scope
@@ -736,7 +737,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         opener = sys._getframe(2)  # the caller of `__enter__` or `__aenter__`
         self._block.enter(opener, asyncio.current_task)
         if (live := self._session.live) is not None:
-            live.scope.opener = opener.f_code
+            live.scope.opener = find_opener(opener)
         if self._session.span is not None:
             self._session.span.attach()
 

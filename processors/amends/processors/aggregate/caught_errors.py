@@ -35,7 +35,7 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
     """Whether most records have worked, and nothing was done for those whose calls have failed.
 
     A tool that has more calls than the failed one has successes may have served a failed record. One that has fewer
-    may have done so if it names the record, or if it comes right after the failed call and is not a closing summary.
+    may have done so if it shares a value with a failed call, or if it follows one and is no closing summary.
     """
     if any(step.child is not None and not step.queued_by for step in workflow.steps):  # its calls are not seen here
         return False
@@ -52,7 +52,7 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
     places = {step.number + 1 for step in failed}
     if any(step.number in places and (counts[step.tool_name] > 1 or step.number < worked[-1].number) for step in rarer):
         return False
-    values_of_failed = (_list_values(failed) - _list_values(worked)).union(*map(declared_resources, failed))
+    values_of_failed = _list_values(failed).union(*map(declared_resources, failed))
     return of_failed.isdisjoint(of_work) and _list_values(rarer).isdisjoint({*values_of_failed, UNKNOWN_ID})
 
 

@@ -5,7 +5,7 @@ reads "paid", and ships the order unpaid. The only sign is that it never calls t
 for other items. That also matches a run that pays in another way, so nothing is undone for it.
 
 An item is known by its *marks*: its call's resources or, without those, each argument that no other call of the tool
-has had. A new timestamp therefore does not make it another item.
+has had, except texts and times. A new request id therefore does not make it another item.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, AttemptSt
 from amends.processors.model.step_queries import call_status, has_undone_any
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.rules.data_flow import UNKNOWN_ID, newly_made
-from amends.schemas.rules.jobs import UNDONE_IDS_LENGTH_MAX, is_run_again
+from amends.schemas.rules.jobs import UNDONE_IDS_LENGTH_MAX, WORDING, is_run_again
 
 TOOLS_MAX = 20
 ITEMS_MAX = 4
@@ -71,7 +71,7 @@ def _list_undone(workflow: Workflow) -> list[Step]:
 
 
 def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
-    """Return the undone items of each tool that this run has called for at most half of them."""
+    """Return the undone items of each tool of which this run has left out the first, and at least half."""
     undone: dict[str, list[Marks]] = defaultdict(list)
     for line in workflow.header.undone_items.splitlines():
         tool, _, marks = line.rpartition("\t")
@@ -81,9 +81,10 @@ def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
     skipped = {}
     for tool, items in undone.items():
         seen = set[str]().union(*made.get(tool, ()))
+        missing = [seen.isdisjoint(marks) for marks in items]
         is_other_choice = len(items) == len(made.get(tool, ())) == 1  # such as a train for a flight
         is_unclear = tool not in made and any(step.tool_name == tool for step in workflow.steps)
-        if not (is_other_choice or is_unclear) and 2 * sum(map(seen.isdisjoint, items)) >= len(items):
+        if not (is_other_choice or is_unclear) and missing[0] and 2 * sum(missing) >= len(items):
             skipped[tool] = items
     return skipped
 
@@ -97,13 +98,14 @@ def _mark_items(steps: Iterable[Step]) -> dict[str, list[Marks]]:
         if resources := declared_resources(step):
             by_tool[step.tool_name].append(frozenset({name_of(sorted(resources))}))
         elif step.values:
-            by_tool[step.tool_name].append(frozenset({step.call_digest, *step.values.split()}) - {UNKNOWN_ID})
+            marks = {each for each in step.values.split() if each != UNKNOWN_ID and not each.startswith(WORDING)}
+            by_tool[step.tool_name].append(frozenset(marks if WORDING in step.values else {step.call_digest, *marks}))
     return {tool: _drop_shared_marks(list(dict.fromkeys(items))) for tool, items in by_tool.items()}
 
 
 def _drop_shared_marks(items: Sequence[Marks]) -> list[Marks]:
     counts = Counter(mark for marks in items for mark in marks)
-    return [frozenset(mark for mark in marks if counts[mark] == 1) for marks in items]
+    return [own for marks in items if (own := frozenset(mark for mark in marks if counts[mark] == 1))]
 
 
 def _list_taken_back(workflow: Workflow) -> set[int]:

@@ -466,6 +466,7 @@ class Header(Record, array_like=True, gc=False):
     finishes_calls: bool = False  # its STARTED has `FINISHES_CALLS`
     undone_items: str = ""  # the `UNDONE_ITEMS` of its job's earlier runs
     has_choices: bool = False  # its job uses `once`
+    unsure_child: str = ""  # its `UNSURE_CHILD`, only for its status
 
     @property
     def grace_from_ms(self) -> int:

@@ -11,7 +11,7 @@ from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions.undo_requests import build_offer
 from amends.processors.transitions.waiting_jobs import find_takeover
 from amends.schemas.attributes.calls import ABANDONED, AT_ONCE
-from amends.schemas.attributes.chats import BEING_FINISHED, BOOKMARK, INTERRUPTION, REFUSED_LATER
+from amends.schemas.attributes.chats import BEING_FINISHED, BOOKMARK, INTERRUPTION, REFUSED_LATER, UNSURE_CHILD
 from amends.schemas.attributes.children import CALLERS, CALLERS_JSON, SHARED
 from amends.schemas.attributes.jobs import (
     REVOKED,
@@ -60,6 +60,8 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
             found[BEING_FINISHED] = " ".join(cut_off)
     if header.bookmark:
         found[BOOKMARK] = header.bookmark
+    if header.unsure_child:
+        found[UNSURE_CHILD] = header.unsure_child
     if header.refusal:
         found[BLOCKED] = header.refusal
     if header.undo_for_ms and has_offer and (offer := build_offer(workflow, is_asked=is_lookup)):

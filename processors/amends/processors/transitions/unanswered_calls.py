@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps, cut_off_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, PRESENT, Step, StoredRollback, replace
+from amends.processors.model.state import ABSENT, NOWHERE, PRESENT, Step, StoredRollback, replace
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status, first_probe_at_ms
 from amends.processors.transitions.compensation import mark_unwanted_jobs, put
@@ -123,13 +123,14 @@ def report_kept(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: 
 
 
 def keep_built_on(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Keep the calls on which later ones may rely from being undone alone. If an undo has begun, report that."""
-    if workflow.is_rolled_back:
+    """Keep the calls on which later ones may rely from being undone alone. If that is too late, report it."""
+    has_failed = workflow.is_rolled_back
+    if has_failed and workflow.header.parent_link is None:  # only a sub-agent's chat goes on without it
         return
     for step in filter(None, map(workflow.find, steps_in(event.attributes, BUILT_ON))):
-        if step.undo is None:
+        if step.undo is None and not has_failed:
             put(workflow, replace(step, is_built_on=True), offset, at_ms)
-        elif step.notes.undone_alone:
+        elif step.notes.undone_alone or (has_failed and call_status(step) is not ABSENT):
             reason = f"{step.tool_name} got no result, and its undo has begun, but {abandoned_steps.BUILT_ON_REASON}"
             workflow.with_incident("failed_after_success", reason, offset, at_ms)
 

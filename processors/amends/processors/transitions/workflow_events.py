@@ -55,6 +55,7 @@ from amends.schemas.attributes.chats import (
     INTERRUPTION,
     KEEPS_ANSWER,
     KEEPS_FINISHED,
+    UNSURE_CHILD,
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
@@ -226,6 +227,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.put_header(replace(workflow.header, keeps_answer=True))
         if CHOICE in event.attributes:
             workflow.put_header(replace(workflow.header, has_choices=True))
+        if UNSURE_CHILD in event.attributes:
+            workflow.put_header(replace(workflow.header, unsure_child=truncate_text(event.attributes[UNSURE_CHILD])))
         if BUILT_ON in event.attributes:
             unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:

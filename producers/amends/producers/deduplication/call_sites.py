@@ -3,22 +3,23 @@
 A workflow that runs from the top may book another slot than before its pause. One that goes on from a checkpoint may
 pay the rest of an order. The arguments do not tell the two apart, but the second does so from another line.
 
-A call's *site* is a digest of its lines, its tool and its item. A scope that hands its workflow over lists its `SITES`,
-and the one that finishes it compares them with its own. A cart that gets an item at each resume is therefore not
-reported, because its checkout adds none. Neither is a loop, whose site has had several calls in one scope.
+A call's *site* is a digest of its lines, its tool, and its resources or else its first argument. A scope that hands its
+workflow over lists its `SITES`, and the one that finishes it compares them with its own. A cart that gets an item at
+each resume is therefore not reported if its checkout adds none. Neither is a site that has several calls in one scope.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 
 from amends.producers.model.effects import Admit
 from amends.schemas.attributes.calls import SITES
 from amends.schemas.facts import WorkflowEvent
+from amends.schemas.payload.codec import canonical_digest
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.data_flow import id_digest
-from amends.schemas.rules.repeats import is_work, name_item
+from amends.schemas.rules.repeats import first_argument, is_work
 
 CALLS_MAX = 50
 """How many of a scope's first calls are compared."""
@@ -42,22 +43,22 @@ class CallSites:
 
     def describe(self) -> str:
         """Return this scope's `SITES`."""
-        sites = self._name_sites()
-        counts = Counter(sites.values())
-        return " ".join(f"{step_id} {site}" for step_id, site in sites.items() if counts[site] == 1)
+        return " ".join(f"{step_id} {site}" for site, step_id in self._find_single_calls().items())
 
     def describe_doubled(self, is_left: Callable[[str, Admit], bool]) -> str:
         """Return this scope's `DOUBLED`. `is_left` says whether a step is in effect, and has not been repeated."""
-        own = {site: step_id for step_id, site in self._name_sites().items()}
+        own = self._find_single_calls()
         doubled = {}
         for earlier, site in self._earlier.items():
             if site in own and is_left(earlier, self._made[own[site]]):
                 doubled[own[site]] = earlier
         return " ".join(f"{later} {earlier}" for later, earlier in doubled.items())
 
-    def _name_sites(self) -> dict[str, str]:
-        return {
-            step_id: id_digest(f"{call.lines} {call.contract.tool_name} {name_item(call.touches, call.arguments)}")
-            for step_id, call in self._made.items()
-            if is_work(call.contract, call.touches) and call.own_key is None and not call.repeatable
-        }
+    def _find_single_calls(self) -> dict[str, str]:
+        """Return the step of each site that has had only one call in this scope."""
+        steps: dict[str, list[str]] = defaultdict(list)
+        for step_id, call in self._made.items():
+            if is_work(call.contract, call.touches) and call.own_key is None and not call.repeatable:
+                item = sorted(call.touches) or dict(first_argument(call.arguments))
+                steps[id_digest(f"{call.lines} {call.contract.tool_name} {canonical_digest(item)}")].append(step_id)
+        return {site: ids[0] for site, ids in steps.items() if len(ids) == 1}

@@ -14,7 +14,7 @@ from amends.producers.model.effects import Admit
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.schemas.payload.codec import decoded_form
-from amends.schemas.rules.repeats import Likeness, Write, digest_work, is_work, name_item
+from amends.schemas.rules.repeats import Likeness, Write, digest_work, first_argument, is_work
 
 _CREDENTIAL = re.compile(r"token|\w*((access|auth|api|bearer|session)_?(token|key)|authorization|credentials?|jwt)")
 """The names of secrets that say nothing of the work, unlike `card_token` or `license_key`."""
@@ -83,10 +83,9 @@ class EarlierInputs:
 
     def list_for_item(self, call: Admit) -> set[str]:
         """Return the steps of a tool without resources that have a call's first argument."""
-        item = name_item((), call.arguments)
-        name = next(iter(call.arguments), "")
         writes = self._by_item[call.contract.tool_name, frozenset()]
-        return {it.started.step_id for it in writes if name_item((), {name: it.arguments.get(name)}) == item}
+        first = first_argument(call.arguments)
+        return {it.started.step_id for it in writes if first <= it.arguments.items()}
 
     def has_only_new_credentials(self, call: Admit, step_id: str) -> bool:
         """Return whether each secret in which a call differs from a step is named like a credential."""

@@ -5,9 +5,11 @@ rejected, the run is rolled back, and the next try starts afresh.
 
 **An equal call is the same call**, so it is replayed or sent under its first key. **A different call is other work,
 unless a kept call of its tool and resources still lies ahead of the retry.** It may then be that call with a new
-timestamp, and the retry diverges. A kept call no longer lies ahead once the retry has repeated it, or has *passed* it:
-a batch that follows its own notes skips such calls, and repeats a later one. If the retry then repeats a finished call
-that it has passed, it has only changed its order, and has passed nothing.
+timestamp, and the retry diverges. A kept call no longer lies ahead once the retry has repeated it, or has repeated such
+a call from after the job's next recorded progress. Progress alone proves nothing, because the job may never read it.
+
+A batch may instead follow notes that amends does not see. If its retry skips calls of a tool and repeats a later one,
+it has *passed* the earlier calls. Those then stop only a call with the same resources, or else the same first argument.
 
 A call that sets a value is like SQL: the retry may set another, as it does to move its cursor on. If a try has set a
 status to "active" and then to "failed", a replay of "active" would be untrue, so such a value is set again.
@@ -36,7 +38,7 @@ from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Re
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.schemas.facts import Fact, StepEvent
-from amends.schemas.rules.repeats import can_send_again, is_work, list_built_on, sets_value
+from amends.schemas.rules.repeats import can_send_again, first_argument, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
@@ -105,10 +107,9 @@ class KeptCalls:
         }
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
         self._unrepeated = {id: each for id, each in kept.items() if is_work(each.contract, each.started.touches)}
-        self._places = {each.started.step_id: -number for number, each in enumerate(reversed(calls))}  # likewise
-        self._passed: set[str] = set()
-        self._has_reordered = False
-        self._gone_on_with = ""  # a tool whose new call was let through because the retry had passed its kept ones
+        self._ahead = dict(self._unrepeated)
+        self._places = {each.started.step_id: place for place, each in reversed(list(enumerate(calls)))}
+        self._passed_before = 0  # a place
         self._fallbacks = find_fallbacks(calls)
         self._writes = Counter(each.value for each in kept.values())  # with those of this try
         self._last_writes = {each.value: each.progress for each in kept.values()}
@@ -160,6 +161,7 @@ class KeptCalls:
             return ""
         for id in self._inside[name]:
             self._unrepeated.pop(id, None)
+            self._ahead.pop(id, None)
             if id in self._lost:
                 self._diverge(_CHOICE_ROLLED_BACK, name)
         return self._choices[name]
@@ -216,10 +218,8 @@ class KeptCalls:
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)
         if not sets_value(call.contract, call.touches):
-            if not call.is_named and self._list_ahead(call):
+            if not call.is_named and not self._has_passed(self._list_ahead(call), call):
                 self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
-            elif not call.is_named and self._list_unrepeated(call):
-                self._gone_on_with = call.contract.tool_name
         elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
             self._before_cursor.add(self._last_step_id)
         self._writes[value] += 1
@@ -228,21 +228,23 @@ class KeptCalls:
         """Note that the retry has reached a call of an earlier try, which may be the one at which that try failed."""
         if self._unrepeated.pop(step.step_id, None) and not call.is_named:
             self._replayed[step.step_id] = call
-        if step.step_id in self._passed and step.present and not step.here:
-            self._has_reordered = True
-            self._passed.clear()
-            if self._gone_on_with:
-                self._diverge(_OTHER_ARGUMENTS, self._gone_on_with)
-        elif step.step_id in self._places and not self._has_reordered:
-            earlier = {id for id in self._unrepeated if self._places[id] < self._places[step.step_id]}
-            if earlier & self._list_ahead(call):
-                self._passed |= earlier
+        place = self._places.get(step.step_id, 0)
+        for id in self._list_ahead(call):
+            if id == step.step_id or self._progress[id] < self._progress.get(step.step_id, 0):
+                del self._ahead[id]
+            elif self._places[id] < place:
+                self._passed_before = max(self._passed_before, place)
 
-    def _list_unrepeated(self, call: Admit) -> set[str]:
-        return {id for id, each in self._unrepeated.items() if each.is_for(call.contract.tool_name, call.touches)}
+    def _has_passed(self, step_ids: set[str], call: Admit) -> bool:
+        """Return whether the retry has passed all these steps, and a call is for none of their items."""
+        if call.touches or not step_ids:
+            return not step_ids
+        first = first_argument(call.arguments)
+        is_same_item = any(first <= self._ahead[id].arguments.items() for id in step_ids)
+        return not is_same_item and max(self._places[id] for id in step_ids) < self._passed_before
 
     def _list_ahead(self, call: Admit) -> set[str]:
-        return self._list_unrepeated(call) - self._passed
+        return {id for id, each in self._ahead.items() if each.is_for(call.contract.tool_name, call.touches)}
 
     def _diverge(self, why: str, name: str) -> None:
         self.divergence = self.divergence or why.format(name)

@@ -164,7 +164,7 @@ def _attributes(call: Call, own_key: str, *, approved: bool) -> dict[str, str]:
     return attributes
 
 
-def describe_jobs_call(admit: Admit) -> dict[str, str]:
+def build_job_attributes(admit: Admit) -> dict[str, str]:
     """Return the STARTED attributes that only a job's calls have."""
     marks = {NAMED: admit.is_named, ON_ERROR: sys.exception() is not None}
     attributes = {name: "true" for name in marks if marks[name]}

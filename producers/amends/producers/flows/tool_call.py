@@ -38,8 +38,8 @@ from amends.producers.flows.intent import (
     ScopeConfig,
     build_admit,
     build_approval_request,
+    build_job_attributes,
     build_started,
-    describe_jobs_call,
     encrypt_undo_secrets,
 )
 from amends.producers.flows.missing_effects import is_gone_flow
@@ -146,7 +146,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         asked = yield ReadClock()  # a slow check must not count against the half lease
     started = build_started(call, config, status, admit, admission, payload, asked.wall_ms)
     if config.retry_within_ms:
-        started = replace(started, attributes={**started.attributes, **describe_jobs_call(admit)})
+        started = replace(started, attributes={**started.attributes, **build_job_attributes(admit)})
     if encrypted:
         started = replace(started, attributes={**started.attributes, **encrypted})
     if approval_ms is not None:

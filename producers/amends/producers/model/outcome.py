@@ -122,7 +122,7 @@ class Call(SelectiveRecord):
         added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
         optional: The parameters that have defaults. Empty if no other scope has made a call.
         choices: The call's `IN_CHOICES`.
-        lines: Where the program makes it. None for a job's call, and for one that has an id.
+        lines: Where the program makes it. None if that is unknown, or if the call is a job's or has an id.
         has_run: The call is recorded after it was made, so it does not start a pre-flight gate.
     """
 

@@ -48,5 +48,8 @@ BEING_FINISHED = declare("being_finished", "WorkflowEcho", LIST, "0.9.0", IGNORE
 BUILT_ON = declare("built_on", "WorkflowEvent", LIST, "0.9.0", WITHHELD)
 """On a turn's HEARTBEAT, its steps without a result on which a later call of that or another turn may rely."""
 
+UNSURE_CHILD = declare("unsure_child", "WorkflowEvent WorkflowEcho", TEXT, "0.9.0", IGNORED)
+"""On a turn's HEARTBEAT and in its status, the last of its sub-agents that has ended with a call's outcome unknown."""
+
 PROBE_FIRST = declare("probe_first", "ResendCommand", TEXT, "0.9.0", IGNORED)
 """The command finishes a cut-off call if this probe still finds it: the probe's kind, a space, and its handler."""

@@ -62,7 +62,10 @@ It is handed on in the same way (`processors.aggregate.skipped_work`).
 """
 
 VALUES = declare("values", "StepEvent", LIST, "0.9.0", IGNORED)
-"""On a job's STARTED, the digests that the plain values in the call's arguments would have as resources."""
+"""On a job's STARTED, the digests that the plain values in the call's arguments would have as resources.
+
+That of a text or a time, which the job may word differently in its next run, has the prefix `~`.
+"""
 
 RESULT = declare("job_result", "WorkflowEvent", JSON, "0.8.0", IGNORED)
 """On SUCCEEDED, what the job's function has returned.

@@ -40,6 +40,8 @@ LATER = "later"
 
 
 UNDONE_IDS_LENGTH_MAX = 1_500
+WORDING = "~"
+"""See `VALUES`."""
 
 
 def name_undone_call(generated_id: str, call_digest: str) -> str:

@@ -14,11 +14,12 @@ model's calls, and `producers.deduplication.kept_calls` applies the same lines t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, ItemsView, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 from amends.schemas.contract import Contract, Effect, Idempotency, find_reads, stays_after_undo
@@ -98,6 +99,11 @@ class Write:
         return digest_work(self.contract, self.arguments)
 
 
+def first_argument(arguments: Mapping[str, Any]) -> ItemsView[str, Any]:
+    """Return the argument that stands for a call's item if its tool declares no resources, as it is recorded."""
+    return {name: decoded_form(arguments[name]) for name in islice(arguments, 1)}.items()
+
+
 def sets_value(contract: Contract, touches: Collection[str]) -> bool:
     """Whether a call is declared to set a value. A before-image does not say so, because a debit has one too."""
     if contract.tool_name.endswith((".update", ".replace")) and any(key.startswith(RECORD) for key in touches):
@@ -110,11 +116,6 @@ def sets_value(contract: Contract, touches: Collection[str]) -> bool:
 def is_work(contract: Contract, touches: Collection[str]) -> bool:
     """Whether a changed repeat would double a call. A value is overwritten, and no rollback takes an email back."""
     return not (contract.effect is Effect.NONE or stays_after_undo(contract) or sets_value(contract, touches))
-
-
-def name_item(touches: Collection[str], arguments: Mapping[str, Any]) -> str:
-    """Name the item of a resumed workflow's call. Without resources, its first argument stands for it."""
-    return " ".join(sorted(touches)) or canonical_digest(list(arguments.values())[:1])
 
 
 def is_same_item(one: Collection[str], other: Collection[str]) -> bool:

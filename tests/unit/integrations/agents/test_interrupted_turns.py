@@ -638,11 +638,59 @@ PAY, SHIP = ("charge", "A-1"), ("ship", "A-1")
 def test_a_sub_agents_given_up_charge_is_not_refunded_in_silence(
     sandbox, responses, is_down, charges, incidents, resources
 ):
-    """In a response, a list stands for a sub-agent that makes those calls."""
     till = Till(resources=resources)
     till.is_down = is_down
+    delegating_turn(till, responses, succeeded=lambda ending: True)
+    assert read_till(sandbox, till) == (charges, incidents)
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize(
+    ("then", "incidents"), [([[SHIP]], ["failed_after_success"]), ([[[PAY]], [SHIP]], []), ([], [])]
+)
+def test_nor_is_that_of_a_sub_agent_that_fails_over_it(sandbox, then, incidents, is_down):
+    till = Till()
+    till.is_down = is_down
+    delegating_turn(till, [[[PAY]], *then])
+    assert read_till(sandbox, till) == (["A-1"] * (len(then) == 2), incidents)
+
+
+@pytest.mark.parametrize(
+    ("options", "paid_again", "charges", "incidents"),
+    [
+        ({"succeeded": lambda ending: True}, [], ["A-1"], ["abandoned_call"]),
+        ({"succeeded": lambda ending: True}, [[[PAY]]], ["A-1"], []),
+        ({}, [], [], ["failed_after_success"]),
+        ({}, [[PAY]], ["A-1"], []),
+    ],
+)
+def test_nor_if_a_later_turn_ships_during_the_outage(sandbox, options, paid_again, charges, incidents):
+    till = Till()
+    delegating_turn(till, [[[PAY]], *paid_again], **options)
+    sandbox.advance("5m")
+    assert ("may yet be undone" in delegating_turn(till, [[SHIP]], **options).note) == (not paid_again)
+    assert read_till(sandbox, till) == (charges, incidents)
+
+
+@pytest.mark.parametrize("options", [{}, {"succeeded": lambda ending: True}])
+@pytest.mark.parametrize(("tries", "notice"), [(1, "The payment for A-1 was not done."), (2, "")])
+def test_the_notice_has_the_last_word_on_a_sub_agents_charge(sandbox, options, tries, notice):
+    till = Till()
+    till.is_down = False
+    assert (delegating_turn(till, [[[PAY]]] * tries, **options).run.notice or "") == notice
+
+
+def test_an_interrupted_turns_notice_names_what_its_sub_agent_has_done(sandbox):
+    till = Till()
+    with suppress(ConnectionError), answering("m1") as request:
+        delegating_turn(till, [[[SHIP]], None])
+    assert request.notice == "This request was interrupted. These steps were done by then: post.ship."
+
+
+def delegating_turn(till, responses, **options):
+    """Run a turn. In a response, a list stands for a sub-agent with these options that makes those calls."""
     tools = {"charge": till.charge, "ship": till.ship}
-    inner = protect(tools, succeeded=lambda ending: True)
+    inner = protect(tools, **options)
 
     def ask(task, calls):
         named = (("delegate", {"calls": it}) if isinstance(it, list) else (it[0], {"order": it[1]}) for it in calls)
@@ -657,11 +705,17 @@ def test_a_sub_agents_given_up_charge_is_not_refunded_in_silence(
 
     with protect({**tools, "delegate": read_only("delegate")(delegate)}, chat="keep").task(thread="chat") as task:
         for calls in responses:
+            if calls is None:
+                raise ConnectionError("the model is down")
             ask(task, calls)
         task.finish("Done.")
+    return task
+
+
+def read_till(sandbox, till):
     till.is_down = False
     sandbox.advance("1h")
-    assert (list(till.charges.values()), [each.kind for each in sandbox.incidents()]) == (charges, incidents)
+    return list(till.charges.values()), [each.kind for each in sandbox.incidents()]
 
 
 @pytest.mark.parametrize(

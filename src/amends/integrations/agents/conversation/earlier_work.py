@@ -32,6 +32,7 @@ from amends.producers.extension.model import (
     order_of,
 )
 from amends.schemas.attributes.calls import ABANDONED
+from amends.schemas.attributes.chats import UNSURE_CHILD
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -39,6 +40,7 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.interrupted_turns import is_answered
 
+_OUTAGE_MS = 24 * 3_600_000
 _ANSWERED = (Phase.FINISHING, Phase.SUCCEEDED)
 
 
@@ -195,13 +197,24 @@ class EarlierWork:
         self._given_up = GivenUpCalls()
         for task in sorted(filter(self.view.is_of_conversation, self.view.tasks), key=order_of):
             is_resolving = task.open_undos and is_answered(task)
-            if is_resolving or (self._given_up.calls and task.phase in _ANSWERED):
+            child = self._find_resolving_child(task)
+            if is_resolving or child or (self._given_up.calls and task.phase in _ANSWERED):
                 calls = read_calls(self._ledger, task)
                 abandoned = steps_in(task.attributes, ABANDONED)
-                finished = (each for each in calls if each.status is StepStatus.SUCCEEDED)
-                self.note_kept([each for each in finished if each.step_id not in abandoned])
+                kept = [each for each in calls if each.status is StepStatus.SUCCEEDED and each.step_id not in abandoned]
+                self.note_kept(kept)
                 if is_resolving:
                     self._given_up.add(task, calls)
+                if child:
+                    self._given_up.add(child, read_calls(self._ledger, child), kept)
+
+    def _find_resolving_child(self, task: WorkflowEcho) -> WorkflowEcho | None:
+        """Return a recent turn's sub-agent whose given-up call is yet to be found or undone."""
+        is_recent = clock.wall_ms() - task.started_at_ms < _OUTAGE_MS  # an evicted workflow is slow to look up
+        if UNSURE_CHILD not in task.attributes or task.phase not in _ANSWERED or not is_recent:
+            return None
+        child = self._ledger.last_status(task.attributes[UNSURE_CHILD])
+        return child if child is not None and child.open_undos else None
 
     def note_kept(self, calls: Sequence[StepEvent]) -> None:
         """Keep the given-up calls on which these later ones may rely from being undone. Never waits."""

@@ -13,7 +13,7 @@ from amends.integrations.agents.conversation.overdue_undos import list_values
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BUILT_ON
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import steps_in
@@ -31,11 +31,13 @@ class GivenUpCalls:
     def __init__(self) -> None:
         self.calls: list[tuple[StepEvent, WorkflowEcho]] = []
 
-    def add(self, task: WorkflowEcho, calls: Iterable[StepEvent]) -> None:
-        """Add those of an answered task's calls that it has given up."""
+    def add(self, task: WorkflowEcho, calls: Iterable[StepEvent], of_parent: Sequence[StepEvent] = ()) -> None:
+        """Add those of a task's calls that it has given up. A sub-agent's may have been made again by its parent."""
         abandoned = steps_in(task.attributes, ABANDONED)
+        others = [each for each in of_parent if each.workflow_id != task.workflow_id]
         for call in calls:
-            if call.step_id in abandoned and can_be_undone(call):
+            is_given_up = call.step_id in abandoned or task.phase is Phase.TURNED
+            if is_given_up and can_be_undone(call) and not any(_replaces(each, call) for each in others):
                 self.calls.append((call, task))
 
     def follow(self, finished: Sequence[StepEvent], now_ms: int) -> list[WorkflowEvent]:

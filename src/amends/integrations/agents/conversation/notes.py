@@ -95,6 +95,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     paused_at: dict[str, str] = {}
     tool_result: tuple[list[str], str] | None = None
     built_on: str = ""
+    unsure_child: str = ""
 
     def to_attributes(self) -> dict[str, str]:
         """Return the attributes of the heartbeat."""

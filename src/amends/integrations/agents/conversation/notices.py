@@ -119,7 +119,8 @@ class Notice:
     def note_successes(self, tools: set[str]) -> None:
         """Note tools that have succeeded. That may make up for their failures in earlier sub-agents."""
         self.succeeded |= tools
-        recovered = [call for call in self.failed if call.tool in tools and call.took_effect is False]
+        gone = (call for call in self.failed if call.took_effect is False or call._step_id in self.undone_alone)
+        recovered = [call for call in gone if call.tool in tools]
         self.failed = [call for call in self.failed if call not in recovered]
         self.refused = [call for call in self.refused if call.tool not in tools]
 
@@ -127,6 +128,12 @@ class Notice:
         """Add what a sub-agent has to tell."""
         self.note_successes(inner.succeeded)
         self.failed += inner.failed
+        for step in () if inner.report is None else inner.report.steps:
+            took_effect = None if step.is_open else False
+            failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)
+            self.failed.append(failure)
+            if not step.is_open:
+                self.undone_alone.add(step.step_id)
         self.refused += inner.refused
         self.all_failed += inner.all_failed
         self.done += inner.done

@@ -394,6 +394,16 @@ class RunContext:
         """Return the calls of this run and of its finished sub-agents."""
         return list_made(self.open_calls().journal) + self.made_by_sub_agents
 
+    def hand_calls_up(self, *, has_succeeded: bool) -> None:
+        """Give a finished sub-agent's calls to its parent. If it has failed, only those without a result matter."""
+        assert self.outer is not None
+        turn = None if self.outer_call is None else self.outer_call.call.turn
+        made = [each._replace(turn=turn) for each in self.list_made() if has_succeeded or not each.record.succeeded]
+        self.outer.made_by_sub_agents += made
+        unsure = {each.started.workflow_id for each in made if not each.record.succeeded}
+        if self.notice.workflow_id in unsure and self.is_child and self.root.settings.is_chat:
+            self.root.names.save(Note(unsure_child=self.notice.workflow_id))
+
     def save_needed_calls(self) -> None:
         """Keep a chat's failed calls from being undone alone if its other calls may rely on them. Never waits.
 

@@ -37,7 +37,6 @@ from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.earlier_tasks import SUPERSEDED
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.conversation.notices import name_step
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after, name_pause
 from amends.integrations.agents.ending import (
     CallRecord,
@@ -599,7 +598,8 @@ class _End:
             notice.refusal = cause
         elif run.is_interrupted and run.report is None:
             notice.is_cut_off = self._reports.is_cancelled or not isinstance(cause, Exception | str | None)
-            notice.done_before = [call for call in calls if call._is_successful_write and call._step_id]
+            notice.done_before = [it for it in notice.done + calls if it._is_successful_write and it._step_id]
+            notice.done_before.sort(key=lambda call: call._began)
             is_harmless = isinstance(cause, EarlierTaskOpen) or all(it.took_effect is False for it in notice.failed)
             if isinstance(cause, EarlierTaskOpen | LedgerUnavailable) and is_harmless and not notice.done_before:
                 notice.refusal = cause
@@ -607,13 +607,7 @@ class _End:
             notice.report = run.report or Story("The run has stopped.", complete=False)
         if run.outer is not None:
             run.outer.notice.include(notice)
-            if cause is None:
-                turn = None if run.outer_call is None else run.outer_call.call.turn
-                run.outer.made_by_sub_agents += [each._replace(turn=turn) for each in run.list_made()]
-            for step in () if notice.report is None else notice.report.steps:
-                took_effect = None if step.is_open else False
-                failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)
-                run.outer.notice.failed.append(failure)
+            run.hand_calls_up(has_succeeded=cause is None)
 
     def _may_lose_work(self, cause: Cause) -> bool:
         """Return whether the run has effects, and its success or pause is not in the ledger."""

@@ -24,7 +24,7 @@ class Made(NamedTuple):
 
 
 def list_made(journal: Journal) -> list[Made]:
-    """Return such calls of one run."""
+    """Return the calls of one run that have succeeded or were given up."""
     unreported = journal.unreported_steps()
     calls = (each for each in journal.calls() if each.succeeded or (each._step_id in unreported and each.error))
     return [Made(it, journal.starts[it._step_id], it._turn) for it in calls if it._step_id in journal.starts]
