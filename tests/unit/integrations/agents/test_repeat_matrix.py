@@ -331,6 +331,7 @@ def test_a_new_timestamp_after_a_pause_is_reported(sandbox, resources, write_tim
     def charge(order: int, at: object) -> None: ...
 
     charge.undo(idempotency="natural", commutes=True)(lambda: None)
+    sandbox.advance(timedelta(milliseconds=-sandbox.now_ms % 3_600_000))  # the resume then comes in the next hour
     with workflow("flow") as opened:
         charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
         opened.pause("approval", lasting="3h")
