@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import re
 import uuid
 from contextlib import suppress
 from typing import Annotated
@@ -576,12 +577,12 @@ def test_the_next_model_is_told_not_to_build_on_a_call_that_is_undone_after_an_o
 class Till:
     """Its first charge lands and times out, and the probe fails while `is_down`."""
 
-    def __init__(self, has_landed=True, resources=("input.order",), **options):
+    def __init__(self, has_landed=True, resources=("input.order",), times_out=True, **options):
         self.charges = {}
         self.parcels = []
         self.is_down = True
         self.refunds_fail = False
-        errors = [TimeoutError]
+        errors = [TimeoutError] * times_out
 
         @compensable("pay.charge", resources=resources, key_ttl="24h", label="the payment for {order}")
         def charge(order: str, key: str = KEY) -> str:
@@ -685,6 +686,48 @@ def test_an_interrupted_turns_notice_names_what_its_sub_agent_has_done(sandbox):
     with suppress(ConnectionError), answering("m1") as request:
         delegating_turn(till, [[[SHIP]], None])
     assert request.notice == "This request was interrupted. These steps were done by then: post.ship."
+
+
+def kill_sub_agent(sandbox):
+    """Return a till whose charge for A-1 was made by a sub-agent that was killed before it could ship."""
+    till = Till(times_out=False)
+    till.is_down = False
+    sandbox.kill_in(till.ship, after_effect=False)
+    with suppress(AgentKilled), answering("m1"):
+        delegating_turn(till, [[[PAY, SHIP]]])
+    assert list(till.charges.values()) == ["A-1"]
+    return till
+
+
+@pytest.mark.parametrize("away", ["1s", "1h", "1d"])
+def test_the_next_turn_hears_once_that_a_killed_sub_agents_charge_was_refunded(sandbox, away):
+    till = kill_sub_agent(sandbox)
+    sandbox.advance(away)
+    task = delegating_turn(till, [[SHIP]])
+    assert not till.charges
+    assert re.search(r'pay.charge: (being )?undone.*"A-1"', task.note)
+    assert task.run.notice == "These steps of an earlier request were undone: the payment for A-1, post.ship."
+    task = delegating_turn(till, [])
+    assert (task.note, task.run.notice) == ("", "")
+
+
+@pytest.mark.parametrize("away", ["1s", "1h"])
+def test_a_retry_that_pays_again_does_not_call_the_payment_undone(sandbox, away):
+    till = kill_sub_agent(sandbox)
+    sandbox.advance(away)
+    with answering("m1"):
+        task = delegating_turn(till, [[[PAY, SHIP]]])
+    assert (task.run.notice, till.parcels, read_till(sandbox, till)) == ("", ["A-1"], (["A-1"], []))
+
+
+def test_nor_does_the_turn_after_one_that_has_paid_again_and_was_interrupted(sandbox):
+    till = kill_sub_agent(sandbox)
+    sandbox.advance("1h")
+    with suppress(ConnectionError):
+        delegating_turn(till, [[PAY], None])
+    task = delegating_turn(till, [])
+    assert "undone" not in task.note
+    assert task.run.notice == "These steps of an interrupted request were already done: the payment for A-1."
 
 
 def delegating_turn(till, responses, **options):

@@ -15,6 +15,7 @@ from amends.integrations.agents.conversation.differences import (
     Shown,
     describe_foreign_rollbacks,
     describe_rollback,
+    is_clean_failure,
     name_maker,
     quote_arguments,
 )
@@ -110,6 +111,12 @@ class EarlierWork:
         self.refused_later = view.list_refusals_to_tell()
         self._paused_id = view.find_paused()
 
+    def note_ended_child(self, child: WorkflowEcho, turn_id: str) -> None:
+        """Tell of an interrupted turn's sub-agent that has been undone, unless the model will see how it has ended."""
+        if child.phase in TURNED_PHASES and child.steps and not self.results.has_child(child.workflow_id, turn_id):
+            self._statuses[child.workflow_id] = child
+            self.undone.append(child.workflow_id)
+
     def load_lost(self) -> None:
         """Read the calls of the interrupted turns."""
         view = self.view
@@ -159,6 +166,16 @@ class EarlierWork:
             if (each.steps or each.open_undos) and self.view.is_of_conversation(each)
             if UNDONE_BY not in each.attributes  # the receipt has told the user
         }
+
+    def update_undone(self, reports: dict[str, Story]) -> dict[str, Story]:
+        """Return the reports that a run got at its start, as of its end. A call may have awaited their rollbacks.
+
+        A Retry's answer covers the sub-agents of its earlier tries, if nothing of them remains.
+        """
+        current = self.list_undone()
+        children = (each for each in self.view.tasks if each.parent_workflow_id in self._decision.continues)
+        covered = {each.workflow_id for each in children if is_clean_failure(each)}
+        return {id: current.get(id, report) for id, report in reports.items() if id not in covered}
 
     def read_starts(self, ids: Collection[str]) -> dict[str, StepEvent]:
         """Return the STARTED of these undone tasks' calls, by step id."""

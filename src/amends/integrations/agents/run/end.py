@@ -594,6 +594,8 @@ class _End:
             if not (is_covered or notice.receipt):  # a cut-off call may have been finished since the start
                 notice.kept += run.earlier.work.list_kept()
             notice.continues = run.continued
+            if notice.undone_before:
+                notice.undone_before = run.earlier.work.update_undone(notice.undone_before)
         if isinstance(cause, AlreadyRunning):
             notice.refusal = cause
         elif run.is_interrupted and run.report is None:
