@@ -720,7 +720,34 @@ def test_a_retry_that_pays_again_does_not_call_the_payment_undone(sandbox, away)
     assert (task.run.notice, till.parcels, read_till(sandbox, till)) == ("", ["A-1"], (["A-1"], []))
 
 
-def test_nor_does_the_turn_after_one_that_has_paid_again_and_was_interrupted(sandbox):
+def test_a_retry_that_only_ships_does(sandbox):
+    till = kill_sub_agent(sandbox)
+    with answering("m1"):
+        task = delegating_turn(till, [[SHIP]])
+    assert task.run.notice == "These steps of an earlier request were undone: the payment for A-1."
+
+
+def test_a_late_retry_is_not_told_of_a_refund_that_an_answer_has_followed(sandbox):
+    till = kill_sub_agent(sandbox)
+    sandbox.advance("1h")
+    delegating_turn(till, [[PAY]])
+    with answering("m1"):
+        assert "undone" not in delegating_turn(till, []).note
+
+
+def test_nor_is_the_turn_after_one_that_has_made_up_for_its_failed_sub_agent(sandbox):
+    till = Till()
+    till.is_down = False
+    with suppress(ConnectionError), answering("m1") as request:
+        delegating_turn(till, [[[PAY]], [PAY], None])
+    assert request.notice == "This request was interrupted. These steps were done by then: the payment for A-1."
+    sandbox.advance("1h")
+    task = delegating_turn(till, [])
+    assert "undone" not in task.note
+    assert task.run.notice == "These steps of an interrupted request were already done: the payment for A-1."
+
+
+def test_nor_is_the_turn_after_one_that_has_paid_again_and_was_interrupted(sandbox):
     till = kill_sub_agent(sandbox)
     sandbox.advance("1h")
     with suppress(ConnectionError):
@@ -728,6 +755,20 @@ def test_nor_does_the_turn_after_one_that_has_paid_again_and_was_interrupted(san
     task = delegating_turn(till, [])
     assert "undone" not in task.note
     assert task.run.notice == "These steps of an interrupted request were already done: the payment for A-1."
+
+
+def test_that_sub_agent_does_not_hide_an_earlier_turns_rollback_from_the_model(sandbox):
+    till = Till(times_out=False)
+    till.is_down = False
+    first = delegating_turn(till, [[("charge", "B-2")]])
+    sandbox.advance("1m")
+    sandbox.roll_back(first.run.workflow_id)
+    sandbox.advance("1m")
+    sandbox.kill_in(till.ship, after_effect=False)
+    with suppress(AgentKilled):
+        delegating_turn(till, [[[PAY, SHIP]]])
+    sandbox.advance("1h")
+    assert re.findall(r'pay.charge: undone.*"(.-.)"', delegating_turn(till, []).note) == ["B-2", "A-1"]
 
 
 def delegating_turn(till, responses, **options):

@@ -64,12 +64,10 @@ class Shown:
         return recorded_id.partition("#")[0] in (self.call_ids or ())
 
     def has_step(self, step: StepEvent, task_id: str) -> bool:
-        """Like `has_call`, also for a step of a sub-agent."""
-        return self.has_call(step.call_id) if step.workflow_id == task_id else self.has_child(step.workflow_id, task_id)
-
-    def has_child(self, child_id: str, task_id: str) -> bool:
-        """Return whether a branch shows the call that has run a sub-agent, whose workflow is named after that call."""
-        return self.has_call(child_id.removeprefix(f"{task_id}/").partition("/")[0])
+        """Like `has_call`, also for a step of a sub-agent. Its workflow is named after the call that has run it."""
+        if step.workflow_id == task_id:
+            return self.has_call(step.call_id)
+        return self.has_call(step.workflow_id.removeprefix(f"{task_id}/").partition("/")[0])
 
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:

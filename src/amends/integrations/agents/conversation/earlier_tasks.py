@@ -41,7 +41,6 @@ from amends.producers.extension.model import (
     Acknowledged,
     HistoryGone,
     not_written,
-    order_of,
 )
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.attributes.undos import UNCHANGED
@@ -161,14 +160,13 @@ class EarlierTasks:
 
     def _settle_unfinished_children(self) -> None:
         """Undo the sub-agents that were at work when their turn was interrupted. Each is an unfinished call."""
-        turns = sorted(self.work.view.list_interrupted(), key=order_of)
-        for turn in turns:
+        for turn in self.work.view.list_interrupted():
             for id in self._tasks.read_events(turn.workflow_id).children:
                 child = self._ledger.last_status(id)
                 if child and (child.phase is Phase.RUNNING or child.open_undos):
                     self._settle(id)
-                elif child and turn is turns[-1]:  # a later turn has been told, and may have done that work again
-                    self.work.note_ended_child(child, turn.workflow_id)
+                elif child and child.phase in TURNED_PHASES and child.steps:
+                    self.work.undone_children.append(child)
 
     def note_answer(self) -> None:
         """Tell operators that the conversation has gone on after its interrupted turns. Never waits.

@@ -15,11 +15,10 @@ from amends.integrations.agents.conversation.differences import (
     Shown,
     describe_foreign_rollbacks,
     describe_rollback,
-    is_clean_failure,
     name_maker,
     quote_arguments,
 )
-from amends.integrations.agents.conversation.given_up_calls import GivenUpCalls
+from amends.integrations.agents.conversation.given_up_calls import GivenUpCalls, replaces
 from amends.integrations.agents.conversation.lost_calls import LostCalls
 from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
@@ -55,7 +54,8 @@ class EarlierWork:
         shown: What the stored conversation shows, if it is known to end with the previous task.
         results: The calls whose results the model will see.
         undone: The workflow ids of the undone tasks of which the model must hear.
-        ended_pauses: Those of the paused tasks that the run has ended.
+        undone_children: The sub-agents of interrupted turns that had been undone before the run began.
+        ended_pauses: The workflow ids of the paused tasks that the run has ended.
         refused_later: The tools whose calls a service has refused since their task gave its answer.
         open_calls: What has become of each stored call that has no result, by its id.
     """
@@ -82,6 +82,7 @@ class EarlierWork:
         self.shown: Shown | None = None
         self.results = Shown()
         self.undone: list[str] = []
+        self.undone_children: list[WorkflowEcho] = []
         self.ended_pauses: list[str] = []
         self.refused_later: list[str] = []
         self.open_calls: dict[str, str] = {}
@@ -106,16 +107,20 @@ class EarlierWork:
         """Gather what there is to tell, once the run has dealt with the other tasks."""
         self.load_lost()
         self._load_given_up()
+        self._load_undone_children()
         view = self.view
         self.undone = view.list_rollbacks_to_tell(self.undone)
         self.refused_later = view.list_refusals_to_tell()
         self._paused_id = view.find_paused()
 
-    def note_ended_child(self, child: WorkflowEcho, turn_id: str) -> None:
-        """Tell of an interrupted turn's sub-agent that has been undone, unless the model will see how it has ended."""
-        if child.phase in TURNED_PHASES and child.steps and not self.results.has_child(child.workflow_id, turn_id):
-            self._statuses[child.workflow_id] = child
-            self.undone.append(child.workflow_id)
+    def _load_undone_children(self) -> None:
+        """Add the undone sub-agents, unless an answer has come since or one of their calls has been made again."""
+        for child in self.undone_children:
+            if not self.view.has_answer_since(child):
+                calls = self._tasks.read_starts(child).values()
+                if not any(replaces(later, call) for later in self.lost.list_in_effect() for call in calls):
+                    self._statuses[child.workflow_id] = child
+                    self.undone.append(child.workflow_id)
 
     def load_lost(self) -> None:
         """Read the calls of the interrupted turns."""
@@ -166,16 +171,6 @@ class EarlierWork:
             if (each.steps or each.open_undos) and self.view.is_of_conversation(each)
             if UNDONE_BY not in each.attributes  # the receipt has told the user
         }
-
-    def update_undone(self, reports: dict[str, Story]) -> dict[str, Story]:
-        """Return the reports that a run got at its start, as of its end. A call may have awaited their rollbacks.
-
-        A Retry's answer covers the sub-agents of its earlier tries, if nothing of them remains.
-        """
-        current = self.list_undone()
-        children = (each for each in self.view.tasks if each.parent_workflow_id in self._decision.continues)
-        covered = {each.workflow_id for each in children if is_clean_failure(each)}
-        return {id: current.get(id, report) for id, report in reports.items() if id not in covered}
 
     def read_starts(self, ids: Collection[str]) -> dict[str, StepEvent]:
         """Return the STARTED of these undone tasks' calls, by step id."""

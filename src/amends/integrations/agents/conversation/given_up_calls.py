@@ -37,14 +37,14 @@ class GivenUpCalls:
         others = [each for each in of_parent if each.workflow_id != task.workflow_id]
         for call in calls:
             is_given_up = call.step_id in abandoned or task.phase is Phase.TURNED
-            if is_given_up and can_be_undone(call) and not any(_replaces(each, call) for each in others):
+            if is_given_up and can_be_undone(call) and not any(replaces(each, call) for each in others):
                 self.calls.append((call, task))
 
     def follow(self, finished: Sequence[StepEvent], now_ms: int) -> list[WorkflowEvent]:
         """Note a later turn's finished calls. Return the heartbeats that name the calls on which they may rely."""
         beats = []
         for call, task in list(self.calls):
-            if any(_replaces(each, call) for each in finished):
+            if any(replaces(each, call) for each in finished):
                 self.calls.remove((call, task))
             elif any(may_rely_on(each, call) for each in finished):
                 self.calls.remove((call, task))
@@ -58,7 +58,7 @@ def can_be_undone(call: StepEvent) -> bool:
     return contract is not None and contract.undo is not None and not stays_after_undo(contract)
 
 
-def _replaces(later: StepEvent, call: StepEvent) -> bool:
+def replaces(later: StepEvent, call: StepEvent) -> bool:
     """A second payment makes the first one surplus. But the undo of a value would revert the second write too."""
     contract = decoded_contract(call.contract)
     if contract is None or later.tool_name != call.tool_name or is_run_again(call.tool_name):

@@ -53,6 +53,10 @@ class LostCalls:
     def news(self) -> list[LostWrite]:
         return [each for each in self.calls if each.is_news]
 
+    def list_in_effect(self) -> list[StepEvent]:
+        """Return the interrupted turns' calls that stay, also those that the conversation shows."""
+        return [each.started for each in self._listed if each.stays]
+
     def list_incomplete(self) -> list[LostWrite]:
         """Return the doubted calls, except those on whose record this task has worked, as by cancelling it."""
         made = [each.started for each in self._writes.list_of(RunWrite) if each.record.took_effect is not False]

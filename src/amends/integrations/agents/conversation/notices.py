@@ -174,6 +174,8 @@ class Notice:
     def list_items(self) -> list[NoticeItem]:
         """Return what there is to tell, perhaps with repeats."""
         items = [item for report in self.undone_before.values() for item in self._list_undos(report, "earlier_")]
+        if self.continues:  # a Retry's answer covers what it has done again
+            items = [each for each in items if each.kind != "earlier_undone" or not self._is_done(each.label)]
         items += [self._name("refused_later", tool) for tool in self.refused_later]
         items += [NoticeItem("other_version", each.tool_name, read_label(each)) for each in self.standing]
         items += [NoticeItem("earlier_kept", each.tool_name, read_label(each)) for each in self.kept]

@@ -52,6 +52,11 @@ class ThreadView:
         is_named = task.workflow_id == self.previous_id or task.workflow_id in self.ended_pauses
         return is_named or task.agent_id == self.agent_id
 
+    def has_answer_since(self, task: WorkflowEcho) -> bool:
+        """Return whether a turn that began after a task has given its answer."""
+        answers = (each for each in self.tasks if is_answered(each) and self.is_of_conversation(each))
+        return any(each.started_at_ms > task.started_at_ms for each in answers)
+
     def list_interrupted(self, is_answer: Callable[[WorkflowEcho], bool] = is_answered) -> list[WorkflowEcho]:
         """Return the turns that were interrupted since the conversation's last answer, or that this run continues."""
         own = list(filter(self.is_of_conversation, self.tasks))
@@ -116,8 +121,9 @@ class ThreadView:
         return "" if last is None else last.attributes.get(BOOKMARK, "")
 
     def _find_latest_end(self) -> WorkflowEcho | None:
-        """A task that has failed without a call says nothing."""
-        return _find_newest(it for it in self.tasks if (it.steps and it.phase in TURNED_PHASES) or is_answered(it))
+        """A task that has failed without a call says nothing, and a sub-agent gets no note."""
+        tasks = (each for each in self.tasks if not each.parent_workflow_id)
+        return _find_newest(it for it in tasks if (it.steps and it.phase in TURNED_PHASES) or is_answered(it))
 
     def _find_last_told(self, latest: WorkflowEcho) -> WorkflowEcho:
         """Return the last task whose note the conversation has."""

@@ -565,8 +565,9 @@ class _End:
         notice.labels |= run.toolbox.list_labels()
         for call in calls:  # a turn that has lost its lease may have got the result of a call that is undone
             call.succeeded &= call._step_id not in self._list_abandoned()
-        if cause is None:
+        if cause is None or run.is_interrupted:
             notice.note_successes({call.tool for call in calls if call._is_successful_write})
+        if cause is None:
             notice.done += [call for call in calls if call._is_successful_write]
         else:
             notice.succeeded.clear()
@@ -594,8 +595,9 @@ class _End:
             if not (is_covered or notice.receipt):  # a cut-off call may have been finished since the start
                 notice.kept += run.earlier.work.list_kept()
             notice.continues = run.continued
-            if notice.undone_before:
-                notice.undone_before = run.earlier.work.update_undone(notice.undone_before)
+            if notice.undone_before:  # a call may have waited for the end of those rollbacks
+                reports = run.earlier.work.list_undone()
+                notice.undone_before = {id: reports.get(id, report) for id, report in notice.undone_before.items()}
         if isinstance(cause, AlreadyRunning):
             notice.refusal = cause
         elif run.is_interrupted and run.report is None:
