@@ -567,6 +567,24 @@ def test_a_batch_that_skips_undone_items_is_reported(sandbox, resources, runs, i
     assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_reported
 
 
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize("goes_back", [True, False])
+def test_a_refused_call_counts_as_an_item_unless_the_run_goes_back(sandbox, resources, goes_back):
+    bank = Bank(resources=resources)
+    bank.declined.add("2")
+    with job() as opened:
+        bank.charge(1, "1")
+        opened.fail("given up")
+    with job() as opened:
+        opened.savepoint("start")
+        with suppress(DeclinedError):
+            bank.charge(2, "2")
+        if goes_back:
+            opened.undo_to("start", reason="declined")
+        bank.charge(3, "3")
+    assert [each.kind for each in sandbox.incidents()] == ([] if goes_back else ["failed_after_success"])
+
+
 @pytest.mark.parametrize("resources", [("input.note",), ()])
 def test_the_ids_that_a_run_has_got_are_not_missed_in_the_next(sandbox, resources):
     bank = Bank(resources=["input.order"])

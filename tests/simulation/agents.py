@@ -486,6 +486,7 @@ class AgentProcess(LedgerReader):
         kind = tool.kind
         is_found_by_key = kind.probe and not (kind.probes_by_arguments or kind.from_input or kind.later)
         lands_unseen = is_found_by_key and "takes_back" not in given and pipeline.happens(mix.first_try_lands)
+        lands_unseen &= not pipeline.world.knows_call(tool, effect.key, schedule.now_ms)
         if lands_unseen or effect.key in pipeline.world.first_tries:
             first = pipeline.world.land_first_try(tool, effect.key, effect.attempt, schedule.now_ms)
             schedule.log("service", f"{tool.name} made effect {first.number}, and refuses its client's retry")

@@ -480,6 +480,13 @@ class World:
         effect = self.target(tool, arguments)
         return effect is None or (bool(effect.undone) and effect.undone[0].at_ms <= shown_before_ms)
 
+    def knows_call(self, tool: Tool, key: str, now_ms: int) -> bool:
+        """Whether the service would answer a call with the effect that it has already made for it."""
+        effect, at_ms = self._calls.get(key, (None, 0))
+        if effect is None or tool.kind.call is NEITHER:
+            return False
+        return _remembered(tool.kind, at_ms, now_ms) if tool.kind.call is KEY else effect.remains
+
     def land_first_try(self, tool: Tool, key: str, attempt: str, now_ms: int) -> AppliedEffect:
         """Make the effect of a try whose answer the tool's client hides by trying again."""
         number = FIRST_TRIES_FROM + len(self.first_tries)

@@ -460,10 +460,14 @@ class Oracle:
         incidents = (each for each in self._diary.incidents if each.opened_at_ms <= worker.ended_ms)
         failed = {each.step_id for each in incidents if each.kind == "undo_failed"}
         has_lost_result |= any(each.id in inherited and self._sent(each).step_id in failed for each in effects)
-        # Nor can one that was replaced, over such a result that is undone. It may have continued from a checkpoint.
+        # Nor can one that was replaced, or whose turn had ended, over such a result that is undone. It may have
+        # continued from a checkpoint.
         later = (each for each in self._list_workers(worker.run) if each.is_plain_resume)
-        if worker.is_plain_resume and any(worker.began_ms < each.began_ms <= worker.ended_ms for each in later):
+        was_replaced = any(worker.began_ms < each.began_ms <= worker.ended_ms for each in later)
+        has_found_it_ended = self._diary.shown[worker.run].is_interrupted and not worker.results
+        if worker.is_plain_resume and (was_replaced or has_found_it_ended):
             undone = (each for each in effects if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED))
+            undone = (each for each in undone if was_replaced or each.undone[0].at_ms <= worker.ended_ms)
             has_lost_result |= any(each.id in inherited and each.tool not in worker.results for each in undone)
         return has_lost_result or has_lost_pending or self._diary.shown[worker.run].epoch > 0
 

@@ -14,6 +14,10 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    13100279634: "checker: an agent resumed an ended turn, and was rightly told that its only call was undone",
+    13100273022: "a job that went back from a refused call was reported for skipping undone work",
+    13100272313: "checker: a child that a savepoint had given up counted as kept, because it was started again",
+    13000272712: "checker: a service made a second effect under a key that it knew, as a client's hidden first try",
     12700274331: "checker: a write that a parallel write's undo had removed counted as remaining at its job's retry",
     12600275741: "checker: like 12200277881, where the undo had failed because its lease had expired",
     12600271951: "a covered step was undone again while a dead agent's attempt kept its covering step open",

@@ -74,6 +74,7 @@ class UndoChecker:
         parents = (it for it in case.runs(seen.header.workflow_id) if it.header.started_offset == run)
         child = effect.subject.partition("/")[0]
         steps = [step for it in parents for step in it.steps if step.child and step.child.workflow_id == child]
+        steps = [step for step in steps if case.ledger[step.first_offset].appended_at_ms <= effect.landed_at_ms]
         spans = [range(rollback.offset, at) for rollback, at in case.rollbacks[run] if at < seen.offset]
         return bool(steps) and all(any(step.first_offset in span for span in spans) for step in steps)
 

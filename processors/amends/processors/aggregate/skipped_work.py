@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import as_resources, declared_resources, name_of, record_address
-from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step
+from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status, has_undone_any
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.rules.data_flow import UNKNOWN_ID, newly_made
@@ -109,9 +109,11 @@ def _drop_shared_marks(items: Sequence[Marks]) -> list[Marks]:
 
 
 def _list_taken_back(workflow: Workflow) -> set[int]:
-    """Return the steps after whose undo the run has gone on, as it does from a savepoint."""
+    """Return the steps that the run has left behind, undone or refused, as by going back to a savepoint."""
     last = max((step.first_offset for step in workflow.steps), default=NOWHERE)
-    return {step.number for step in workflow.steps if step.undo and NOWHERE < step.undo.over_offset < last}
+    undone = (step for step in workflow.steps if step.undo and NOWHERE < step.undo.over_offset < last)
+    refused = (step for step in workflow.steps if step.epoch < workflow.header.epoch and call_status(step) is ABSENT)
+    return {step.number for step in (*undone, *refused)}
 
 
 def _list_derived(workflow: Workflow) -> set[int]:
