@@ -34,6 +34,7 @@ T = TypeVar("T")
 Flow = Generator[Any, Any, T]
 
 _OPEN = (Phase.RUNNING, Phase.FINISHING)
+_SETTLED = (CallState.UNDONE, CallState.STAYS)
 _RESULT_WITHIN_RECORDS = 20_000
 
 
@@ -102,7 +103,7 @@ class Work:
         self.has_hints = True
         self._undone_later: list[WorkflowEcho] = []
         self._missed: dict[str, Finding] = {}
-        self._has_hidden_undo = False
+        self._hidden: set[CallState] = set()  # the states of children's runs whose calls cannot be listed
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
@@ -117,9 +118,9 @@ class Work:
     def build_receipt(self, refusal: str = "") -> Receipt:
         changes = tuple(call.as_change() for call in self.calls)
         request = self.request
-        if self._has_hidden_undo and not refusal:
+        if CallState.PENDING in self._hidden and not refusal:
             refusal = "unfinished"
-        if self._missed and not refusal:
+        if (self._missed or CallState.FINAL in self._hidden) and not refusal:
             refusal = "missed"
         needs_operator = any(each.state is CallState.PENDING and each.task.dead_undos for each in self.calls)
         is_from_undo = request.within_ms > 0
@@ -256,7 +257,7 @@ class Work:
     def read_calls(self, tasks: list[WorkflowEcho], *, is_confirmed: bool = False) -> Flow[None]:
         """Make these the request's tasks."""
         calls = []
-        self._has_hidden_undo = False
+        self._hidden = set()
         for task in tasks:
             calls += yield from self._list_calls(task)
         self.tasks = tasks
@@ -284,9 +285,11 @@ class Work:
             if entry.child:
                 of_child = yield from self._list_child(task, entry)
                 calls += of_child
-                # A job that is delivered again has a newer, empty run, which hides the one that is being undone.
+                # A job that is delivered again has a newer run, which hides one that is not undone.
                 runs = [each.state for each in offer.entries if each.child == entry.child]
-                self._has_hidden_undo |= len(runs) > 1 and CallState.PENDING in runs and not of_child
+                is_in_rollback = task.phase in TURNED_PHASES or CallState.PENDING in runs
+                if len(runs) > 1 and is_in_rollback and all(it.state in _SETTLED for it in of_child):
+                    self._hidden.update(runs)
                 continue
             has_grown = self._read_to.get(task.workflow_id, offer.last_offset) < offer.last_offset
             if has_grown or entry.step not in self._starts:
