@@ -585,6 +585,35 @@ def test_a_refused_call_counts_as_an_item_unless_the_run_goes_back(sandbox, reso
     assert [each.kind for each in sandbox.incidents()] == ([] if goes_back else ["failed_after_success"])
 
 
+@pytest.mark.parametrize("resources", [("input.order",), ()])
+@pytest.mark.parametrize(
+    ("runs", "is_reported"),
+    [
+        pytest.param([([1, 2, 3], 3), ([3], 3), ([3, 4], None)], True, id="given up twice at one order"),
+        pytest.param([([1, 2, 3], 3), ([3], 3)], True, id="only the declined order is left"),
+        pytest.param([([1, 2], None), ([1, 2], 1)], False, id="an undone order is tried again and declined"),
+    ],
+)
+def test_a_declined_order_neither_hides_a_skipped_one_nor_counts_as_one(sandbox, resources, runs, is_reported):
+    bank = Bank(resources=resources)
+    mail = Bank(name="mail.send")
+    for number, (orders, declined) in enumerate(runs, 1):
+        bank.declined = {str(declined)}
+        with job() as opened:
+            for order in orders:
+                opened.savepoint("order")
+                try:
+                    bank.charge(order, str(order))
+                except DeclinedError:
+                    opened.undo_to("order", reason="declined")
+            if number < len(runs):
+                opened.fail("given up")
+            else:
+                mail.charge(0)
+    assert bank.statement[:4] == [1, 2, -2, -1]
+    assert [each.kind for each in sandbox.incidents()] == ["failed_after_success"] * is_reported
+
+
 @pytest.mark.parametrize("resources", [("input.note",), ()])
 def test_the_ids_that_a_run_has_got_are_not_missed_in_the_next(sandbox, resources):
     bank = Bank(resources=["input.order"])

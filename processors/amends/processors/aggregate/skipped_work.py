@@ -77,16 +77,24 @@ def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
         tool, _, marks = line.rpartition("\t")
         undone[tool].append(frozenset(marks.split()))
     taken_back = _list_taken_back(workflow)
-    made = _mark_items(step for step in workflow.steps if step.tool_name in undone and step.number not in taken_back)
+    calls = [step for step in workflow.steps if step.tool_name in undone and step.number not in taken_back]
+    made = _mark_items(calls)
+    chosen = _mark_items(_drop_replaced_refusals(calls))
     skipped = {}
     for tool, items in undone.items():
         seen = set[str]().union(*made.get(tool, ()))
         missing = [seen.isdisjoint(marks) for marks in items]
-        is_other_choice = len(items) == len(made.get(tool, ())) == 1  # such as a train for a flight
+        is_other_choice = len(items) == len(chosen.get(tool, ())) == 1  # such as a train for a flight
         is_unclear = tool not in made and any(step.tool_name == tool for step in workflow.steps)
         if not (is_other_choice or is_unclear) and missing[0] and 2 * sum(missing) >= len(items):
             skipped[tool] = items
     return skipped
+
+
+def _drop_replaced_refusals(calls: Sequence[Step]) -> list[Step]:
+    """Leave out each refused call after which the run has gone back to a savepoint and called the tool again."""
+    last_epoch = {step.tool_name: step.epoch for step in calls}
+    return [step for step in calls if step.epoch >= last_epoch[step.tool_name] or call_status(step) is not ABSENT]
 
 
 def _mark_items(steps: Iterable[Step]) -> dict[str, list[Marks]]:
@@ -109,11 +117,9 @@ def _drop_shared_marks(items: Sequence[Marks]) -> list[Marks]:
 
 
 def _list_taken_back(workflow: Workflow) -> set[int]:
-    """Return the steps that the run has left behind, undone or refused, as by going back to a savepoint."""
+    """Return the steps after whose undo the run has gone on, as it does from a savepoint."""
     last = max((step.first_offset for step in workflow.steps), default=NOWHERE)
-    undone = (step for step in workflow.steps if step.undo and NOWHERE < step.undo.over_offset < last)
-    refused = (step for step in workflow.steps if step.epoch < workflow.header.epoch and call_status(step) is ABSENT)
-    return {step.number for step in (*undone, *refused)}
+    return {step.number for step in workflow.steps if step.undo and NOWHERE < step.undo.over_offset < last}
 
 
 def _list_derived(workflow: Workflow) -> set[int]:
