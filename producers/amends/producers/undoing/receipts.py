@@ -105,7 +105,7 @@ class Receipt:
         refusal: Why it cannot be undone, or "". Nothing has changed after `unknown`, `no_consent`, `expired`,
             `too_large`, `final`, `later`, `changed` and `replaced`. Ask again after `busy` and `unchecked`, and after
             `unfinished`, when only the newer of several turns have been taken back. After `missed`, the undo has run,
-            but has not found a record whose id may have changed. After `cancelled`, `again` has come too late.
+            but something may remain, such as a record with a new id. After `cancelled`, `again` has come too late.
         needs_operator: Whether a `pending` call waits for an operator's decision, so that asking again is useless.
     """
 

@@ -103,7 +103,7 @@ class Work:
         self.has_hints = True
         self._undone_later: list[WorkflowEcho] = []
         self._missed: dict[str, Finding] = {}
-        self._hidden: set[CallState] = set()  # the states of children's runs whose calls cannot be listed
+        self._hidden: set[str] = set()  # the refusals for children's runs whose calls cannot be listed
         self._starts = {shorten(each.step_id): each for each in starts}
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
@@ -118,9 +118,9 @@ class Work:
     def build_receipt(self, refusal: str = "") -> Receipt:
         changes = tuple(call.as_change() for call in self.calls)
         request = self.request
-        if CallState.PENDING in self._hidden and not refusal:
+        if "unfinished" in self._hidden and not refusal:
             refusal = "unfinished"
-        if (self._missed or CallState.FINAL in self._hidden) and not refusal:
+        if (self._missed or "missed" in self._hidden) and not refusal:
             refusal = "missed"
         needs_operator = any(each.state is CallState.PENDING and each.task.dead_undos for each in self.calls)
         is_from_undo = request.within_ms > 0
@@ -285,11 +285,8 @@ class Work:
             if entry.child:
                 of_child = yield from self._list_child(task, entry)
                 calls += of_child
-                # A job that is delivered again has a newer run, which hides one that is not undone.
-                runs = [each.state for each in offer.entries if each.child == entry.child]
-                is_in_rollback = task.phase in TURNED_PHASES or CallState.PENDING in runs
-                if len(runs) > 1 and is_in_rollback and all(it.state in _SETTLED for it in of_child):
-                    self._hidden.update(runs)
+                starts = [each.state for each in offer.entries if each.child == entry.child]
+                self._hidden.add(_explain_hidden_run(task, starts, of_child))
                 continue
             has_grown = self._read_to.get(task.workflow_id, offer.last_offset) < offer.last_offset
             if has_grown or entry.step not in self._starts:
@@ -332,6 +329,23 @@ class Work:
         for event in events:
             if isinstance(event, StepEvent | Resolution) and event.output_payload:
                 self._outcomes[shorten(event.step_id or "")] = event
+
+
+def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: list[Call]) -> str:
+    """Return the refusal for a child whose listed calls look undone although an earlier run is not, or "".
+
+    Only a child's newest run is listed, and a job that is delivered again may have begun a new one.
+
+    Args:
+        starts: The state that the parent holds for each start of the child. The tries of one run share theirs.
+    """
+    if len(starts) == 1 or any(each.state not in _SETTLED for each in listed):
+        return ""
+    if CallState.PENDING in starts:
+        return "unfinished"
+    has_loss = parent.phase in TURNED_PHASES and CallState.FINAL in starts
+    is_loss_listed = any(each.task.phase is Phase.CLOSED_WITH_LOSS for each in listed)
+    return "missed" if has_loss and not is_loss_listed else ""
 
 
 def _refresh(task: WorkflowEcho) -> Flow[WorkflowEcho]:

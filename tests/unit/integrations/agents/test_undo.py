@@ -481,6 +481,19 @@ def test_a_child_in_another_service_is_checked_and_undone_only_with_its_parent(d
     assert (undo("order").is_undone, desk.record["seat"]) == (True, "1A")
 
 
+def test_a_retried_child_whose_text_was_accepted_as_lost_counts_as_undone(desk, sandbox):
+    with workflow("order", undo_for="1d") as order:
+        for error in (OSError, None):
+            desk.work("book Rome", "text x", error=error, parent=order.reference(), undo_for=None)
+        order.fail("given up")
+    sandbox.settle()
+    while incidents := sandbox.incidents():
+        sandbox.decide(next(each for each in incidents if each.kind != "child_waits"), "accept-loss")
+        sandbox.settle()
+    undone = undo("order")
+    assert (desk.books, undone.refusal, undone.is_undone) == (["Rome", "-Rome"], "", True)
+
+
 def test_a_childs_undo_window_counts(desk, sandbox):
     with workflow("order", undo_for="5d"):
         desk.work("book Rome")
