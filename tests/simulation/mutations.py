@@ -189,7 +189,7 @@ def compensators_ignore_the_clock(patch: pytest.MonkeyPatch) -> None:
 
 
 def agents_have_no_fence(patch: pytest.MonkeyPatch) -> None:
-    def open_fence(*given: Any) -> Any:
+    def open_fence(*given: Any, **named: Any) -> Any:
         yield effects.ReadStatus()
         yield effects.ReadClock()
 

@@ -5,9 +5,9 @@
   timeouts.
 - Other writers: if another process also runs the workflow, its events before this STARTED are read. If both make the
   same call, the one with the earlier STARTED proceeds.
-- Final check: the latest status must show the same epoch, and less than half a lease may have passed since just before
-  STARTED was sent. The status lags, so a call without a strict fence can slip through. It is then marked for
-  compensation and undone.
+- Final check: the latest status must show the same epoch and, in a job, the same owner. Less than half a lease may have
+  passed since just before STARTED was sent. The status lags, so a call without a strict fence can slip through. If its
+  epoch has ended, it is then marked for compensation and undone.
 """
 
 from __future__ import annotations
@@ -116,13 +116,14 @@ def await_processor(
 
 
 def fenced(
-    started: StepEvent, asked: Instant, lease_ms: int, workflow_id: str, subject: str
+    started: StepEvent, asked: Instant, lease_ms: int, workflow_id: str, subject: str, *, is_job: bool
 ) -> Generator[Effect, Any, None]:
-    """Make the final check of the epoch and the lease, immediately before the tool runs.
+    """Make the final check of the epoch, the owner and the lease, immediately before the tool runs.
 
     Raises:
         WorkflowTurned: The epoch has ended.
         Rejected: The workflow has reported success.
+        AlreadyRunning: Another worker has taken the job over.
         LedgerUnavailable: Half a lease has passed.
     """
     status: StatusView | None = yield ReadStatus()
@@ -134,6 +135,9 @@ def fenced(
         if status.epoch == started.epoch and status.phase not in error_messages.TURNED_PHASES:
             raise error_messages.finished(workflow_id, status)
         raise error_messages.workflow_rolled_back(workflow_id, status, f"{started.tool_name} was not called.")
+    if is_job and status is not None and status.is_foreign:
+        yield QueueEvent(not_executed(started, "another worker has taken the job over", now.wall_ms))
+        raise error_messages.has_live_owner(workflow_id, has_run=True)
     # The other half is for the request to arrive. A later one could land after a probe has found nothing.
     if took_ms * 2 >= lease_ms:
         yield QueueEvent(not_executed(started, f"{took_ms} ms of a lease of {lease_ms} ms had passed", now.wall_ms))

@@ -15,9 +15,9 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
 
 - The tool runs only if STARTED is acknowledged. Otherwise NOT_EXECUTED is queued, and further calls and the report of
   success wait until it is written. Without it, a re-send could make a call that the agent was told had not happened.
-- The fence rejects the call if the status shows another epoch or an ended workflow, or if half a lease has passed since
-  just before STARTED was sent. A paused process must not make a call that the processor has given up on (assumption
-  A1).
+- The fence rejects the call if the status shows another epoch, an ended workflow or another owner of a job, or if half
+  a lease has passed since just before STARTED was sent. A paused process must not make a call that the processor has
+  given up on (assumption A1).
 - The tool's result or exception reaches the agent unchanged, even if the outcome cannot be written, because an error at
   that point would make the agent repeat the call. An unacknowledged outcome is queued, and further calls wait for it.
 - An interrupted flow (cancellation, Ctrl-C) queues what it knows and does not wait.
@@ -304,7 +304,7 @@ def _write_intent(
             yield QueueEvent(not_executed(started, approval_problem, asked.wall_ms))
             raise error_messages.approval_not_accepted(subject, started.step_id, approval_problem)
         if known is None:
-            yield from fenced(started, asked, lease_ms, config.workflow_id, subject)
+            yield from fenced(started, asked, lease_ms, config.workflow_id, subject, is_job=config.retry_within_ms > 0)
         return write.offset if known is None else known
     except (GeneratorExit, AmendsError):  # a closed generator cannot yield; an AmendsError has queued NOT_EXECUTED
         raise

@@ -22,12 +22,20 @@ from amends.producers.model.effects import (
     WriteEvent,
 )
 from amends.producers.model.outcome import NotDone, Reported
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import UndoTerms
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import forward_key
 from amends.schemas.serialization.codec import decode, encode
-from amends.tools.errors import AmendsError, LedgerUnavailable, LedgerUncertain, Rejected, WorkflowTurned
+from amends.tools.errors import (
+    AlreadyRunning,
+    AmendsError,
+    LedgerUnavailable,
+    LedgerUncertain,
+    Rejected,
+    WorkflowTurned,
+)
 
 OK = Acknowledged(8)
 LOST = Uncertain("no answer")
@@ -129,6 +137,16 @@ def test_the_fence_stops_a_call_whose_workflow_no_longer_runs(echo: StatusView, 
         world.drive(call_flow(call(), TERMS))
     assert world.written() == ["STARTED", "NOT_EXECUTED*"]
     assert not world.invoked()
+
+
+def test_the_fence_stops_a_call_whose_job_another_worker_has_just_taken_over() -> None:
+    taken_over = StatusView(7, 0, Phase.RUNNING, superseded=True, is_foreign=True)
+    world = FlowDriver(echo=taken_over)
+    with pytest.raises(AlreadyRunning, match="has taken it over"):
+        world.drive(call_flow(call(), replace(TERMS, retry_within_ms=60_000)))
+    assert world.written() == ["STARTED", "NOT_EXECUTED*"]
+    assert not world.invoked()
+    assert FlowDriver(echo=taken_over).drive(call_flow(call(), TERMS)) == GOOD  # two agents may share a plain workflow
 
 
 @pytest.mark.failure_case("C17")
