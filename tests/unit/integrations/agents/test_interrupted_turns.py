@@ -688,6 +688,39 @@ def test_an_interrupted_turns_notice_names_what_its_sub_agent_has_done(sandbox):
     assert request.notice == "This request was interrupted. These steps were done by then: post.ship."
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(
+    ("error", "turn_error", "refunds_fail", "notice"),
+    [
+        (ConnectionError, None, False, "was not done."),
+        (ConnectionError, ConnectionError, False, "was not done."),
+        (ConnectionError, None, True, "did not finish, and is being checked."),
+        (ConnectionError, ConnectionError, True, "did not finish, and is being checked."),
+        (asyncio.CancelledError, None, False, "did not finish, and is being checked."),
+    ],
+)
+def test_the_notice_names_a_charge_that_is_undone_with_its_sub_agent(
+    sandbox, error, turn_error, refunds_fail, notice, is_nested
+):
+    till = Till(times_out=False)
+    till.refunds_fail = refunds_fail
+
+    def run(tool, error=None, **options):
+        with protect({"tool": tool}, **options).task(thread="chat" if options else None) as task:
+            task.call_tools([("tool", {"order": "A-1"}, uuid.uuid4().hex)])
+            if error:
+                raise error
+            task.finish("Done.")
+
+    pay = read_only("pay")(lambda order: run(till.charge)) if is_nested else till.charge
+    with suppress(error), answering("m1") as request:
+        run(read_only("delegate")(lambda order: run(pay, error)), turn_error, chat="keep")
+    is_reported_as_child = is_nested and notice == "was not done."
+    assert request.notice == f"{'delegated work' if is_reported_as_child else 'The payment for A-1'} {notice}"
+    till.refunds_fail = False
+    assert read_till(sandbox, till) == ([], [])
+
+
 def kill_sub_agent(sandbox):
     """Return a till whose charge for A-1 was made by a sub-agent that was killed before it could ship."""
     till = Till(times_out=False)

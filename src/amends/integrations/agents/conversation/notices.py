@@ -124,10 +124,18 @@ class Notice:
         self.failed = [call for call in self.failed if call not in recovered]
         self.refused = [call for call in self.refused if call.tool not in tools]
 
+    def note_rollback(self, report: Story, writes: list[CallRecord]) -> None:
+        """Note the run's own rollback. If that has not listed its steps yet, none of the run's writes is settled."""
+        self.report = report
+        if not (report.complete or report.steps):
+            self.failed += [replace(call, succeeded=False, took_effect=None) for call in self.done + writes]
+        self.done = []
+
     def include(self, inner: Notice) -> None:
         """Add what a sub-agent has to tell."""
         self.note_successes(inner.succeeded)
-        self.failed += inner.failed
+        continued = {call._step_id for call in inner.done if call._step_id}  # a stopped sub-agent can be resumed
+        self.failed = [call for call in self.failed if call._step_id not in continued] + inner.failed
         for step in () if inner.report is None else inner.report.steps:
             took_effect = None if step.is_open else False
             failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)

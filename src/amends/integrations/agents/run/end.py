@@ -608,7 +608,8 @@ class _End:
             if isinstance(cause, EarlierTaskOpen | LedgerUnavailable) and is_harmless and not notice.done_before:
                 notice.refusal = cause
         elif cause is not None and not (run.is_paused or self._is_mere_duplicate(cause)):
-            notice.report = run.report or Story("The run has stopped.", complete=False)
+            writes = [call for call in calls if call._is_successful_write and call._step_id in journal.starts]
+            notice.note_rollback(run.report or Story("The run has stopped.", complete=False), writes)
         if run.outer is not None:
             run.outer.notice.include(notice)
             run.hand_calls_up(has_succeeded=cause is None)
