@@ -31,7 +31,7 @@ from tests.simulation.invariants import (
 from tests.simulation.jobs import JobQueue, check_retries
 from tests.simulation.lapses import let_effect_lapse
 from tests.simulation.last_operator import LastOperator, read_open_incidents, read_rollback_times, read_statuses
-from tests.simulation.late_requests import check_late_requests
+from tests.simulation.late_requests import check_first_tries, check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
 from tests.simulation.oracle import Setup, judge
@@ -417,6 +417,8 @@ class Run:
             if rest and self.scenario.mix.keeps_a1:
                 for case in self._read_ledger() if self.pipeline.diary.open_at_rest else cases:
                     violations += check_leftovers(case, self.pipeline.world, self.pipeline.diary.accepted)
+                    if self.pipeline.diary.open_at_rest and not self.scenario.mix.is_beside_0_5:
+                        violations += check_first_tries(case, self.pipeline.world)
             return RunResult(violations, self.timeline, self.schedule.events, points)
 
     def _settle(self, at_least_ms: int = 0) -> bool:
