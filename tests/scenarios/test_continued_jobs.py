@@ -586,6 +586,24 @@ def test_a_refused_call_counts_as_an_item_unless_the_run_goes_back(sandbox, reso
 
 
 @pytest.mark.parametrize("resources", [("input.order",), ()])
+def test_an_order_that_is_paid_with_a_second_card_is_not_skipped(sandbox, resources):
+    bank = Bank(resources=resources)
+    bank.declined.add("card_2")
+    with job() as opened:
+        bank.charge(1, "card_1")
+        bank.charge(2, "card_1")
+        opened.fail("given up")
+    with job() as opened:
+        opened.savepoint("start")
+        with pytest.raises(DeclinedError):
+            bank.charge(1, "card_2")
+        opened.undo_to("start", reason="declined")
+        bank.charge(1, "card_3")
+        bank.charge(2, "card_3")
+    assert (bank.statement, sandbox.incidents()) == ([1, 2, -2, -1, 1, 2], [])
+
+
+@pytest.mark.parametrize("resources", [("input.order",), ()])
 @pytest.mark.parametrize(
     ("runs", "is_reported"),
     [
