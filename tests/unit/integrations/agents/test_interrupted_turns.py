@@ -688,37 +688,61 @@ def test_an_interrupted_turns_notice_names_what_its_sub_agent_has_done(sandbox):
     assert request.notice == "This request was interrupted. These steps were done by then: post.ship."
 
 
+UNSETTLED = "A part of this request did not finish, so these steps may be undone where that is possible: {}."
+
+
+def run_agent(*tools, error=None, **options):
+    with protect(dict(zip("ab", tools, strict=False)), **options).task(thread="chat" if options else None) as task:
+        for name in "ab"[: len(tools)]:
+            task.call_tools([(name, {"order": "A-1"}, uuid.uuid4().hex)])
+        if error:
+            raise error
+        task.finish("Done.")
+
+
+def as_sub_agent(tool, error=None):
+    return read_only("delegate")(lambda order: run_agent(tool, error=error))
+
+
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
-    ("error", "turn_error", "refunds_fail", "notice"),
-    [
-        (ConnectionError, None, False, "was not done."),
-        (ConnectionError, ConnectionError, False, "was not done."),
-        (ConnectionError, None, True, "did not finish, and is being checked."),
-        (ConnectionError, ConnectionError, True, "did not finish, and is being checked."),
-        (asyncio.CancelledError, None, False, "did not finish, and is being checked."),
-    ],
+    ("error", "turn_error"),
+    [(ConnectionError, None), (ConnectionError, ConnectionError), (asyncio.CancelledError, None)],
 )
-def test_the_notice_names_a_charge_that_is_undone_with_its_sub_agent(
-    sandbox, error, turn_error, refunds_fail, notice, is_nested
-):
+def test_the_notice_names_a_sub_agents_charge_that_is_not_refunded_yet(sandbox, error, turn_error, is_nested):
     till = Till(times_out=False)
-    till.refunds_fail = refunds_fail
-
-    def run(tool, error=None, **options):
-        with protect({"tool": tool}, **options).task(thread="chat" if options else None) as task:
-            task.call_tools([("tool", {"order": "A-1"}, uuid.uuid4().hex)])
-            if error:
-                raise error
-            task.finish("Done.")
-
-    pay = read_only("pay")(lambda order: run(till.charge)) if is_nested else till.charge
+    till.refunds_fail = True
+    pay = as_sub_agent(till.charge) if is_nested else till.charge
     with suppress(error), answering("m1") as request:
-        run(read_only("delegate")(lambda order: run(pay, error)), turn_error, chat="keep")
-    is_reported_as_child = is_nested and notice == "was not done."
-    assert request.notice == f"{'delegated work' if is_reported_as_child else 'The payment for A-1'} {notice}"
+        run_agent(as_sub_agent(pay, error), error=turn_error, chat="keep")
+    assert (request.notice, request.as_json()["beside_receipt"]) == (UNSETTLED.format("the payment for A-1"), "")
     till.refunds_fail = False
     assert read_till(sandbox, till) == ([], [])
+
+
+@pytest.mark.parametrize("is_second_try", [False, True])
+def test_it_does_not_if_the_request_has_paid_again(sandbox, is_second_try):
+    till = Till(times_out=False)
+    till.refunds_fail = True
+    failing = as_sub_agent(till.charge, ConnectionError)
+    with answering("m1") as request:
+        if is_second_try:
+            with pytest.raises(ConnectionError):
+                run_agent(failing, error=ConnectionError, chat="keep")
+            till.refunds_fail = False
+            run_agent(till.charge, chat="keep")
+        else:
+            run_agent(failing, till.charge, chat="keep")
+    till.refunds_fail = False
+    assert (request.notice, read_till(sandbox, till)) == ("", (["A-1"], []))
+
+
+def test_the_notice_does_not_deny_a_failed_sub_agents_email(sandbox):
+    mail = compensable("mail.send", label="the email")(lambda order: None)
+    mail.undo(idempotency="natural", commutes=True, residue="the customer has it")(lambda: None)
+    with answering("m1") as request:
+        run_agent(as_sub_agent(mail, ConnectionError), chat="keep")
+    assert request.notice_items == (NoticeItem("stays", "mail.send", "the email"),)
 
 
 def kill_sub_agent(sandbox):

@@ -45,7 +45,7 @@ from amends.tools.errors import AlreadyRunning, LedgerUnavailable, LedgerUncerta
 logger = logging.getLogger(__name__)
 
 _REFUSALS = (AlreadyRunning, EarlierTaskOpen, LedgerUnavailable, LedgerUncertain, Rejected, WorkflowTurned)
-_IN_OUTCOME = ("kept", "failed", "undone", "stays", "may_remain", "undoing", "unfinished")
+_IN_OUTCOME = ("kept", "failed", "undone", "stays", "may_remain", "unsettled", "undoing", "unfinished")
 """The kinds of items whose facts an outcome reads from the ledger, where they stay current."""
 
 

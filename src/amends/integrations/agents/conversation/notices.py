@@ -33,6 +33,7 @@ _SENTENCES = {
     "undone": "These steps of it were undone: {}.",
     "stays": "These steps of it could not be taken back: {}.",
     "may_remain": "These steps of it may remain, and are being checked: {}.",
+    "unsettled": "A part of this request did not finish, so these steps may be undone where that is possible: {}.",
     "undoing": "What was done for it is being undone, and some of it may remain.",
     "unconfirmed": "This request could not be confirmed, so it may be undone. If so, the next reply will say it.",
     "unfinished": "This request has not finished, so what was done for it may be undone.",
@@ -67,11 +68,12 @@ class NoticeItem:
 
     Attributes:
         kind: What has become of a call of this request: `kept` after an interruption, `not_done`, `unknown` or
-            `not_repeated`, or in a rollback `undone`, `stays` or `may_remain`. For an earlier request, these are
-            `earlier_kept`, `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `earlier_incomplete`,
-            `refused_later` and `other_version`. These name no call: `failed`, `undoing`, `earlier_undoing`,
-            `unconfirmed`, `unfinished`, `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired`
-            and `not_started`. The label of a `receipt` is the text of what `undo_last_request` has done.
+            `not_repeated`, or in a rollback `undone`, `stays` or `may_remain`. The call of a failed or stopped
+            sub-agent is `unsettled` until its rollback is over. For an earlier request, the kinds are `earlier_kept`,
+            `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `earlier_incomplete`, `refused_later` and
+            `other_version`. These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
+            `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired` and `not_started`. The label
+            of a `receipt` is the text of what `undo_last_request` has done.
         tool: The tool's name, or "".
         label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
     """
@@ -92,6 +94,7 @@ class Notice:
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
     succeeded: set[str] = field(default_factory=set)  # tools
     done: list[CallRecord] = field(default_factory=list)  # their successful calls
+    unsettled: list[CallRecord] = field(default_factory=list)  # those of sub-agents whose rollback is not over
     not_repeated: list[str] = field(default_factory=list)
     reworded: list[NoticeItem] = field(default_factory=list)  # the calls that got a similar call's result
     held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
@@ -128,16 +131,17 @@ class Notice:
         """Note the run's own rollback. If that has not listed its steps yet, none of the run's writes is settled."""
         self.report = report
         if not (report.complete or report.steps):
-            self.failed += [replace(call, succeeded=False, took_effect=None) for call in self.done + writes]
+            self.unsettled += self.done + writes
         self.done = []
 
     def include(self, inner: Notice) -> None:
         """Add what a sub-agent has to tell."""
         self.note_successes(inner.succeeded)
-        continued = {call._step_id for call in inner.done if call._step_id}  # a stopped sub-agent can be resumed
-        self.failed = [call for call in self.failed if call._step_id not in continued] + inner.failed
-        for step in () if inner.report is None else inner.report.steps:
-            took_effect = None if step.is_open else False
+        self.failed += inner.failed
+        self.unsettled += inner.unsettled
+        steps, undone = (inner.report.steps, inner.report.undone) if inner.report else ((), ())
+        for step in steps:
+            took_effect = None if step.is_open else step in undone and inner._stays(step.step_id)
             failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)
             self.failed.append(failure)
             if not step.is_open:
@@ -202,6 +206,8 @@ class Notice:
         others = [it for it in self._list_unmatched() if it.took_effect or self._is_for_other_item(it)]
         for call in self.failed + self.refused + others:
             items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
+        unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))
+        items += [self._name("unsettled", call.tool, call._step_id) for call in unsettled]
         for tool in self.not_repeated:
             labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
             label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
@@ -282,9 +288,9 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
         is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
         if is_replaced:
             rest = replace(notice, report=None, failed=[], refused=[], all_failed=[], done_before=[])
-            yield replace(rest, not_repeated=[], reworded=[])
-        else:
-            yield notice
+            yield replace(rest, not_repeated=[], reworded=[], unsettled=[])
+        else:  # a later try continues a stopped sub-agent, or reports its rollback
+            yield replace(notice, unsettled=[]) if is_tried_again else notice
 
 
 def name_step(step: ToldStep) -> str:
