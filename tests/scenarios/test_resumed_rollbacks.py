@@ -1,6 +1,7 @@
 """An agent goes back to a savepoint and pauses. Its resume runs the code from the top."""
 
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from uuid import uuid4
 
@@ -9,7 +10,7 @@ import pytest
 from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import Absent, Step, compensable, irreversible
-from amends.tools.errors import OutcomeUnknown, Rejected
+from amends.tools.errors import EpochEnded, OutcomeUnknown, Rejected, WorkflowTurned
 
 
 class SoldOutError(Exception):
@@ -311,3 +312,48 @@ def test_a_new_call_before_an_earlier_runs_savepoint_is_kept(agency, resumes):
         run("hotel", "car")
     run("hotel", "car", goes_back=True)
     assert agency.held == ["hotel-0", "car-1", "train-4"]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_rollback_undoes_a_call_that_the_replaced_agent_has_made_too(agency, is_refused):
+    def plan(trip, book):
+        if is_refused:
+            agency.errors["flight"] = SoldOutError
+            with pytest.raises(SoldOutError):
+                book("flight")
+            del agency.errors["flight"]
+        ticket = replaced.run(book, "flight")
+        if not is_refused:
+            assert book("flight") == ticket
+        assert trip.undo_to("start").is_undone
+        book("train")
+
+    outside = copy_context()
+    with suppress(EpochEnded), workflow("trip") as first:
+        first.savepoint("start")
+        books_nothing_more(first, agency.book)
+        replaced = copy_context()
+        outside.run(agency.run, plan)
+    assert agency.held == ["train-4"]
+
+
+def test_a_rollback_is_not_replayed_over_a_result_from_the_replaced_agent(agency, sandbox):
+    def plan(trip, book):
+        book("flight")
+        assert replaced.run(book, "suite") == book("suite")
+        trip.undo_to("start")
+
+    outside = copy_context()
+    with suppress(WorkflowTurned), workflow("trip") as first:
+        first.savepoint("start")
+        agency.book("flight")
+        with pytest.raises(SoldOutError):
+            agency.book("suite")
+        first.undo_to("start")
+        agency.book("train")
+        agency.errors.clear()
+        replaced = copy_context()
+        with pytest.raises(Rejected, match="another path"):
+            outside.run(agency.run, plan)
+    sandbox.settle()
+    assert agency.held == []

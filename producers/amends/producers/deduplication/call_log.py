@@ -476,6 +476,8 @@ class CallLog:
                 continue
             self._matched_as[admitted.call_id] = step.step_id
             self.replay.learn(call, step)
+            if call.contract.effect is not Effect.NONE:
+                self.replay.note(None)  # no earlier rollback has undone this call
             if step.present:
                 self._retries.answered(admitted.attempt)
                 refused = call.contract.duplicates == REFUSE and step.call_id != admitted.call_id

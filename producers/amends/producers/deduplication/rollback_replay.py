@@ -54,7 +54,7 @@ class RollbackReplay:
         self.misleading: set[str] = set()
         self._steps = steps
         self._expected: dict[int, _Rollback] = {}  # by epoch
-        self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; None is a child
+        self._since: dict[str, list[KnownStep | None]] = {}  # the calls since each savepoint; see `note`
         self._known: set[str] = set()  # the steps with which it has made or answered a call
         self._learnt: list[KnownStep] = []  # its writes, in the order in which the agent came to know of them
         self._learnt_before: dict[str, int] = {}  # by savepoint, how many of those precede it
@@ -99,7 +99,7 @@ class RollbackReplay:
         return None
 
     def note(self, step: KnownStep | None) -> None:
-        """Note the step of a call, or None for a child workflow."""
+        """Note the step of a call, or None for new work that another scope does: a child, or a call in a race."""
         for steps in self._since.values():
             steps.append(step)
 
@@ -141,6 +141,8 @@ class RollbackReplay:
                 del self._expected[epoch], self.requests[epoch]
                 if any(each is None or (each.here and each.may_stand()) for each in since):
                     return Diverged() if rollback.is_followed else None
+                if not rollback.is_followed and any(each.here for each in steps):
+                    return None  # this is the next try, and a replaced agent may have made the call that was refused
                 self.misleading |= {each.step_id for each in steps if each.present and not each.marked(asked.status)}
                 self.misleading -= {each.step_id for each in rollback.undone}
                 since.clear()
