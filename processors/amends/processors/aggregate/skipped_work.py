@@ -82,7 +82,8 @@ def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
     chosen = _mark_items(_drop_replaced_refusals(calls))
     skipped = {}
     for tool, items in undone.items():
-        seen = set[str]().union(*made.get(tool, ()), *chosen.get(tool, ()))  # two tries of an item hide its marks
+        # A refused call and its replacement share their item's marks, so only `chosen` has those.
+        seen = set[str]().union(*made.get(tool, ()), *chosen.get(tool, ()))
         missing = [seen.isdisjoint(marks) for marks in items]
         is_other_choice = len(items) == len(chosen.get(tool, ())) == 1  # such as a train for a flight
         is_unclear = tool not in made and any(step.tool_name == tool for step in workflow.steps)

@@ -139,10 +139,11 @@ class RollbackReplay:
                 return Diverged()  # it has made the undone calls with other arguments, and would undo the later work
             if _is_repeated(rollback, steps, asked.reason):
                 del self._expected[epoch], self.requests[epoch]
-                if any(each is None or (each.here and each.may_stand()) for each in since):
-                    return Diverged() if rollback.is_followed else None
-                if not rollback.is_followed and any(each.here for each in steps):
-                    return None  # this is the next try, and a replaced agent may have made the call that was refused
+                tried = [each for each in since if each is None or each.here]
+                if tried and not rollback.is_followed:
+                    return None  # a refused call counts too, because a replaced agent may have made it
+                if any(each is None or each.may_stand() for each in tried):
+                    return Diverged()
                 self.misleading |= {each.step_id for each in steps if each.present and not each.marked(asked.status)}
                 self.misleading -= {each.step_id for each in rollback.undone}
                 since.clear()

@@ -139,9 +139,10 @@ class Notice:
         self.note_successes(inner.succeeded)
         self.failed += inner.failed
         self.unsettled += inner.unsettled
-        steps, undone = (inner.report.steps, inner.report.undone) if inner.report else ((), ())
-        for step in steps:
-            took_effect = None if step.is_open else step in undone and inner._stays(step.step_id)
+        report = inner.report or Story("")
+        for step in report.steps:
+            stays = step in report.undone and inner._stays(step.step_id)
+            took_effect = None if step.is_open else stays
             failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)
             self.failed.append(failure)
             if not step.is_open:
@@ -286,11 +287,13 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
     for number, notice in enumerate(notices):
         is_tried_again = any(it.thread == notice.thread and it.refusal is None for it in notices[number + 1 :])
         is_replaced = is_tried_again and (notice.report.is_undone if notice.report else notice.done_before)
+        if is_tried_again:  # a later try continues a stopped sub-agent, or reports its rollback
+            notice = replace(notice, unsettled=[])
         if is_replaced:
             rest = replace(notice, report=None, failed=[], refused=[], all_failed=[], done_before=[])
-            yield replace(rest, not_repeated=[], reworded=[], unsettled=[])
-        else:  # a later try continues a stopped sub-agent, or reports its rollback
-            yield replace(notice, unsettled=[]) if is_tried_again else notice
+            yield replace(rest, not_repeated=[], reworded=[])
+        else:
+            yield notice
 
 
 def name_step(step: ToldStep) -> str:
