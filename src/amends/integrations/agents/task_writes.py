@@ -184,6 +184,7 @@ class LostWrite(ListedWrite):
     Attributes:
         is_retried: The run answers the same message again.
         is_news: No answered turn, such as the one for "Hello?", has been told of it.
+        is_overtaking: Its turn, which may have had its answer, began after the first try at the run's message.
         is_shown: The conversation has it, but the same message cannot mean a further one.
         is_doubted: Its transaction was not committed, or its `verify` does not find it.
         is_renewed: This task has sent it again, so its model takes it for a call of its own.
@@ -194,6 +195,7 @@ class LostWrite(ListedWrite):
     reader: str
     is_retried: bool
     is_news: bool = False
+    is_overtaking: bool = False
     is_shown: bool = False
     is_being_undone: bool = False
     is_doubted: bool = False

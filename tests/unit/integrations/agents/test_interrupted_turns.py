@@ -792,6 +792,39 @@ def test_a_late_retry_is_not_told_of_a_refund_that_an_answer_has_followed(sandbo
         assert "undone" not in delegating_turn(till, []).note
 
 
+@pytest.mark.parametrize("pays", [PAY, [PAY]], ids=["itself", "by a sub-agent"])
+@pytest.mark.parametrize("pays_again", [PAY, [PAY]], ids=["itself", "by a sub-agent"])
+def test_a_late_retry_does_not_pay_what_the_retyped_message_has_paid(sandbox, pays, pays_again):
+    till = kill_sub_agent(sandbox)
+    delegating_turn(till, [[pays]])
+    with answering("m1") as request, suppress(RolledBack):
+        delegating_turn(till, [[pays_again]])
+    assert read_till(sandbox, till) == (["A-1"], [])
+    assert request.notice == "The payment for A-1 was asked for again, and was not repeated."
+
+
+@pytest.mark.parametrize("options", [{}, {"chat": True}, {"undo_for": "1h"}])
+@pytest.mark.parametrize(
+    ("day", "calls", "done"), [("Monday", 1, []), ("Monday", 2, ["Monday"]), ("Friday", 1, ["Friday"])]
+)
+def test_nor_if_the_first_try_had_done_nothing_unless_the_model_insists(sandbox, options, day, calls, done):
+    desk = Desk(**options)
+    desk.turn(error=ConnectionError, message="first")
+    desk.turn("book")
+    desk.turn("wire")
+    desk.turn(*["book"] * calls, day=day, message="first")
+    assert desk.done == ["Monday", "wire", *done]
+
+
+def test_a_late_retry_books_what_the_user_has_undone_and_what_came_before_its_message(sandbox):
+    desk = Desk(undo_for="1h")
+    desk.turn("book")
+    desk.turn(error=ConnectionError, message="first")
+    undo(desk.turn("book").run.workflow_id)
+    assert desk.turn("book", message="first").run.notice == ""
+    assert desk.done == ["Monday", "Monday"]
+
+
 def test_nor_is_the_turn_after_one_that_has_made_up_for_its_failed_sub_agent(sandbox):
     till = Till()
     till.is_down = False

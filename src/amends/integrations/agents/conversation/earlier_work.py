@@ -123,15 +123,23 @@ class EarlierWork:
                     self.undone.append(child.workflow_id)
 
     def load_lost(self) -> None:
-        """Read the calls of the interrupted turns."""
+        """Read the calls of the interrupted turns, and for a late Retry those of the turns that have come between."""
         view = self.view
         half_done = view.list_half_done()
+        lost = [*half_done, *view.list_lost()]
+        first_try = self._find_first_try() if self._arrival.is_chat else None
+        overtaking = [it for it in view.list_overtaking(first_try) if it not in lost] if first_try else []
 
         def read(task: WorkflowEcho) -> list[StepEvent]:
             calls = read_calls(self._ledger, task)
             return [each for each in calls if task not in half_done or UNCOMMITTED in each.attributes]
 
-        self.lost.load([*half_done, *view.list_lost()], view.list_interrupted(), read, self.results)
+        self.lost.load(lost, overtaking, view.list_interrupted(), read, self.results)
+
+    def _find_first_try(self) -> WorkflowEcho | None:
+        """Return the oldest of the earlier tasks for this request."""
+        tries = filter(None, map(self._tasks.find, (*self._decision.continues, *self._decision.undone_tries)))
+        return min(tries, key=order_of, default=None)
 
     def load_open_calls(self, ids: Collection[str], list_parameters: ListParameters) -> None:
         """Read what has become of these stored calls, which have no result."""
@@ -147,11 +155,10 @@ class EarlierWork:
 
     def list_before_request(self) -> list[WorkflowEcho]:
         """Return the conversation's tasks before the first try at this request, oldest first."""
-        tries = filter(None, map(self._tasks.find, (*self._decision.continues, *self._decision.undone_tries)))
-        first = min(map(order_of, tries), default=None)
+        first = self._find_first_try()
         tasks = (it for id, it in self._statuses.items() if it and id != self._id and self.view.is_of_conversation(it))
-        earlier = (it for it in tasks if (first is None or order_of(it) < first) and not it.parent_workflow_id)
-        return sorted(earlier, key=order_of)
+        earlier = (it for it in tasks if first is None or order_of(it) < order_of(first))
+        return sorted((it for it in earlier if not it.parent_workflow_id), key=order_of)
 
     def list_kept(self) -> list[StepEvent]:
         """Return the lost calls that stay."""

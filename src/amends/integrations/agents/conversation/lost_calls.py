@@ -6,6 +6,9 @@ new model is told of the flight. If it books the flight all the same, it gets th
 A call that is only like a lost one is not made either, and the model is told to repeat it if it is meant. After a new
 message, each of these happens once for each lost call, because the model then knows of it. Calls that the conversation
 shows are left alone for the same reason. A call stays lost until an answered turn has had an effect or has met it.
+
+A user may also type her message again, get her answer, and then press Retry on the first. The turns that have come
+between have *overtaken* that Retry, and their calls are questioned in the same way.
 """
 
 from __future__ import annotations
@@ -72,6 +75,7 @@ class LostCalls:
     def load(
         self,
         tasks: list[WorkflowEcho],
+        overtaking: list[WorkflowEcho],
         untold: list[WorkflowEcho],
         read: Callable[[WorkflowEcho], list[StepEvent]],
         shown: Shown,
@@ -84,6 +88,11 @@ class LostCalls:
             undone = (it for it in task.steps if it.step_id in _list_given_up(task) and is_news)
             self._undone += [it.tool_name for it in undone if shown.has_call(it.call_id)]
             found |= {each.started.step_id: each for each in self._describe(task, read(task), shown, is_news=is_news)}
+        for task in overtaking:
+            for each in self._describe(task, read(task), shown, is_news=False):
+                each.is_retried = False
+                each.is_overtaking = True
+                found[each.started.step_id] = each
         self._list([*sorted(found.values(), key=lambda each: each.started.timestamp_ms), *self._own])
 
     def _describe(

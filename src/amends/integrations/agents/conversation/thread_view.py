@@ -11,9 +11,7 @@ from amends.integrations.agents.conversation.differences import (
     is_untold,
     list_refused_later,
 )
-from amends.producers.extension.model import (
-    TURNED_PHASES,
-)
+from amends.producers.extension.model import TURNED_PHASES, order_of
 from amends.schemas.attributes.chats import BOOKMARK, INTERRUPTION, NO_EFFECTS
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -74,6 +72,13 @@ class ThreadView:
         """Return the older turns that later answers have left open, because one of their calls lacks its commit."""
         lost = self.list_lost()
         return [each for each in self.list_interrupted(lambda _: False) if is_uncontinued(each) and each not in lost]
+
+    def list_overtaking(self, first_try: WorkflowEcho) -> list[WorkflowEcho]:
+        """Return the turns of other messages that have begun after a message's first try, and whose calls stay."""
+        ended = (it for it in self.tasks if is_answered(it) or is_interrupted(it))
+        turns = (it for it in ended if self.is_of_conversation(it) and not it.parent_workflow_id)
+        later = (it for it in turns if order_of(it) > order_of(first_try) and it.workflow_id != self.own_id)
+        return [it for it in later if NO_EFFECTS not in it.attributes and it.workflow_id not in self.continues]
 
     def list_unmarked(self, mark: str, now_ms: int) -> list[WorkflowEcho]:
         """Return the interrupted turns whose `INTERRUPTION` an answer changes to `mark`."""

@@ -32,6 +32,7 @@ from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AlreadyDone, AmendsError, Rejected
 
 _INTERRUPTED = "an interrupted request"
+_OVERTAKING = "another request"
 _ASK_USER = "Ask the user before you make it again."
 
 
@@ -92,7 +93,7 @@ def answer_lost(
     done = {read_label(each.started) for each in root.open_calls().index.writes.list_of(LostWrite)}
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     root.notice.done_instead[name] = read_label(write.started) if is_other_item else label or name
-    _question(new, _INTERRUPTED, found, result, invocation, doubt)
+    _question(new, _OVERTAKING if write.is_overtaking else _INTERRUPTED, found, result, invocation, doubt)
 
 
 def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
