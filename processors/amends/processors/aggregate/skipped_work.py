@@ -6,6 +6,9 @@ for other items. That also matches a run that pays in another way, so nothing is
 
 An item is known by its *marks*: its call's resources or, without those, each argument that no other call of the tool
 has had, except texts and times. A new request id therefore does not make it another item.
+
+The check misses items that only a text tells apart, a run that calls no tool, one that has a single item in place of
+another, and the items of a job with `once` that has ended at a refusal.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ write whose undo found the old value, and to the first of two tries of a call th
 
 So the tool's capture, `verify` or probe looks again at the times of `late_findings`. A finding only opens an incident,
 because the user may have reserved the seat again. A step that another step's undo has covered is rechecked too.
+Without `writes`, a capture takes anyone's change for a finding, and a record that was written twice can mislead it.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ pay the rest of an order. The arguments do not tell the two apart, but the secon
 A call's *site* is a digest of its lines, its tool, and its resources or else its first argument. A scope that hands its
 workflow over lists its `SITES`, and the one that finishes it compares them with its own. A cart that gets an item at
 each resume is therefore not reported if its checkout adds none. Neither is a site that has several calls in one scope.
+A call from another task or thread has other lines, and so has one that a deployment has moved within its function.
 """
 
 from __future__ import annotations
