@@ -27,7 +27,7 @@ test test-engine: export PYTHONHASHSEED = $(or $(TEST_SEED),1)
 test: $(STAMP)
 	$(BIN)/python -m pytest $(or $(ARGS),-q --suite everyday -n 2 $(BY_FILE))
 
-# The part of `make test` that tests the engine. It fails if an extension is imported; see tests/README.md.
+# The engine's part of `make test`. It fails if an extension is imported; see tests/support/engine_only.py.
 test-engine: $(STAMP)
 	$(BIN)/python -m pytest -q -p tests.support.engine_only --suite everyday -n 2 $(BY_FILE) $(ARGS)
 

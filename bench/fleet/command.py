@@ -23,7 +23,8 @@ The services' books are read 26 hours after the last delivery. A job must have e
 offer or, if the queue gave up on it, none. Colleagues' edits must remain. Neither an incident nor a dead letter excuses
 wrong books. A job needs an operator if its books are wrong, it was possible but is not done, or it has an incident.
 
---situations assumes no rates. In each of its rows, the same thing happens to 30 batch jobs.
+--situations assumes no rates. In each of its rows, the same thing happens to 30 jobs. Failures and kills are spread
+evenly over a job's calls, and a killed clean-up loses the process that is about to send the refund.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """`python -m bench turns`: the cost of a chat turn with one write, beside the recent workflows of other agents.
 
 Each size has its own topics and processor on one Kafka, with zstd as `amends init` sets it. The other workflows are
-written straight to the ledger, and have ended before the first turn. Each size has three warm processes: an agent that
-answers messages in a thread, an agent whose tasks have no thread and no message, and a gateway. They all run one turn
-in rotation, so a drift of the machine affects them alike. A measured turn follows 3 to 14 others in its thread.
+written straight to the ledger, have no threads, and have ended before the first turn. Each size has three warm
+processes: an agent that answers messages in a thread, an agent whose tasks have no thread and no message, and a
+gateway. They all run one turn in rotation, so a drift of the machine affects them alike. A measured turn follows 3 to
+14 others in its thread.
 
 A relay in front of each process counts its new connections and the bytes that it reads. For every fourth turn, the
 relay delays each reply by 50 ms. The growth of the median duration, divided by that delay, is the number of sequential

@@ -11,6 +11,10 @@ combine, such as savepoints, child workflows, approvals, callbacks, status shard
 in `test_promises.py`. `test_kills.py` kills a small workflow at every possible point, and `test_mutations.py`
 disables one protocol rule at a time and requires a judge to notice.
 
+In a failure, "Guarantee 0" means that the state machine raised an exception, and -1 that the run itself did. If the
+violation names "effect 2", start at the timeline's line on which the service made effect 2. Some seeds have undos that
+keep failing, and limit how long the same tool's healthy undos may wait.
+
 The simulation assumes that a processor's clock leads the brokers' by less than the margin in a tool's `settles_in`. It
 also assumes that a service that answers 202 and takes no key is declared with `done_within`, or reports pending work.
 """

@@ -1,7 +1,8 @@
 """Judges a run from the outside, once a truthful operator has decided every open incident.
 
 It reads the services' books, what agents, users and operators were told, and the published incidents. It reads no
-ledger and imports nothing from the state machine, so a wrong rule in amends cannot excuse itself here.
+ledger and imports nothing from the state machine, so a wrong rule in amends cannot excuse itself here. The
+operator looks only at the calls that the incidents name.
 
 A finding fails the run unless it names a `Limit`. Each limit is a sentence of docs/concepts.md. To excuse a new kind of
 result, first tell users of it there.

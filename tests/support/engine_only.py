@@ -2,6 +2,9 @@
 
 The import contract `engine` checks the engine's import statements. This plugin also sees imports by name, and those of
 the tests. It does not see into the processes that a test starts.
+
+The tests may import the sandbox, the local servers, `console.views` and `console.decisions`. List a file that needs
+more in `MIXED_TESTS`.
 """
 
 from __future__ import annotations

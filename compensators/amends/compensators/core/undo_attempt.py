@@ -26,7 +26,8 @@ A compare-and-restore undo reads the resource before it runs the handler:
 - It cannot be read: the attempt fails and is retried.
 
 If the tool has no `verify`, the resource is read again after the handler. The comparison is not a lock: a write between
-the read and the handler is overwritten, unless the handler's own request is conditional.
+the read and the handler is overwritten, unless the handler's own request is conditional. Values are compared as
+canonical JSON, because comparing timestamps would mean trusting the service's clock.
 """
 
 from __future__ import annotations

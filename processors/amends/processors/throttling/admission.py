@@ -3,7 +3,8 @@
 A workflow's plan limits its own undos (`planning/batches.py`). This module limits all workflows of a partition
 together, by lane and tool (`limits`) and by circuit breaker (`circuit_breaker`). It only holds commands back: events
 are still applied, rollbacks still start and status records are still published. A held command costs one queue entry
-and no work until it is served.
+and no work until it is served, whereas a deferral by a compensator would cost two ledger events. Probes and re-sends
+are counted apart from undos, because undos wait for them.
 
 Only the circuit breakers are checkpointed. A new owner derives the permits from the open undos. An undo that was
 commanded but had not started is commanded again and takes its permit then.

@@ -161,7 +161,8 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
 def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Open an incident for each call that the workflow's owner and an agent that it has replaced have both made.
 
-    An agent learns of the calls that precede its resumption, so a repeat of one of those is meant.
+    An agent learns of the calls that precede its resumption, so a repeat of one of those is meant. Only calls
+    since the last resumption are compared, so a race goes unreported if a third agent resumes the workflow afterwards.
     """
     header = workflow.header
     resumed_at_ms = max(resumed_ms for _, resumed_ms in header.resumptions)

@@ -17,6 +17,9 @@ status to "active" and then to "failed", a replay of "active" would be untrue, s
 **Only what still stands is replayed.** A call is sent again under its key if its transaction was not committed
 (`open_writes`), if `verify` does not find it (`flows.missing_effects`), or if `list_doubted` names it. Without a key,
 the first kind makes the retry diverge, the second is a new call, and the third is replayed.
+
+A transaction's commit and a choice of `once` are recorded as HEARTBEATs, so processors keep no state for either, and
+those of older releases pass both on.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ JSON = "JSON"
 IGNORED = "ignored"  # It is written, and the older release does no harm by overlooking it.
 DROPPED = "dropped"  # The downgrader removes it, because the work is still right without it.
 REFUSED = "refused"  # The downgrader raises, because the user has asked for what the older release cannot do.
-WITHHELD = "withheld"  # Its writer asks `Fleet`, and does without the feature.
+WITHHELD = "withheld"  # Its writer must ask `Fleet`, and do without the feature. The downgrader does nothing.
 
 
 class Attribute(NamedTuple):

@@ -2,7 +2,8 @@
 
 Suppose that a job creates a subscription and fails. Its retry finds the subscription, writes nothing and succeeds. The
 first attempt's undo then deletes the subscription. No later check can notice that, so a retry must not even read before
-the earlier attempt is undone.
+the earlier attempt is undone. A lock would be no alternative, because it would have to cover reads. The default of
+`on_existing` stays `refuse`, because programs may rely on it to drop duplicates.
 
 `judge_attempt` is that rule for `on_existing="retry"`, for the web and Celery middleware, and for `answering`, which
 the gateway uses too. Only the first keeps its id. The others derive an id for each attempt, by which the processes of

@@ -1,5 +1,8 @@
 """The console's read model: a database that follows the topics and can be rebuilt from them at any time.
 
+Search needs indexes, and operators need the last state most when Kafka is down. The database decides nothing, so a
+stale one cannot cause a second undo. The price is disk space, lag and a slow first start.
+
 The follower reads Kafka, the writers turn the records into rows, and the pages and the API query those rows through
 `Store`. Start with `store.py`, then read `writer.py` and `runs/tracker.py`.
 
