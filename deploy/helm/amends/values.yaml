@@ -34,6 +34,8 @@ kafka:
   # read: check the topics' configuration at startup. trust: check only that they exist, with the right partition count.
   topicCheck: read
   # Lanes served outside this Helm release. The lanes under `compensators` are included automatically.
+  # If several teams share one installation, one release runs the processors. Each team installs its own with
+  # `processors.enabled: false` and `topics.create: none`, and every release lists the others' lanes here.
   otherLanes: []
   # During a rolling upgrade, the older release whose record format is written, such as "0.1.0".
   # See docs/operations/upgrades.md.
@@ -287,7 +289,8 @@ gateway:
 
 # No component calls the Kubernetes API, so the account has no permissions and its token is not mounted.
 # A component or lane uses this account unless its `serviceAccountName` names an existing one. As a hook, the topics Job
-# runs before this account is created, so it gets a temporary one, FULLNAME-topics, with the same annotations.
+# runs before this account is created, so it gets a temporary one, FULLNAME-topics, with the same annotations. If Kafka
+# authenticates by workload identity, your cloud role must trust that account too.
 serviceAccount:
   create: true
   name: ""

@@ -5,6 +5,7 @@
 - It takes effect when a different operator makes the same decision on the same version.
 - A different decision on the same subject replaces it, and needs confirmation in turn. A retry with
   `--no-effect` differs from one without.
+- For `accept-harmless`, only the contracts of the incident's own workflow can require a second operator.
 - A loss that a rewind accepts in advance is ignored, so the call gets its incident.
 - A decision that would be ignored or rejected anyway is passed on at once, so that the operator learns why.
 

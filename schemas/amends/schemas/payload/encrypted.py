@@ -6,7 +6,8 @@ carries the undo's arguments. The attribute holds the digest, a colon and a base
 compensators' public key with HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, AES-256-GCM).
 
 The digest stays because ciphertext differs on every call, and call ids and duplicate detection compare arguments. The
-compensator must fetch the events from the ledger, and a snapshot does not preserve them.
+compensator must fetch the events from the ledger, and a snapshot does not preserve them. So an operator must undo the
+call once its events have expired. The same holds if unanswered attempts used different secrets.
 
 A shared key would let every agent read all secrets. Other values stay readable for the processor and operators.
 """

@@ -4,7 +4,8 @@ A block is stored and ordered like a pause (`operator_actions`). An agent waits 
 before its first call, so the processor puts the refusal there. Agents of every release obey that, at no further cost.
 
 A workflow's state must follow from its own events, which a block is not among. So the processor also writes a FAILED
-with the attribute `BLOCKED`, and only that event ends the workflow.
+with the attribute `BLOCKED`, and only that event ends the workflow. After the block is lifted, that workflow's id can
+still be refused for the processors' grace period.
 """
 
 from __future__ import annotations

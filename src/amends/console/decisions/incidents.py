@@ -199,6 +199,8 @@ def _attempts(incident: Incident, resolution: IncidentDecision, entries: Sequenc
 
 
 def _is_in_flight(incident: Incident, entries: Sequence[LedgerEntry]) -> bool:
+    # Once a call's STARTED has left the ledger, a late duplicate of it can look like a call in progress. Decisions are
+    # then refused until the duplicate has expired too, usually some hours later.
     rows = (row for row in build_step_rows(entries) if row.step_id == incident.step_id)
     return any(end is StepStatus.STARTED for row in rows for _, end in row.attempts)
 

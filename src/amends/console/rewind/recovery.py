@@ -1,7 +1,7 @@
 """Works out from the audit trail what a lost database knew about rollbacks. No I/O.
 
 A lost rewind cannot go on, because its members are gone. Like a stopped one, it counts against its operator's limits
-with what it had requested.
+with what it had requested. A rewind that had hardly begun may not be listed at all, and must be requested again.
 
 The audit note of a start has a summary for the reader, and then the rewind's size and selection as a query string:
 

@@ -6,6 +6,9 @@ still relies on its own.
 No processor sees both workflows, which may be on different partitions. So the console stores both sides, in
 `lasting_writes` and `undone_values`. A row of the second names the last write that it takes back, and is updated
 whenever either side changes. Calls that ran at the same time count too, because the ledger does not show their order.
+
+In PostgreSQL and DynamoDB, only the loss of a value that an operator has kept is found, in transactions of up to 50
+rows.
 """
 
 # ruff: noqa: S608 - SQL is composed only of constants; values are always parameters

@@ -6,6 +6,7 @@
   child's announcement and undoes the child.
 - A workflow that was rolled back cannot be resumed, so the retry of a failed request runs in the next *generation* of
   its id: `ID`, `ID.2`, `ID.3`. A generation starts only when the previous one is undone (`schemas.rules.jobs`).
+- A blocked service asks its caller to try again, and gives a request up after `GENERATIONS_MAX` tries.
 - The processor forgets a closed child after its grace period, and the id would then start a new run. For a late
   delivery, the caller's history says which generation finished, and the child's STARTED names that run.
 """
