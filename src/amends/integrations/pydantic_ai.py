@@ -16,6 +16,10 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   `keep_open` lists its thread's tasks.
 - The note is a `UserPromptPart` before the user's prompt.
 - Running the captured messages of an undone task without a prompt begins a new task from before its first undone call.
+- If a duplicate's history lacks the first answer, and that answer had no effects, the duplicate runs again, as
+  Regenerate would.
+- If a sub-agent returns `DeferredToolRequests`, resume it in the tool, or raise `ApprovalRequired` and resume it when
+  the tool runs again.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - A run raises `RolledBack` after a guardrail, a filter, a refusal, a full context window, an unmet `GoalLoop`, a model
   error that middleware swallows, or a hook that denies the model its turn after a tool call.
 - A direct call, `agent.tool.name(...)`, outside a run raises `NotProtected`.
+- If `agent.cancel()` or a limit ends the run, it is cut short, and a rollback raises `RuntimeError`.
+- `protect` refuses an agent with `background_tasks`, and amends cannot see the tools of such an inner agent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The situations that a rehearsal tries, and the advice that their evidence supports. No I/O."""
+"""The situations that a rehearsal tries, and the advice that their evidence supports. No I/O.
+
+The trial `down` also follows a twin, and `undo down` also follows an edit. A chat's `retry` counts as not tried if its
+second run is a new request, or raises.
+"""
 
 from __future__ import annotations
 

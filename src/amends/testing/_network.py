@@ -1,6 +1,8 @@
 """Injects faults into Python's sockets, so that a client's own retries and exceptions are part of a test.
 
 No protocol is parsed. A request counts as a write if the services' data has changed when its response arrives.
+
+A status becomes a reset where the protocol is not HTTP/1, and under asyncio's TLS.
 """
 
 from __future__ import annotations

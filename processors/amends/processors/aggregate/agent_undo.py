@@ -9,6 +9,9 @@ If an operator keeps the canceller (`accept_loss`), the step that it undid stays
 at that point, both steps close as a loss, as do the steps that they cover.
 
 A canceller closes only the latest of the steps that share a target: three bookings with the same id need three undos.
+
+If the probe of an unanswered canceller finds nothing, the undo and those behind it wait for ten minutes. A probe that
+returns `Absent(final=True)` ends that wait.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ other dependencies must still remain until then: a product must exist while an i
   satisfies both dependencies, and the voucher is undone first.
 
 Sets of steps are bit masks here, one bit per step number, so that two passes over a workflow find all its paths.
+
+A covered call without an undo of its own can be reverted out of order.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The processor undoes such an object once within a workflow, but the workflows of a tree may be on different partitions.
 Those that run in one process share this record instead, and the later call gets an unclear origin.
+
+Unrelated workflows are not compared.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Warn at the first call on a lane if its undos would wait. Kafka is asked in the background, once for each lane."""
+"""Warn at the first call on a lane if its undos would wait. Kafka is asked in the background, once for each lane.
+
+A lane without a compensator is noticed only if the agent has the ACL `Describe` on that lane's consumer group.
+"""
 
 from __future__ import annotations
 

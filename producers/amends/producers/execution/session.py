@@ -1,4 +1,7 @@
-"""Chooses the flows that open and end a workflow scope, and turns their results into outcomes and errors."""
+"""Chooses the flows that open and end a workflow scope, and turns their results into outcomes and errors.
+
+Observe mode does not link children to parents, and records a job's retries as one run.
+"""
 
 from __future__ import annotations
 

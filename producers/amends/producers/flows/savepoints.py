@@ -5,6 +5,9 @@ take  AwaitStatus -> AwaitPendingWrites -> MatchSavepoint -> WriteEvent(SAVEPOIN
 undo  AwaitStatus -> AwaitPendingWrites -> ReplayRollback -> WriteEvent(ROLLBACK_REQUESTED) -> AwaitRollback
       -> (ReadOthers -> LoadHistory) -> ContinueInEpoch
       The agent's calls are rejected until the processor reports that every step is undone or awaits an operator.
+
+A resume replays a finished rollback if it makes the same calls and gives the same `reason`. With another path, or a
+child before `undo_to`, it gets `Rejected`, so the agent must skip that part when it resumes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Describes a call to a customer, from its contract's `label`, such as "a visit on {day}"."""
+"""Describes a call to a customer, from its contract's `label`, such as "a visit on {day}".
+
+An argument that is named `output` or `captured` takes precedence over the result or the before-image.
+
+A tool lends its label to its intercepted SQL and requests. That label reads the tool's result only in a chat, and only
+if the result is under 16 KiB and the tool has no secret. If such a tool catches the refusal of its request, and has
+changed nothing else, the notice says that it was not done.
+"""
 
 from __future__ import annotations
 

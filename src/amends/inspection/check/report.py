@@ -1,4 +1,8 @@
-"""Decide what `amends check` says about each tool."""
+"""Decide what `amends check` says about each tool.
+
+The check cannot see a tool's SQL. It lists a tool with `effect="none"` as `intercepted` if it has a label or a guard,
+and otherwise as `none`.
+"""
 
 from __future__ import annotations
 

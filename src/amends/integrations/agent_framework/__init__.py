@@ -11,6 +11,8 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   The last round of an `AgentLoopMiddleware` is a normal end, and so is an answer from a fallback model or a cache that
   has `model` or `usage_details` set.
 - A stream's updates from the first finish reason other than `tool_calls` are delivered after the workflow has ended.
+- An `as_tool` sub-agent that asks for an approval is rolled back.
+- Middleware on the chat client that answers a call causes `NotProtected`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,13 @@
 
 A stream has its own workflow, which never covers the code that reads it. The run ends before its final item is yielded,
 so a reader can stop there without leaving the workflow open. If the run is rolled back, the stream raises instead.
+
+With `chat=True`, each framework differs in what becomes of a turn whose reader leaves:
+
+- In LangGraph and ADK, it stays if its answer is stored, and in Pydantic AI if the answer was complete.
+- It runs on in LlamaIndex, in TypeScript without an `abortSignal`, and in OpenAI Agents with a session unless the
+  reading task is cancelled.
+- It is undone in Agent Framework and Strands, in CrewAI under `akickoff`, and in a tool loop before `finish`.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   thread, which finishes the run even if the reader leaves.
 - Human input blocks the kickoff while the workflow stays open. The tool cache lasts for one kickoff, because its
   results may describe calls that were undone.
+- `replay` and restoring a checkpoint raise `NotProtected`, because stored results may describe undone calls.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ docs/guide/durable-engines.md has the usage and the limits. These are the detail
 - A fork from step 1 has new keys, and first waits for the original's undos. A fork from a later step raises
   `WorkflowTurned` at its next step or its end, unless the original has succeeded.
 - amends warns of a datasource, because its transactions are not undone. Write in a step with a contract instead.
+- If the original has succeeded, a fork's rollback undoes only the fork's own steps.
 """
 
 from __future__ import annotations

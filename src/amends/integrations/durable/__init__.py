@@ -5,6 +5,9 @@ it. A `Watcher` asks the engine about each open workflow, and renews its lease o
 
 A call's id comes from the engine's activity id, so a retry or replay finds the same step. An expired lease only opens
 an incident.
+
+The watcher asks about an idle workflow at least four times per lease, so raise `lease` if thousands of workflows sleep
+for days.
 """
 
 from amends.integrations.durable.activities import Activities, is_retryable

@@ -1,4 +1,7 @@
-"""The pre-flight gate: read-only checks that reject a workflow before its first effect. See docs/guide/preflight.md."""
+"""The pre-flight gate: read-only checks that reject a workflow before its first effect. See docs/guide/preflight.md.
+
+In observe mode, a failed check is only logged.
+"""
 
 from amends.integrations.gate.gate import Gate
 from amends.integrations.gate.plan import Plan, PlannedCall

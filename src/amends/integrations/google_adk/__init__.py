@@ -19,6 +19,9 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - The note is the last part of the user's message. The stored response of a repeated call gains the key `amends_note`.
 - If the client leaves, a chat does not keep a stored answer after which another agent has begun.
 - Resuming the last invocation after its rollback rewinds it, and sends its message again under a new id.
+- An `AgentTool` that waits for a confirmation fails, because ADK cannot resume it.
+- If an `abort_signal` or an error event ends the run, it raises `RuntimeError` instead of `RolledBack`.
+- If several agents run in sequence, events from the first final response on are held back until the workflow ends.
 """
 
 from __future__ import annotations

@@ -28,6 +28,12 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
   and its failure in a node's function raises `RolledBack` there. Inside a tool with declared side effects it needs its
   own `protect`, or else amends raises `NotProtected` before its tools run.
 - In deepagents, `task` needs no contract if every sub-agent is a compiled graph or a plain specification.
+- Resuming with malformed `decisions` rolls the task back.
+- If a chat's graph has no `messages` with a reducer, the note is added to that turn's requests of a LangChain model,
+  and is not stored.
+- If Stop has left a stored call without a result, amends adds one to each later request of a LangChain model, which
+  says what became of the call. The checkpoint does not change.
+- LangChain rejects an annotated `ToolRuntime`, so `Recorded` cannot be used on one.
 """
 
 from amends.integrations._extras import needs_extra

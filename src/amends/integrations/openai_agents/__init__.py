@@ -13,6 +13,9 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 - The note is added to one task's instructions. For later tasks, it is stored as a user message in the session and in
   `to_input_list()`.
 - Trimming a session's old items is no edit, provided that it keeps the last answer and the item before it.
+- If the provider keeps the history, the note is not stored there.
+- If a chat's first pause expires, its finished calls stay, unless `requires` or `succeeded` objects.
+- A task fails if one of the `error_handlers` gives the final output.
 """
 
 from __future__ import annotations

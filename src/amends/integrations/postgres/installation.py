@@ -15,6 +15,13 @@ owner guards a role, the triggers look up the role of every row's writer, which 
 
 The log holds whole rows, whatever row-level security hides. So `install` revokes what default privileges have granted
 on it, except from roles that can run undos, and `check` names any other reader. Compensators prune the log every hour.
+
+To restore a single table from a dump, omit `--single-transaction` and ignore the errors about amends' triggers.
+
+To replicate the log with a publication `FOR ALL TABLES`, install amends on each subscriber first, and then on the
+publisher with `--allow-publication`. Later upgrades go in the same order. If a subscriber may take over one day, run
+`ALTER SUBSCRIPTION ... REFRESH PUBLICATION` there, so that it gets the log. Its own earlier workflows can then no
+longer be undone.
 """
 
 from __future__ import annotations

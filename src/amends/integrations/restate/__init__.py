@@ -19,6 +19,9 @@ docs/guide/durable-engines.md has the usage and the limits. These are the detail
   incident opens.
 - A workflow key or an idempotency key always gives the same invocation id. If you reuse one after Restate has forgotten
   it, its actions are refused until the processor has evicted the earlier workflow too, after an hour by default.
+- If an ingress client could share a keyed call, an operator decides on its rollback, unless the handler has
+  `ingress_private=True`.
+- A paused invocation stays open.
 """
 
 from __future__ import annotations

@@ -22,6 +22,8 @@ docs/guide/durable-engines.md has the usage and the limits. These are the detail
 - An activity outside a workflow fails with `OutsideWorkflow` if it has declared side effects.
 - The plugin adds the local activity `amends-check` to the end of a reset or retried run, and after a child start that
   finds its id taken. That is why a `Replayer` needs the plugin.
+- After a rollback by an operator, later activities fail with `WorkflowTurned`. If there are none, the workflow can
+  still complete in Temporal.
 """
 
 from amends.integrations._extras import needs_extra

@@ -12,6 +12,12 @@ A start reads, decides and acts:
 
 `run.start` and `earlier_tasks` carry the decisions out. `tests/unit/integrations/agents/test_decisions.py` has them as
 tables.
+
+During an outage, a run waits at its start if even its answer decides on other work. That applies to a resume, an edit,
+a run inside another workflow, a later turn without a thread, a message at a LangGraph pause, and an agent with
+`keep_open`, `requires`, `on_existing` or a fixed `workflow_id`.
+
+A turn that only talks or reads during an outage does not end a pause.
 """
 
 from __future__ import annotations

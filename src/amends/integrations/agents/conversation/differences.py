@@ -3,6 +3,9 @@
 A conversation shows calls that have been undone since, and after an edit it lacks calls that are in effect. The note
 names both. It may be stored with the conversation and shown to its user, so it never quotes an error. The only
 reason that it gives is one that the application has written for the model.
+
+amends sees which results the conversation has in LangGraph, Pydantic AI, OpenAI Agents, ADK, Strands and the AI SDK.
+Elsewhere, all calls of an interrupted turn count as lost. A provider that reuses call ids can hide a lost call.
 """
 
 from __future__ import annotations

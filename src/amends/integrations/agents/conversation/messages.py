@@ -17,6 +17,9 @@ the message with `answering`, the task's id is derived from that name, and a fur
 A message is remembered for the processor's `grace_ms` (an hour by default), and then for as long as its thread's index
 lists its task. One that continued a task that was kept open is remembered for 15 minutes after that task's end, or for
 `grace_ms` while that task is the thread's last.
+
+`answering`, the middleware and a child with a random id give each run its own workflow id. After an unanswered request,
+an operator may therefore be asked about the next run's equal write, unless a probe searches by key.
 """
 
 from __future__ import annotations

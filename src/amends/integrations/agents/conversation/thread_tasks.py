@@ -1,4 +1,11 @@
-"""The one source of a thread's tasks: the processors' index, and the tasks' own events."""
+"""The one source of a thread's tasks: the processors' index, and the tasks' own events.
+
+By default, the index has room for about 118,000 threads of one turn, or 12,000 of twenty.
+
+A copy of LangGraph's checkpoints or of Pydantic AI's messages shares the task with which it ends. Its model is told if
+that task was undone, and a message in either chat ends its pause. Any other copy learns nothing of the original's
+tasks.
+"""
 
 from __future__ import annotations
 

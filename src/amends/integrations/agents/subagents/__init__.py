@@ -39,4 +39,6 @@ cannot see one that the tool builds, so amends also warns once if the process ha
 
 These modules share a topic and not a layer: `agent_runs` and `inner_agents` build on `Protection`, which builds on the
 others. This file must therefore import none of them.
+
+After a resume, a sub-agent's call that is only similar to an earlier one is not questioned.
 """

@@ -23,6 +23,8 @@ a lock.
 A counter is never subtracted from twice: if the undo's own response is lost, an operator decides. A counter that the
 call created is removed if it still has the call's value. Otherwise it keeps the starting value that `if_not_exists`
 gave it.
+
+If two processes update one item at the same moment, their undos can need an operator.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ others have tagged the resource or built on it:
   of a launch template.
 - A volume is kept if they have attached it or taken a snapshot.
 - An address is kept if they have associated it.
+
+Of launch templates, only the latest and the default versions are checked.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 `git_objects.create` covers blobs, trees, commits and tag objects. `harmless` covers rendering Markdown and creating an
 app's tokens.
+
+To find an object after a lost response, the agent's clock must be right to within ten minutes.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ colleague may have written between them. So a leaf is the call's own only if the
 the response vouches for its new value. A call that replaces an object also owns what it has cleared by leaving it out.
 
 An undo writes back only the call's own leaves. It names any other change to an operator.
+
+A change that the read after the call does not show goes unseen.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The ready-made contracts "slack": messages. Slack takes no idempotency key."""
+"""The ready-made contracts "slack": messages. Slack takes no idempotency key.
+
+An operator decides on a scheduled message that is due within a minute.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The restored fields include a subscription's prices and quantities. An operator decides if the update issued an invoice,
 or if the new value has been changed, spent, paid or billed.
+
+An operator decides on an update that issued an invoice, or set a parameter such as `coupon`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The database still checks NOT NULL, CHECK, and the unique and exclusion constraints that are not deferrable. This module
 checks the deferrable ones, and foreign keys that compare by equality. Any other constraint holds the undo.
+
+A constraint trigger and a foreign key with `PERIOD` are such constraints, so each undo on their table waits for an
+operator.
 """
 
 from __future__ import annotations

@@ -34,6 +34,8 @@ as the incident does. It applies to all deleted rows, and to those in which the 
 `edit-args` replaces the earlier decisions, so give all values at once, and use `undo-anyway` last.
 
 The event triggers add about 30 ms to a DDL statement, and more to `ALTER TYPE` in a database with many tables.
+
+A backfill that matches no remaining row does not count as a migration, so a deleted row comes back without its change.
 """
 
 from __future__ import annotations

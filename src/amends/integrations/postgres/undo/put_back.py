@@ -3,6 +3,10 @@
 A counter or any other amount is never back, because others move it too: a credit that has been spent leaves the old
 balance. Without a primary key, a changed row would look like a deleted one.
 `dry_check.py` decides whether such a transaction counts as undone.
+
+An amount is any numeric column that is not named like an id, so one inside JSON goes unseen. A new row whose key was
+changed by hand looks deleted. A failed job has no dry check, so a transaction that was put back opens an incident
+there.
 """
 
 from __future__ import annotations
