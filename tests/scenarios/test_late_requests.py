@@ -447,9 +447,9 @@ def test_a_first_try_that_lands_after_the_undo_of_its_retry_is_reported(bank, re
     assert register.outcome() == outcome
 
 
-@pytest.mark.parametrize(("late_s", "outcome"), [(90, ("trip_1234567", ["contradiction"])), (NEVER, RESTORED)])
-def test_so_is_one_that_lands_after_an_undo_that_covers_it(bank, late_s, outcome):
-    register = Register(bank.sandbox, late_s)
+@pytest.mark.parametrize("delays_s", [[], [NEVER]])
+def test_a_report_says_that_nothing_looks_for_it_after_an_undo_that_covers_it(bank, delays_s):
+    register = Register(bank.sandbox, *delays_s)
     reserve = register.natural_tool("probe")
     open_trip = compensable("trips.open")(lambda: "trip_1234567")
 
@@ -457,13 +457,13 @@ def test_so_is_one_that_lands_after_an_undo_that_covers_it(bank, late_s, outcome
     def close_trip(value: str) -> None:
         register.write("old")
 
-    with bank.sandbox.failing_workflow():
+    with bank.sandbox.failing_workflow() as failing:
         trip = open_trip()
         for _ in range(2):
             with suppress(TimeoutError):
                 reserve.options(tool_call_id="seat")(trip)
-    assert register.outcome() == outcome
-    assert [value for _, value in register.writes] == ["old", trip, trip, "old"]  # the seat's own undo has not run
+    assert register.outcome() == RESTORED
+    assert ("whether it lands later" in bank.sandbox.status(failing.id).story) == bool(delays_s)
 
 
 @pytest.mark.parametrize("delays_s", [[], [90]])

@@ -37,6 +37,7 @@ class Limit(Enum):
     LATE_REQUEST = (
         "Until amends has found a late request, its reports and the order of its undos leave that request out."
     )
+    LATE_UNDER_COVER = "If the service adds that item to the deleted cart much later, it stays without an incident."
     RACE = (
         "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
         "protects against two processes that race."
@@ -375,7 +376,19 @@ class Oracle:
             return Limit.NEXT_PAYMENT
         if effect is self._world.first_tries.get(effect.reference):
             return Limit.HIDDEN_FIRST_TRY
+        if self._has_landed_after_its_cover(effect):
+            return Limit.LATE_UNDER_COVER
         return self._find_limit_of_run(self._sent(effect).run)
+
+    def _has_landed_after_its_cover(self, effect: AppliedEffect) -> bool:
+        """Whether a queued request has landed after a covering undo that has removed another try of the same call."""
+        if effect.attempt not in self._world.late_senders:
+            return False
+        bases = (each for each in self._world.effects if each.id in effect.names and each.undone)
+        covers = (each for each in bases if effect.tool in self._setup.tools[each.tool].extras.covers)
+        gone = {each.number for each in covers if each.undone[0].at_ms < effect.landed_at_ms}
+        tries = (each for each in self._world.effects if each.reference == effect.reference)
+        return any(undo.of in gone for each in tries for undo in each.undone)
 
     def _find_limit_of_unanswered(self, effect: AppliedEffect) -> Limit | None:
         """Return why amends may keep a call that its agent has left out of its success."""

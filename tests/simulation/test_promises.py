@@ -14,7 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
-    13800271065: "a request landed after another step's undo had closed its step, and nothing looked for it",
+    13800271065: "checker: a request landed late, after the undo that covers it, which is a stated limit",
     13600273273: "a resumed agent got an old rollback's report, while the replaced agent made its refused call",
     13400272435: "checker: a first try that was found waited for an operator's word on an undo that covers it",
     13400271293: "a worker sent its call although it had just heard that another had taken its job over",

@@ -5,8 +5,11 @@ without evidence. But the request may still be in a queue, and reserve the seat 
 write whose undo found the old value, and to the first of two tries of a call that is naturally idempotent.
 
 So the tool's capture, `verify` or probe looks again at the times of `late_findings`. A finding only opens an incident,
-because the user may have reserved the seat again. A step that another step's undo has covered is rechecked too.
-Without `writes`, a capture takes anyone's change for a finding, and a record that was written twice can mislead it.
+because the user may have reserved the seat again. Without `writes`, a capture takes anyone's change for a finding, and
+a record that was written twice can mislead it.
+
+A step that another step's undo has closed is not rechecked. Once a cart is deleted, a look at its item usually raises,
+or still shows the item, and either would open a needless incident.
 """
 
 from __future__ import annotations
@@ -56,10 +59,12 @@ def reads_present_state(contract: Contract) -> bool:
     return not any(find_reads(contract, text).output for text in undo.arguments.values())  # a late object has a new id
 
 
-def after_undo(step: Step, contract: Contract | None, at_ms: int) -> Step:
-    """Return a step whose undo has just closed, with the time of its first recheck if a request may still land."""
+def after_undo(step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
+    """Return a step with the time of its first recheck, if the event at `offset` has closed its undo too early."""
     undo = step.undo
-    if contract is None or undo is None or not can_recheck(contract) or not may_land_after_undo(step, contract):
+    if contract is None or undo is None or undo.over_offset != offset:
+        return step
+    if not can_recheck(contract) or not may_land_after_undo(step, contract):
         return step
     return replace(step, undo=replace(undo, recheck_at_ms=next_recheck_ms(step, at_ms)))
 

@@ -14,6 +14,7 @@ from amends.processors.model.state import (
     UNDO_DUE,
     AttemptState,
     CallStatus,
+    ClosedBy,
     Header,
     Step,
     StoredIncident,
@@ -219,6 +220,8 @@ def fate(workflow: Workflow, step: Step) -> str:
     has_lost_answer = ATTEMPT_UNKNOWN in [attempt.state for attempt in step.attempts]
     if has_lost_answer and _may_miss_late_request(step, workflow.contract_of(step)):
         outcome += ". A request got no answer, and without a probe amends cannot see whether it lands later"
+    elif has_lost_answer and _may_land_after_cover(step, workflow.contract_of(step)):
+        outcome += ". A request got no answer, and amends does not check whether it lands later"
     elif has_lost_answer and find_open_incident(step.incidents, "contradiction"):
         outcome += ", but a request that got no answer may have landed since"
     later_update, recount = find_undo_warnings(step)
@@ -233,6 +236,11 @@ def _may_miss_late_request(step: Step, contract: Contract | None) -> bool:
     if contract is None or can_recheck(contract) or step.undo is None or not step.undo.started:
         return False
     return may_land_after_undo(step, contract)
+
+
+def _may_land_after_cover(step: Step, contract: Contract | None) -> bool:
+    is_covered = step.undo is not None and step.undo.closed_by is ClosedBy.COVER
+    return is_covered and contract is not None and may_land_after_undo(step, contract)
 
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:

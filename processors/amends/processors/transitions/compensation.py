@@ -14,7 +14,6 @@ from amends.processors.aggregate import (
     covered_steps,
     cut_off_calls,
     repeated_calls,
-    undo_rechecks,
 )
 from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
@@ -218,7 +217,6 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
     contract = workflow.contract_of(step)
     what = outstanding_status(step, contract)
     if what is PRESENT and workflow.coverage.is_used and covered_steps.close_if_covered(workflow, step, at_ms):
-        _recheck_covered(workflow, workflow.steps[number], at_ms)
         return
     if what is PRESENT and workflow.coverage.is_used and relative_undos.close_if_undone(workflow, step, at_ms):
         return
@@ -242,14 +240,6 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
     workflow.put(step)
     if workflow.coverage.is_used:
         covered_steps.let_settle_first(workflow, step)
-
-
-def _recheck_covered(workflow: Workflow, step: Step, at_ms: int) -> None:
-    """Look for a request that lands after another step's undo has closed its step."""
-    rechecked = undo_rechecks.after_undo(step, workflow.contract_of(step), at_ms)
-    if rechecked is not step:
-        workflow.put(rechecked)
-        workflow.put_header(replace(workflow.header, is_reviewing=True))
 
 
 def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:

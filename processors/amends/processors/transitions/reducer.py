@@ -341,8 +341,7 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
     if MAY_HAVE_MISSED in event.attributes:
         after = missed_records.after_nothing_found(workflow, after, offset, at_ms)
     if PROVISIONAL in event.attributes:
-        if after.undo is not None and after.undo.over_offset == offset:
-            after = undo_rechecks.after_undo(after, contract, at_ms)
+        after = undo_rechecks.after_undo(after, contract, offset, at_ms)
         completion.set_reviewing(workflow, True)
     put(workflow, after, offset, at_ms)
 
