@@ -146,7 +146,9 @@ class Work:
                 others.append((yield from _refresh(task)) if _has_intent(task) else task)
         now_ms = (yield ReadClock()).wall_ms
         self.tries = find_tries(own, others)
-        later = [it for it in others if it not in self.tries and order_of(it) > min(map(order_of, self.tries))]
+        # No turn can rely on a try that has changed nothing. An edit still drops all that has followed that try.
+        first = min(order_of(it) for it in self.tries if it is own or has_changes(it) or self.request.later)
+        later = [it for it in others if it not in self.tries and order_of(it) > first]
         self._undone_later = [it for it in later if it.phase in TURNED_PHASES and has_changes(it)]
         is_repeat = require_offer(own).is_edited and not self.request.again
         yield from self.read_calls(self._choose_tasks(later if self.request.later and not is_repeat else [], now_ms))

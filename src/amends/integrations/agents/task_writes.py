@@ -227,7 +227,9 @@ class LostWrite(ListedWrite):
         maker = self.maker
         if self.reader != new.run.lineage[0] or (runs_again and not is_transaction):
             return Likeness.NONE
-        if self.is_shown and maker != new.maker:
+        if (self.is_shown or self.is_overtaking) and maker != new.maker:
+            return Likeness.NONE
+        if self.is_overtaking and not (maker or new.is_by_model):  # no model could answer the question
             return Likeness.NONE
         has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
         has_same_origin = maker == new.maker or not has_chosen_key

@@ -19,7 +19,20 @@ from amends.producers import undo, workflow
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.downgrade import NewerThanRelease, downgrader
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, Rejected, Secret, Step, compensable, contract, irreversible, read_only
+from amends.tools import (
+    KEY,
+    Absent,
+    Present,
+    Rejected,
+    Secret,
+    Step,
+    StillThere,
+    Undone,
+    compensable,
+    contract,
+    irreversible,
+    read_only,
+)
 
 
 class Desk:
@@ -814,6 +827,63 @@ def test_nor_if_the_first_try_had_done_nothing_unless_the_model_insists(sandbox,
     desk.turn("wire")
     desk.turn(*["book"] * calls, day=day, message="first")
     assert desk.done == ["Monday", "wire", *done]
+
+
+def ask(tools, *items, error=None, message=None):
+    with answering(message or uuid.uuid4()), suppress(error or ()), tools.task(thread="chat") as task:
+        results = [task.call_tools([("order", {"item": item}, uuid.uuid4().hex)])[0].text for item in items]
+        if error:
+            raise error
+        task.finish("Done.")
+    return task, results
+
+
+def record_in(books, name):
+    @compensable(name, key_ttl="24h")
+    def record(item: str, key: str = KEY) -> str:
+        books[key] = item
+        return key
+
+    record.undo(arguments={"id": "output"}, idempotency="natural")(lambda id: books.pop(id, None) and None)
+    record.verify(lambda id: StillThere() if id in books else Undone())
+    return record
+
+
+@pytest.mark.parametrize(
+    ("items", "bought"), [(["coffee"], ["tea", "coffee"]), (["tea"], ["tea"]), (["tea", "tea"], ["tea", "tea"])]
+)
+def test_a_late_retry_never_stops_a_tool_between_its_steps(sandbox, items, bought):
+    orders, charges = {}, {}
+    store, charge = record_in(orders, "shop.store"), record_in(charges, "pay.charge")
+    tools = protect({"order": read_only("order")(lambda item: store(item) + charge("5 euros"))}, chat="keep")
+    ask(tools, message="first", error=ConnectionError)
+    ask(tools, "tea")
+    ask(tools, *items, message="first")
+    assert (list(orders.values()), len(charges)) == (bought, len(bought))
+
+
+def test_a_late_retry_hears_that_the_other_turns_order_is_gone_and_its_undo_leaves_that_turn(sandbox):
+    orders = {}
+    tools = protect({"order": record_in(orders, "shop.store")}, chat="keep", undo_for="1h")
+    ask(tools, message="first", error=ConnectionError)
+    ask(tools, "tea", "cake")
+    del orders[next(iter(orders))]
+    task, results = ask(tools, "tea", "tea", message="first")
+    assert ("cannot be found any more" in results[0], list(orders.values())) == (True, ["cake", "tea"])
+    assert (undo(task.run.workflow_id).is_undone, list(orders.values())) == (True, ["cake"])
+
+
+@pytest.mark.parametrize(("done_first", "left"), [([], []), (["milk"], ["milk", "cake", "tea"])])
+def test_a_late_retry_and_the_turn_before_it_can_be_undone_unless_their_work_is_interleaved(sandbox, done_first, left):
+    orders = {}
+    tools = protect({"order": record_in(orders, "shop.store")}, chat="keep", undo_for="1h")
+    ask(tools, *done_first, message="first", error=ConnectionError)
+    between, _ = ask(tools, "cake")
+    retry, _ = ask(tools, *done_first, *["tea"] * (1 + len(done_first)), message="first")
+    assert undo(between.run.workflow_id).refusal == "later"
+    for task in (retry, between):
+        undo(task.run.workflow_id)
+    assert list(orders.values()) == left
 
 
 def test_a_late_retry_books_what_the_user_has_undone_and_what_came_before_its_message(sandbox):

@@ -89,14 +89,12 @@ class LostCalls:
             self._undone += [it.tool_name for it in undone if shown.has_call(it.call_id)]
             found |= {each.started.step_id: each for each in self._describe(task, read(task), shown, is_news=is_news)}
         for task in overtaking:
-            for each in self._describe(task, read(task), shown, is_news=False):
-                each.is_retried = False
-                each.is_overtaking = True
-                found[each.started.step_id] = each
+            later = self._describe(task, read(task), shown, is_news=False, is_overtaking=True)
+            found |= {each.started.step_id: each for each in later}
         self._list([*sorted(found.values(), key=lambda each: each.started.timestamp_ms), *self._own])
 
     def _describe(
-        self, task: WorkflowEcho, events: list[StepEvent], shown: Shown, *, is_news: bool
+        self, task: WorkflowEcho, events: list[StepEvent], shown: Shown, *, is_news: bool, is_overtaking: bool = False
     ) -> Iterator[LostWrite]:
         abandoned = steps_in(task.attributes, ABANDONED)
         for event in events:
@@ -104,6 +102,9 @@ class LostCalls:
             write = self._build(
                 event, task.workflow_id, stays=event.status is StepStatus.SUCCEEDED and not is_abandoned
             )
+            if is_overtaking:  # it is another request's work, which this one neither repeats nor finishes
+                write.is_overtaking = True
+                write.is_retried = write.is_doubted = False
             write.is_shown = shown.has_step(event, task.workflow_id)
             write.is_news = is_news and not write.is_shown
             write.is_being_undone = event.step_id in _list_given_up(task) and task.open_undos > 0

@@ -33,6 +33,7 @@ from amends.tools.errors import AlreadyDone, AmendsError, Rejected
 
 _INTERRUPTED = "an interrupted request"
 _OVERTAKING = "another request"
+_GONE = "its effect cannot be found any more"
 _ASK_USER = "Ask the user before you make it again."
 
 
@@ -66,10 +67,13 @@ def answer_lost(
     """Return the result of an interrupted turn's call, or raise what the model must hear of it."""
     call = new.call
     is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
+    is_gone = False
     if is_repeat and not write.is_doubted and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
         if write.started.step_id not in list_built_on(lost):
-            write.is_doubted = yield from is_gone_flow(call, write)
+            is_gone = yield from is_gone_flow(call, write)
+    if is_gone and not write.is_overtaking:  # a re-send would make the other request's work a part of this one's
+        write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
         return (yield from _resend(root, handle, new, write, invocation, is_repeat=found.likeness is Likeness.EQUAL))
     result = call.result(write.started.output_payload)
@@ -80,10 +84,12 @@ def answer_lost(
         _question(new, _INTERRUPTED, found, result, invocation)
     doubt = ""
     if found.likeness is not Likeness.SIMILAR:
-        doubt = yield from _check_rows(root, write)
+        doubt = _GONE if is_gone else (yield from _check_rows(root, write))
         write.may_be_incomplete = bool(doubt)
         if write.is_news:  # the model takes that call for its own
             root.note_continued(write.task_id)
+        elif write.maker and write.maker == new.maker:  # one question stands for all the steps of its tool
+            _take_steps(root.open_calls().index.writes, write, new.run)
         if invocation is not None:
             _answer_whole_tool(root, new, write, invocation, doubt)
     label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
