@@ -341,8 +341,8 @@ class TaskWrites:
         for write in same_tool:
             if likeness := write.compare(new):
                 fate = self.find_fate(write, new.run)
-                if isinstance(write, LostWrite) and not (write.is_retried or write.is_doubted) and new.is_by_model:
-                    fate = max(fate, self._guess_fate(write))
+                if isinstance(write, LostWrite) and not write.is_doubted and new.is_by_model:
+                    fate = max(fate, self._guess_fate(write, new))
                 if fate is not Fate.TAKEN_BACK or _is_own(write, new.run):
                     like.append((write, likeness, fate))
         return like
@@ -385,9 +385,17 @@ class TaskWrites:
                     return Fate.IN_DOUBT
             return fate
 
-    def _guess_fate(self, write: LostWrite) -> Fate:
-        """A later message may have asked for a change to the same record that no contract describes."""
-        for other in self._writes[self._writes.index(write) + 1 :]:
+    def _guess_fate(self, write: LostWrite, new: NewCall) -> Fate:
+        """A later message may have asked for a change to the same record that no contract describes.
+
+        A Retry should continue, so it doubts a call only for a declared resource, and only if `verify` cannot tell.
+        """
+        later = self._writes[self._writes.index(write) + 1 :]
+        if write.is_retried:
+            between = (it for it in later if isinstance(it, LostWrite) and it.is_overtaking)
+            is_touched = any(not set(it.started.touches).isdisjoint(write.started.touches) for it in between)
+            return Fate.IN_DOUBT if is_touched and new.call.verify is None else Fate.IN_EFFECT
+        for other in later:
             is_same_turn = isinstance(other, LostWrite) and other.task_id == write.task_id
             is_later_message = not (is_same_turn or isinstance(other, OpenWrite))
             if is_later_message and may_overlap(other.started.touches, write.started.touches):

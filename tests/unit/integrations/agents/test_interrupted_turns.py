@@ -886,6 +886,32 @@ def test_a_late_retry_and_the_turn_before_it_can_be_undone_unless_their_work_is_
     assert list(orders.values()) == left
 
 
+@pytest.mark.parametrize(("cancelled", "verifies"), [("tea", False), ("tea", True), ("cake", False), ("cake", True)])
+def test_a_late_retry_does_not_get_the_result_of_an_order_that_a_later_turn_has_cancelled(sandbox, cancelled, verifies):
+    orders = {}
+
+    @compensable("shop.order", resources=["{item: input.item}"])
+    def order(item: str) -> str:
+        orders[f"order_{item}_1234567"] = item
+        return f"order_{item}_1234567"
+
+    @irreversible("shop.cancel", resources=["{item: input.item}"])
+    def cancel(item: str, id: str) -> None:
+        orders.pop(id, None)
+
+    order.undo(arguments={"id": "output"})(lambda id: orders.pop(id, None) and None)
+    if verifies:
+        order.verify(lambda id: StillThere() if id in orders else Undone())
+    tools = protect([order, cancel], chat="keep")
+    ask(tools, "tea", message="first", error=ConnectionError)
+    with tools.task(thread="chat") as task:
+        task.call_tools([("cancel", {"item": cancelled, "id": f"order_{cancelled}_1234567"}, "call-1")])
+        task.finish("Done.")
+    _, [result] = ask(tools, "tea", message="first")
+    is_warned = "has reverted" in result or "cannot be found" in result
+    assert (is_warned, list(orders.values())) == ((True, []) if cancelled == "tea" else (False, ["tea"]))
+
+
 def test_a_late_retry_books_what_the_user_has_undone_and_what_came_before_its_message(sandbox):
     desk = Desk(undo_for="1h")
     desk.turn("book")

@@ -70,7 +70,8 @@ def answer_lost(
     is_gone = False
     if is_repeat and not write.is_doubted and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
-        if write.started.step_id not in list_built_on(lost):
+        # Another request's call may have named the effect in order to cancel it.
+        if write.started.step_id not in list_built_on([it for it in lost if it.is_overtaking == write.is_overtaking]):
             is_gone = yield from is_gone_flow(call, write)
     if is_gone and not write.is_overtaking:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
