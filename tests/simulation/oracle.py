@@ -37,7 +37,7 @@ class Limit(Enum):
     LATE_REQUEST = (
         "Until amends has found a late request, its reports and the order of its undos leave that request out."
     )
-    LATE_UNDER_COVER = "If the service adds that item to the deleted cart much later, it stays without an incident."
+    LATE_UNDER_COVER = "If the service adds that item to the deleted cart late, it stays without an incident."
     RACE = (
         "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
         "protects against two processes that race."

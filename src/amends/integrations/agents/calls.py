@@ -425,7 +425,7 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
     is_unanswered = last.result is NO_RESULT and last.error is None
     advice = _ASK_USER if last.skipped and last.is_chat else ""
     if last.has_replayed:
-        advice = " That was for an interrupted request. If the user wants a further one, make it again."
+        advice = " That was for an earlier request. If the user wants a further one, make it again."
     lacks_result = is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)
     # A tool's `except Exception` may tell the model to try again, and that try would count as insisting.
     hides_question = bool(last.questioned) and last.verdict is Verdict.OK

@@ -388,12 +388,13 @@ class TaskWrites:
     def _guess_fate(self, write: LostWrite, new: NewCall) -> Fate:
         """A later message may have asked for a change to the same record that no contract describes.
 
-        A Retry should continue, so it doubts a call only for a declared resource, and only if `verify` cannot tell.
+        A Retry should continue, so it doubts only a call without `verify` whose resource another tool has declared.
         """
         later = self._writes[self._writes.index(write) + 1 :]
         if write.is_retried:
             between = (it for it in later if isinstance(it, LostWrite) and it.is_overtaking)
-            is_touched = any(not set(it.started.touches).isdisjoint(write.started.touches) for it in between)
+            others = (it.started for it in between if it.contract.tool_name != write.contract.tool_name)
+            is_touched = any(not set(it.touches).isdisjoint(write.started.touches) for it in others)
             return Fate.IN_DOUBT if is_touched and new.call.verify is None else Fate.IN_EFFECT
         for other in later:
             is_same_turn = isinstance(other, LostWrite) and other.task_id == write.task_id

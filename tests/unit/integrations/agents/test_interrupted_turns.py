@@ -852,14 +852,34 @@ def record_in(books, name):
 @pytest.mark.parametrize(
     ("items", "bought"), [(["coffee"], ["tea", "coffee"]), (["tea"], ["tea"]), (["tea", "tea"], ["tea", "tea"])]
 )
-def test_a_late_retry_never_stops_a_tool_between_its_steps(sandbox, items, bought):
+@pytest.mark.parametrize("declare", [read_only("order"), lambda tool: tool], ids=["read-only", "undeclared"])
+def test_a_late_retry_never_stops_a_tool_between_its_steps(sandbox, items, bought, declare):
     orders, charges = {}, {}
     store, charge = record_in(orders, "shop.store"), record_in(charges, "pay.charge")
-    tools = protect({"order": read_only("order")(lambda item: store(item) + charge("5 euros"))}, chat="keep")
+    tools = protect({"order": declare(lambda item: store(item) + charge("5 euros"))}, chat="keep")
     ask(tools, message="first", error=ConnectionError)
     ask(tools, "tea")
     ask(tools, *items, message="first")
-    assert (list(orders.values()), len(charges)) == (bought, len(bought))
+    sandbox.advance("1h")
+    assert (list(orders.values()), len(charges), sandbox.incidents()) == (bought, len(bought), [])
+
+
+@pytest.mark.parametrize(
+    ("first", "cart", "notice"), [(["eggs"], ["eggs", "milk"], ""), ([], ["milk"], "Eggs was not done.")]
+)
+def test_a_late_retry_beside_another_item_in_the_cart_is_replayed_or_reported(sandbox, first, cart, notice):
+    added = []
+
+    @compensable("cart.add", label="{item}", resources=["'cart'"])
+    def add(item: str) -> None:
+        added.append(item)
+
+    add.undo(arguments={"item": "input.item"})(lambda item: added.remove(item))
+    tools = protect({"order": add}, chat="keep")
+    ask(tools, *first, message="first", error=ConnectionError)
+    ask(tools, "milk", "milk")
+    task, [result] = ask(tools, "eggs", message="first")
+    assert (added, task.run.notice, "has reverted" in result) == (cart, notice, False)
 
 
 def test_a_late_retry_hears_that_the_other_turns_order_is_gone_and_its_undo_leaves_that_turn(sandbox):

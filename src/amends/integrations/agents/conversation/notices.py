@@ -214,7 +214,8 @@ class Notice:
             label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
             other = self.done_instead.get(tool, label)
             if other != label and label not in labels:  # an email to Bob does not repeat one to Ada
-                items += [NoticeItem("earlier_kept", tool, other), NoticeItem("not_done", tool, label)]
+                items += [NoticeItem("earlier_kept", tool, other)] if other else []
+                items.append(NoticeItem("not_done", tool, label))
             else:
                 items.append(self._name("not_repeated", tool, label=label))
         # A slot on Tuesday is no answer to a request for Wednesday.

@@ -89,17 +89,18 @@ def answer_lost(
         write.may_be_incomplete = bool(doubt)
         if write.is_news:  # the model takes that call for its own
             root.note_continued(write.task_id)
-        elif write.maker and write.maker == new.maker:  # one question stands for all the steps of its tool
-            _take_steps(root.open_calls().index.writes, write, new.run)
         if invocation is not None:
             _answer_whole_tool(root, new, write, invocation, doubt)
+        if write.maker and write.maker == new.maker and not write.is_news:  # one question stands for all its steps
+            _take_steps(root.open_calls().index.writes, write, new.run)
     label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
     label = label or (call.attributes or {}).get(LABEL, "")
     name = called_as(call.contract)
     root.notice.held_back[name] = label or name
     done = {read_label(each.started) for each in root.open_calls().index.writes.list_of(LostWrite)}
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
-    root.notice.done_instead[name] = read_label(write.started) if is_other_item else label or name
+    instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
+    root.notice.done_instead[name] = instead if is_other_item else label or name
     _question(new, _OVERTAKING if write.is_overtaking else _INTERRUPTED, found, result, invocation, doubt)
 
 
@@ -205,7 +206,7 @@ def _answer_whole_tool(
 ) -> None:
     """Stop a tool whose code has finished in the interrupted turn, and give the model what it returned then."""
     returned = write.started.attributes.get(MAKER_RESULT)
-    if not (returned and write.is_news and write.maker == new.maker):
+    if not (returned and (write.is_news or write.is_overtaking) and write.maker == new.maker):
         return
     if _take_steps(root.open_calls().index.writes, write, new.run):
         _note_replay(root, write, invocation)
@@ -215,7 +216,8 @@ def _answer_whole_tool(
 
 
 def _note_replay(root: RunContext, write: LostWrite, invocation: ToolInvocation | None) -> None:
-    root.note_continued(write.task_id)
+    if not write.is_overtaking:
+        root.note_continued(write.task_id)
     if invocation is not None:
         invocation.skipped += 1
         invocation.has_replayed = True
