@@ -110,6 +110,24 @@ def test_a_lost_call_is_replayed_also_for_a_redelivery_after_other_turns(sandbox
     assert desk.done == ["Monday"]
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("away", ["1s", "1d"])
+def test_so_it_is_for_a_message_without_a_thread(sandbox, is_killed, away):
+    till = Till(times_out=False)
+    till.is_down = False
+    if is_killed:
+        sandbox.kill_in(till.ship, after_effect=False)
+    for is_retry in (False, True):
+        with suppress(AgentKilled, ConnectionError), answering("first"), till.tools.task() as task:
+            task.call_tools([("charge", {"order": "A-1"}, uuid.uuid4().hex)])
+            if not (is_retry or is_killed):
+                raise ConnectionError
+            task.call_tools([("ship", {"order": "A-1"}, uuid.uuid4().hex)])
+            task.finish("Done.")
+        sandbox.advance(away)
+    assert (till.parcels, read_till(sandbox, till)) == (["A-1"], (["A-1"], []))
+
+
 def test_a_lost_call_is_held_back_once_after_a_turn_that_has_only_talked(sandbox):
     desk = Desk()
     desk.turn("book", error=ConnectionError)

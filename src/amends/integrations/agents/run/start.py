@@ -135,8 +135,8 @@ def _record_user(run: RunContext) -> None:
 def _may_have_earlier_tasks(run: RunContext) -> bool:
     has_thread = run.is_new_task and run.request.thread and not run.request.is_first
     is_enforced = run.open_calls().is_enforced  # observe mode must not change the prompt
-    may_have_earlier_tasks = bool(has_thread or run.decision.previous or run.decision.undone_tries)
-    return may_have_earlier_tasks and is_enforced
+    has_earlier_tries = run.decision.continues or run.decision.undone_tries
+    return bool(has_thread or run.decision.previous or has_earlier_tries) and is_enforced
 
 
 async def _open_workflow(run: RunContext, mode: Mode, arrival: Arrival) -> None:
