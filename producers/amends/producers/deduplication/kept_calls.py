@@ -49,7 +49,7 @@ _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to am
 _NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
 _UNKNOWN = (
     "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe, or declare "
-    'idempotency="natural" if a repeat does no harm'
+    'idempotency="natural" if a repeat does no harm. If it has a key, its `key_ttl` may have passed'
 )
 _ROLLED_BACK = (
     "{} wrote in a transaction that was not committed, and cannot be sent again. That needs a key within its "
