@@ -485,6 +485,7 @@ class Agent:
         worker, now_ms = self._worker, self._pipeline.schedule.now_ms
         self._knowledge.ends.append((now_ms, how))
         worker.ending, worker.ended_ms = _read_ending(how), now_ms
+        worker.has_left_open = isinstance(how, LeftOpen)
         if isinstance(how, Succeeded | Turned | WorkflowTurned):
             self._note_run()
         if isinstance(how, Failed) and self._script.policy is None:

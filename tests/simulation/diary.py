@@ -52,6 +52,7 @@ class Worker:
     row_writers: set[str] = field(default_factory=set)  # the tools whose rows it takes to be in its database
     reported_success_ms: int = 0
     has_given_up: bool = False  # it has failed for good, and no policy tolerates that
+    has_left_open: bool = False  # it has stopped, and was told that the workflow stays open
     ending: Ending | None = None
     ended_ms: int = 0
 
@@ -125,6 +126,7 @@ class Diary:
     open_at_end: list[Incident] = field(default_factory=list)
     changed_by_compaction: list[Incident] = field(default_factory=list)  # a restarted console lost or gained them
     turned_ms: dict[RunId, int] = field(default_factory=dict)  # when the console first showed each run's rollback
+    waiting_ms: dict[str, int] = field(default_factory=dict)  # by step, when it first showed its undo as waiting
     shown_at_rest: dict[RunId, Shown] = field(default_factory=dict)
     shown: dict[RunId, Shown] = field(default_factory=dict)  # at the end
 

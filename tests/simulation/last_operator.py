@@ -205,6 +205,18 @@ def read_rollback_times(pipeline: Pipeline) -> dict[RunId, int]:
     return times
 
 
+def read_waiting_times(pipeline: Pipeline) -> dict[str, int]:
+    """Return when a status record first showed that each step waits to be undone, in a run that goes on."""
+    records = sorted(pipeline.list_records(pipeline.topics.workflows), key=lambda each: each.appended_at_ms)
+    times: dict[str, int] = {}
+    for record in records:
+        if record.value and (status := decoded(record.value)).phase is Phase.RUNNING:
+            for step in status.steps:
+                if step.fate == "waits to be undone":
+                    times.setdefault(step.step_id, record.appended_at_ms)
+    return times
+
+
 def read_statuses(pipeline: Pipeline) -> dict[RunId, Shown]:
     """Return each run as a console shows it that has read every status record."""
     statuses = (decoded(each.value) for each in pipeline.list_records(pipeline.topics.workflows) if each.value)

@@ -48,7 +48,10 @@ class Limit(Enum):
         "an incident."
     )
     PAST_AN_OPERATOR = "An incident opens, and by default amends still refunds the payment"
-    LEFT_BY_A_SAVEPOINT = "If `undo_to` reports an undo as waiting, that undo may run after the agent's next calls."
+    LEFT_BY_A_SAVEPOINT = (
+        "If a rollback to a savepoint leaves an undo waiting, that undo may run after the agent's next calls. "
+        "`undo_to` reports it as waiting, but a resumed agent can make calls without having seen that report."
+    )
     STARTED_DURING_ROLLBACK = "A call that starts just as the rollback begins is undone too, but possibly out of order"
     COVERED_ONLY = "If only an earlier step's undo can still revert a call, the call is undone together with that step."
     FROZEN_TURN = (
@@ -57,7 +60,7 @@ class Limit(Enum):
     )
     LATE_SUCCESS = (
         "If an agent freezes in a call, and reports that call's success only after the undo has begun, an incident can "
-        "open although the effect is gone."
+        "open although the effect is gone. In a child workflow, that incident also holds up the parent."
     )
     DEAD_HOLD = "If a hold has lapsed and its service remembers the key, every retry of the job fails"
     EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
@@ -320,7 +323,7 @@ class Oracle:
                 limit = self._find_limit_at(later) or self._find_limit_at(base)
                 if self._was_held_up(later, at_ms):
                     limit = Limit.PAST_AN_OPERATOR
-                elif self._has_gone_on_past(base, later):
+                elif self._has_gone_on_past(base, later) or self._has_resumed_past(base, later):
                     limit = Limit.LEFT_BY_A_SAVEPOINT
                 elif self._was_interrupted_by_rollback(later):
                     limit = Limit.STARTED_DURING_ROLLBACK
@@ -540,13 +543,21 @@ class Oracle:
         earlier = (each for each in self._diary.reports if each.worker is sent.worker and each.at_ms <= sent.at_ms)
         return any(self._sent(base).step_id in each.left for each in earlier)
 
+    def _has_resumed_past(self, base: AppliedEffect, later: AppliedEffect) -> bool:
+        """Whether a later agent made a call after the console had shown that an undo waits behind an incident."""
+        first, sent = self._sent(base), self._sent(later)
+        is_successor = first.worker.began_ms < sent.worker.began_ms
+        was_waiting = self._diary.waiting_ms.get(first.step_id, math.inf) <= sent.at_ms
+        return is_successor and was_waiting and self._was_held_up(base, sent.at_ms)
+
     def _was_interrupted_by_rollback(self, effect: AppliedEffect) -> bool:
         """Whether its agent made this call after another party's rollback had begun, and then stopped."""
         sent = self._sent(effect)
         is_last = not any(each.worker is sent.worker and each.at_ms > sent.at_ms for each in self._diary.sent.values())
         is_late = sent.at_ms + CLOCK_ERROR_MS >= self._diary.turned_ms.get(sent.run, math.inf)
         is_unconfirmed = sent.worker.ending is None and sent.worker.may_have_succeeded
-        return is_last and is_late and (sent.worker.ending is Ending.ROLLED_BACK or is_unconfirmed)
+        has_stopped = sent.worker.ending is Ending.ROLLED_BACK or is_unconfirmed or sent.worker.has_left_open
+        return is_last and is_late and has_stopped
 
     def _has_failed_too_late(self, worker: Worker) -> bool:
         """Whether the run had succeeded before the agent failed, so that guarantee 4 keeps it."""
@@ -563,7 +574,13 @@ class Oracle:
         return all(each.at_ms > worker.ended_ms for each in sent) and any(map(self._was_confirmed, later))
 
     def _is_about_late_success(self, incident: Incident) -> bool:
-        """Whether an incident doubts an undo that had worked before the call's agent came back with the result."""
+        """Whether an incident doubts an undo that had worked before the call's agent came back with the result.
+
+        A parent's incident counts if its child has such incidents, and no others.
+        """
+        if incident.kind == "child_waits":
+            causes = self._list_incidents_of_child(incident)
+            return bool(causes) and all(map(self._is_about_late_success, causes))
         if incident.kind != "undo_failed" or "its success was reported after its undo" not in incident.detail:
             return False
         of_run = self._effects.get(_run_of(incident), ())
@@ -571,6 +588,11 @@ class Oracle:
         return bool(effects) and all(
             each.undone and each.undone[0].at_ms < self._sent(each).worker.ended_ms for each in effects
         )
+
+    def _list_incidents_of_child(self, waiting: Incident) -> list[Incident]:
+        """Return the open incidents of the child that a `child_waits` incident names."""
+        named = (each for each in self._diary.open_at_rest if waiting.tool_name == f"workflow {each.workflow_id}")
+        return [each for each in named if _run_of(waiting) in self._list_lineage(_run_of(each))[1:]]
 
     def _find_limit_of_run(self, run: RunId) -> Limit | None:
         kinds = ("start_gone", "child_gone", "stray") if self._setup.ledger_expires else ()

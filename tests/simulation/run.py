@@ -30,7 +30,13 @@ from tests.simulation.invariants import (
 )
 from tests.simulation.jobs import JobQueue, check_retries
 from tests.simulation.lapses import let_effect_lapse
-from tests.simulation.last_operator import LastOperator, read_open_incidents, read_rollback_times, read_statuses
+from tests.simulation.last_operator import (
+    LastOperator,
+    read_open_incidents,
+    read_rollback_times,
+    read_statuses,
+    read_waiting_times,
+)
 from tests.simulation.late_requests import check_first_tries, check_late_requests
 from tests.simulation.ledger_history import Case
 from tests.simulation.operators import Approver, BulkRollbackOperator, ConcurrentWriter, Operator
@@ -755,6 +761,7 @@ class Run:
         diary.incidents = [decoded(it.value) for it in pipeline.list_records(pipeline.topics.incidents) if it.value]
         diary.shown = read_statuses(pipeline)
         diary.turned_ms = read_rollback_times(pipeline)
+        diary.waiting_ms = read_waiting_times(pipeline)
         jobs = frozenset(script.workflow_id for script in self.scenario.scripts if mix.retries_jobs)
         setup = Setup(
             tools=pipeline.tools,

@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    13900277309: "checker: a parent waited for its child's incident about a late success, which is a stated limit",
+    13900272841: "after a rollback to a savepoint, a failed read told the agent that nothing was done",
+    13900270604: "checker: a job made a call as its rollback began, and stopped for a retry before it heard of that",
     13800271065: "checker: a request landed late, after the undo that covers it, which is a stated limit",
     13600273273: "a resumed agent got an old rollback's report, while the replaced agent made its refused call",
     13400272435: "checker: a first try that was found waited for an operator's word on an undo that covers it",

@@ -442,7 +442,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                 rollback. No rollback was requested then. It is also raised if the rollback has left a call, because
                 an earlier run made that call before the savepoint. Go back further, or let the workflow fail.
             AlreadyRunning: Another agent has resumed the workflow, and this agent has missed a rollback.
-            NotConfirmed: The rollback did not finish in time. It continues; call this again to keep waiting.
+            NotConfirmed: The rollback is still running, or its report is not available yet. Call this again.
             WorkflowTurned: The whole workflow is being rolled back.
             LedgerUnavailable: No rollback was requested.
         """

@@ -40,11 +40,13 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
+from amends.producers.model.ledger import HistoryGone
 from amends.producers.model.rollback_report import Story, build_rollback_report
 from amends.producers.model.savepoints import LedgerPosition, SavepointRef, is_rolled_back
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
+from amends.tools.errors import LedgerUnavailable
 
 SAVEPOINT_CHARACTERS_MAX = 200
 
@@ -109,7 +111,7 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
         AlreadyRunning: Another agent has resumed the workflow, and this agent has missed a rollback.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
-        NotConfirmed: The rollback was requested but has not finished.
+        NotConfirmed: The rollback was requested but has not finished, or the ledger could not be read after it.
     """
     status = yield from require_running(config, or_has_finished=True)
     may_be_replay = status.known and status.turns
@@ -200,7 +202,13 @@ def _roll_back(
         # Within one epoch, equal calls from two processes share an idempotency key. Across epochs they do not, so learn
         # what the others did before continuing.
         may_have_predecessor = not (status.known or status.own)  # one that had seemed gone may have asked first
-        yield LoadHistory((yield ReadOthers(write.offset, now.elapsed_ms, may_have_predecessor)))
+        try:
+            history = yield ReadOthers(write.offset, now.elapsed_ms, may_have_predecessor)
+        except HistoryGone:
+            raise  # another try cannot help
+        except LedgerUnavailable as error:  # it would tell the agent that nothing was done
+            raise error_messages.unread_after_rollback(config.workflow_id, name) from error
+        yield LoadHistory(history)
     return end
 
 

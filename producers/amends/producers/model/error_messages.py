@@ -232,6 +232,13 @@ def rollback_unfinished(workflow_id: str, name: str, waited_ms: int) -> AmendsEr
     )
 
 
+def unread_after_rollback(workflow_id: str, name: str) -> AmendsError:
+    return NotConfirmed(
+        f"workflow {workflow_id!r}: the rollback to savepoint {name!r} has run, but the ledger could not be read "
+        f"afterwards. Calls are rejected in the meantime. Call wf.undo_to({name!r}) again to get the report."
+    )
+
+
 def resumed_during_rollback(workflow_id: str, waited_ms: int) -> AmendsError:
     return still_waiting(
         f"workflow {workflow_id!r} is being rolled back to a savepoint, and the rollback did not finish within "

@@ -18,7 +18,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy
 from amends.tools import irreversible
-from amends.tools.errors import EpochEnded, NotConfirmed, Rejected, WorkflowTurned
+from amends.tools.errors import EpochEnded, LedgerUnavailable, NotConfirmed, Rejected, WorkflowTurned
 
 
 @pytest.fixture
@@ -116,6 +116,30 @@ def test_an_agent_waits_until_the_plan_is_closed(processed: ProcessedRuntime) ->
         charge("cus_1", 3)
     assert isinstance(wf.outcome, Succeeded)
     assert WORLD == ["charge cus_1 1", "charge cus_1 3"]
+
+
+def test_a_failed_read_after_a_rollback_does_not_deny_the_rollback(
+    processed: ProcessedRuntime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_to_read(*_: object) -> None:
+        raise LedgerUnavailable("its history cannot be read from the ledger.")
+
+    with pytest.raises(KeyboardInterrupt), workflow("w"):  # noqa: PT012
+        charge("cus_1", 1)
+        raise KeyboardInterrupt
+    with workflow("w", on_existing="resume") as wf:  # a resumed agent reads what other processes have written
+        charge("cus_1", 1)
+        wf.savepoint("paid")
+        charge("cus_1", 2)
+        with monkeypatch.context() as patch:
+            patch.setattr(processed.ledger, "history", fail_to_read)
+            with pytest.raises(NotConfirmed, match="again to get the report"):
+                wf.undo_to("paid")
+        assert names_undone(processed) == ["shop.charge"]
+        assert [step.fate for step in wf.undo_to("paid").steps] == ["undone"]
+        charge("cus_1", 3)
+    assert isinstance(wf.outcome, Succeeded)
+    assert names_undone(processed) == ["shop.charge"]
 
 
 @irreversible("shop.announce")
