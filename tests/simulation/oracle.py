@@ -227,7 +227,7 @@ class Oracle:
                 yield Finding(7, f"{worker.name} was told that some of its work is undone, but none is")
             if worker.has_given_up and phase is Phase.SUCCEEDED and not self._has_failed_too_late(worker):
                 limit = Limit.RACE if self._had_rival(worker) else None
-                if not self._is_all_work_of_successors(worker):
+                if not (self._is_all_work_of_successors(worker) or self._was_replaced_in_empty_turn(worker)):
                     yield Finding(1, f"{worker.name} gave up, but {worker.run} has succeeded", limit)
 
     def _check_results(self) -> Iterator[Finding]:
@@ -572,6 +572,13 @@ class Oracle:
         sent = (each for each in self._diary.sent.values() if worker.run in self._list_lineage(each.run))
         later = (each for each in self._list_workers(worker.run) if each.began_ms > worker.ended_ms)
         return all(each.at_ms > worker.ended_ms for each in sent) and any(map(self._was_confirmed, later))
+
+    def _was_replaced_in_empty_turn(self, worker: Worker) -> bool:
+        """Whether another agent began before this one ended, and their turn was interrupted without any request."""
+        others = (each for each in self._diary.workers if each.workflow_id == worker.workflow_id)
+        was_replaced = any(worker.began_ms < each.began_ms < worker.ended_ms for each in others)
+        has_sent = any(worker.run in self._list_lineage(each.run) for each in self._diary.sent.values())
+        return was_replaced and self._diary.shown[worker.run].is_interrupted and not has_sent
 
     def _is_about_late_success(self, incident: Incident) -> bool:
         """Whether an incident doubts an undo that had worked before the call's agent came back with the result.
