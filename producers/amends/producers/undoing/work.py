@@ -147,7 +147,8 @@ class Work:
         now_ms = (yield ReadClock()).wall_ms
         self.tries = find_tries(own, others)
         # No turn can rely on a try that has changed nothing. An edit still drops all that has followed that try.
-        first = min(order_of(it) for it in self.tries if it is own or has_changes(it) or self.request.later)
+        counted = self.tries if self.request.later else [own, *filter(has_changes, self.tries)]
+        first = min(map(order_of, counted))
         later = [it for it in others if it not in self.tries and order_of(it) > first]
         self._undone_later = [it for it in later if it.phase in TURNED_PHASES and has_changes(it)]
         is_repeat = require_offer(own).is_edited and not self.request.again

@@ -342,7 +342,8 @@ class TaskWrites:
             if likeness := write.compare(new):
                 fate = self.find_fate(write, new.run)
                 if isinstance(write, LostWrite) and not write.is_doubted and new.is_by_model:
-                    fate = max(fate, self._guess_fate(write, new))
+                    guess = self._guess_fate_in_retry(write, new) if write.is_retried else self._guess_fate(write)
+                    fate = max(fate, guess)
                 if fate is not Fate.TAKEN_BACK or _is_own(write, new.run):
                     like.append((write, likeness, fate))
         return like
@@ -385,18 +386,20 @@ class TaskWrites:
                     return Fate.IN_DOUBT
             return fate
 
-    def _guess_fate(self, write: LostWrite, new: NewCall) -> Fate:
-        """A later message may have asked for a change to the same record that no contract describes.
+    def _guess_fate_in_retry(self, write: LostWrite, new: NewCall) -> Fate:
+        """Doubt a call without `verify` if another tool has declared its resource in a turn that has come between."""
+        if new.call.verify is not None:
+            return Fate.IN_EFFECT
+        for other in self._writes[self._writes.index(write) + 1 :]:
+            has_come_between = isinstance(other, LostWrite) and other.is_overtaking
+            is_other_tool = other.contract.tool_name != write.contract.tool_name
+            if has_come_between and is_other_tool and set(other.started.touches) & set(write.started.touches):
+                return Fate.IN_DOUBT
+        return Fate.IN_EFFECT
 
-        A Retry should continue, so it doubts only a call without `verify` whose resource another tool has declared.
-        """
-        later = self._writes[self._writes.index(write) + 1 :]
-        if write.is_retried:
-            between = (it for it in later if isinstance(it, LostWrite) and it.is_overtaking)
-            others = (it.started for it in between if it.contract.tool_name != write.contract.tool_name)
-            is_touched = any(not set(it.touches).isdisjoint(write.started.touches) for it in others)
-            return Fate.IN_DOUBT if is_touched and new.call.verify is None else Fate.IN_EFFECT
-        for other in later:
+    def _guess_fate(self, write: LostWrite) -> Fate:
+        """A later message may have asked for a change to the same record that no contract describes."""
+        for other in self._writes[self._writes.index(write) + 1 :]:
             is_same_turn = isinstance(other, LostWrite) and other.task_id == write.task_id
             is_later_message = not (is_same_turn or isinstance(other, OpenWrite))
             if is_later_message and may_overlap(other.started.touches, write.started.touches):

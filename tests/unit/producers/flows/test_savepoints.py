@@ -124,9 +124,13 @@ def test_a_failed_read_after_a_rollback_does_not_deny_the_rollback(
     def fail_to_read(*_: object) -> None:
         raise LedgerUnavailable("its history cannot be read from the ledger.")
 
-    with pytest.raises(KeyboardInterrupt), workflow("w"):  # noqa: PT012
+    @workflow.run("w")
+    def be_interrupted() -> None:
         charge("cus_1", 1)
         raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        be_interrupted()
     with workflow("w", on_existing="resume") as wf:  # a resumed agent reads what other processes have written
         charge("cus_1", 1)
         wf.savepoint("paid")

@@ -214,7 +214,8 @@ class Notice:
             label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
             other = self.done_instead.get(tool, label)
             if other != label and label not in labels:  # an email to Bob does not repeat one to Ada
-                items += [NoticeItem("earlier_kept", tool, other)] if other else []
+                if other:
+                    items.append(NoticeItem("earlier_kept", tool, other))
                 items.append(NoticeItem("not_done", tool, label))
             else:
                 items.append(self._name("not_repeated", tool, label=label))

@@ -71,7 +71,8 @@ def answer_lost(
     if is_repeat and not write.is_doubted and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
         # Another request's call may have named the effect in order to cancel it.
-        if write.started.step_id not in list_built_on([it for it in lost if it.is_overtaking == write.is_overtaking]):
+        related = [each for each in lost if each.is_overtaking == write.is_overtaking]
+        if write.started.step_id not in list_built_on(related):
             is_gone = yield from is_gone_flow(call, write)
     if is_gone and not write.is_overtaking:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
@@ -91,7 +92,8 @@ def answer_lost(
             root.note_continued(write.task_id)
         if invocation is not None:
             _answer_whole_tool(root, new, write, invocation, doubt)
-        if write.maker and write.maker == new.maker and not write.is_news:  # one question stands for all its steps
+        is_same_tool_call = write.maker and write.maker == new.maker
+        if is_same_tool_call and not write.is_news:  # one question stands for all its steps
             _take_steps(root.open_calls().index.writes, write, new.run)
     label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
     label = label or (call.attributes or {}).get(LABEL, "")
@@ -206,7 +208,8 @@ def _answer_whole_tool(
 ) -> None:
     """Stop a tool whose code has finished in the interrupted turn, and give the model what it returned then."""
     returned = write.started.attributes.get(MAKER_RESULT)
-    if not (returned and (write.is_news or write.is_overtaking) and write.maker == new.maker):
+    is_unseen = write.is_news or write.is_overtaking
+    if not (returned and is_unseen and write.maker == new.maker):
         return
     if _take_steps(root.open_calls().index.writes, write, new.run):
         _note_replay(root, write, invocation)
@@ -216,7 +219,7 @@ def _answer_whole_tool(
 
 
 def _note_replay(root: RunContext, write: LostWrite, invocation: ToolInvocation | None) -> None:
-    if not write.is_overtaking:
+    if not write.is_overtaking:  # an undo of this turn must leave the other request's work
         root.note_continued(write.task_id)
     if invocation is not None:
         invocation.skipped += 1
