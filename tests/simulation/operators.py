@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 from tests.simulation.agent_behaviour import AgentKnowledge
@@ -204,6 +205,11 @@ class BulkRollbackOperator(Process):
         super().__init__("person", "carol")
         self._pipeline = pipeline
         self._rng = rng
+        self._unanswered = 0
+
+    def is_busy(self) -> bool:
+        """Whether a request is still on its way to the ledger, as during an outage."""
+        return self._unanswered > 0
 
     def start(self, times: int) -> None:
         for _ in range(times):
@@ -228,4 +234,10 @@ class BulkRollbackOperator(Process):
 
     def _ask(self, event: WorkflowEvent) -> None:
         """Write the request, and retry until it is acknowledged."""
-        self._pipeline.write(self, event, lambda result: None if isinstance(result, StoredRecord) else self._ask(event))
+        self._unanswered += 1
+        self._pipeline.write(self, event, partial(self._on_written, event))
+
+    def _on_written(self, event: WorkflowEvent, result: StoredRecord | bool) -> None:
+        self._unanswered -= 1
+        if not isinstance(result, StoredRecord):
+            self._ask(event)

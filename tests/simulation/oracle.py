@@ -37,6 +37,10 @@ class Limit(Enum):
     LATE_REQUEST = (
         "Until amends has found a late request, its reports and the order of its undos leave that request out."
     )
+    LATE_OVERWRITE = (
+        "If it overwrites a newer value, an undo restores the value from before the request was sent, and the newer "
+        "one is lost."
+    )
     LATE_UNDER_COVER = "If the service adds that item to the deleted cart late, it stays without an incident."
     RACE = (
         "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
@@ -381,6 +385,8 @@ class Oracle:
             return Limit.HIDDEN_FIRST_TRY
         if self._has_landed_after_its_cover(effect):
             return Limit.LATE_UNDER_COVER
+        if self._was_restored_past_newer_value(effect):
+            return Limit.LATE_OVERWRITE
         return self._find_limit_of_run(self._sent(effect).run)
 
     def _has_landed_after_its_cover(self, effect: AppliedEffect) -> bool:
@@ -392,6 +398,17 @@ class Oracle:
         gone = {each.number for each in covers if each.undone[0].at_ms < effect.landed_at_ms}
         tries = (each for each in self._world.effects if each.reference == effect.reference)
         return any(undo.of in gone for each in tries for undo in each.undone)
+
+    def _was_restored_past_newer_value(self, effect: AppliedEffect) -> bool:
+        """Whether a queued write has landed on a newer call's value, and another's undo has then removed both."""
+        world = self._world
+        if effect.attempt not in world.late_senders or world.read(effect.register) == effect.id:
+            return False
+        sent_ms = self._sent(effect).at_ms
+        newer = (each for each in world.effects if each.register == effect.register and each.landed_at_ms > sent_ms)
+        first = next(newer, effect)
+        undos = (done for each in world.effects if each.overwrote == effect.id for done in each.undone)
+        return first is not effect and any(done.restored == first.overwrote for done in undos)
 
     def _find_limit_of_unanswered(self, effect: AppliedEffect) -> Limit | None:
         """Return why amends may keep a call that its agent has left out of its success."""

@@ -390,6 +390,7 @@ class Run:
         self.agents: list[AgentProcess] = []
         self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
+        self.bulk_operator: BulkRollbackOperator | None = None
         self.application = Application(self.pipeline, scenario.scripts, partial(self._begin, resumes=True))
         self._names = 10
         jobs = [script.workflow_id for script in scenario.scripts if scenario.mix.retries_jobs]
@@ -643,7 +644,8 @@ class Run:
         if mix.approvals:
             Approver(self.pipeline, Random(self.rng.random())).start()
         if mix.bulk_rollbacks:
-            BulkRollbackOperator(self.pipeline, Random(self.rng.random())).start(mix.bulk_rollbacks)
+            self.bulk_operator = BulkRollbackOperator(self.pipeline, Random(self.rng.random()))
+            self.bulk_operator.start(mix.bulk_rollbacks)
         if mix.pauses:
             PausingOperator(self.pipeline, Random(self.rng.random())).start()
         if mix.has_application:
@@ -736,6 +738,8 @@ class Run:
         ):
             return False
         if self.application.is_busy() or any(queue.is_busy() for queue in self.queues.values()):
+            return False
+        if self.bulk_operator is not None and self.bulk_operator.is_busy():
             return False
         workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):

@@ -306,6 +306,9 @@ REGRESSION_SEEDS = {
     9000000824: "a retry placed an approved call at its request, before a savepoint, and replayed it although undone",
     12200271033: "checker: missed that a replaced agent's unanswered call was accepted for its successor with a 202",
     12200279145: "an agent was told that its failure counted, although news of a takeover had come during the write",
+    14100277492: "checker: expected a dry check of a call whose id an unanswered later call had used",
+    14100277879: "harness: ended the run while an operator's rollback request waited for a ledger outage",
+    14100278824: "limit: two late writes landed on a newer value, and one undo restored the value from before all",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

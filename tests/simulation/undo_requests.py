@@ -20,6 +20,7 @@ from tests.simulation.violation import Violation
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import FINDING, INTENT_OFFSET, UNDO_REQUEST
 from amends.schemas.commands import Phase
+from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.undo_requests import INTEND, UNCHECKED, WITHDRAW
 
 
@@ -111,8 +112,23 @@ class UndoChecker:
             is_excused = is_being_undone or (
                 click.work.has_open_job and is_own and _has_check_failed(case, step_id, seen)
             )
-            if effect.number in click.overwritten and step_id in newest and was_known and not is_excused:
+            was_newest = step_id in newest and not self._was_named_by_open_call(effect, click.began_ms)
+            if effect.number in click.overwritten and was_newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
+
+    def _was_named_by_open_call(self, effect: AppliedEffect, at_ms: int) -> bool:
+        """Whether a later call had an effect's id among its arguments, and proved to be absent only after this time.
+
+        The receipt leaves that call out, but it was the newer one when the dry checks were chosen.
+        """
+        for case in self._cases:
+            for attempt, (_, offset) in case.attempted.items():
+                if case.absent.get(attempt, 0) < at_ms:
+                    continue
+                given = decode_payload(decoded(case.ledger[offset].value).input_payload or b"{}")
+                if effect.id in given.get("on", ()):
+                    return True
+        return False
 
     def _list_remaining(self, id: str, run: int, at_ms: int) -> Iterator[tuple[Case, AppliedEffect]]:
         """Yield the effects of a run and its descendants that the services held at a time, except late requests."""
