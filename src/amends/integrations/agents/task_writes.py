@@ -185,7 +185,7 @@ class LostWrite(ListedWrite):
         is_retried: The run answers the same message again.
         is_news: No answered turn, such as the one for "Hello?", has been told of it.
         is_overtaking: Its turn, which may have had its answer, began after the first try at the run's message.
-        is_shown: The conversation has it, but the same message cannot mean a further one.
+        is_shown: The conversation has it, but the user has had no answer, or the run answers the same message.
         is_doubted: Its transaction was not committed, or its `verify` does not find it.
         is_renewed: This task has sent it again, so its model takes it for a call of its own.
         may_be_incomplete: Others have changed its rows, or its tool fails when it is repeated.
@@ -229,7 +229,8 @@ class LostWrite(ListedWrite):
             return Likeness.NONE
         if (self.is_shown or self.is_overtaking) and maker != new.maker:
             return Likeness.NONE
-        if self.is_overtaking and not (maker or new.is_by_model):  # no model could answer the question
+        is_other_request = self.is_overtaking or (self.is_shown and not (self.is_retried or self.is_doubted))
+        if is_other_request and not (maker or new.is_by_model):  # no model could answer the question
             return Likeness.NONE
         has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
         has_same_origin = maker == new.maker or not has_chosen_key

@@ -1,11 +1,12 @@
-"""The calls of a chat's interrupted turns that its conversation does not show. No I/O.
+"""The calls of a chat's interrupted turns, which the next turn must not repeat. No I/O.
 
 A turn books a flight, and is killed before its framework has stored anything. The customer sends her message again. The
 new model is told of the flight. If it books the flight all the same, it gets the recorded result instead.
 
 A call that is only like a lost one is not made either, and the model is told to repeat it if it is meant. After a new
-message, each of these happens once for each lost call, because the model then knows of it. Calls that the conversation
-shows are left alone for the same reason. A call stays lost until an answered turn has had an effect or has met it.
+message, each of these happens once for each lost call, because the model then knows of it. A call stays lost until an
+answered turn has had an effect or has met it. If the conversation shows a call, only an equal one is questioned, and
+only until a turn has been answered: the user has seen no answer, so she may merely have typed her message again.
 
 A user may also type her message again, get her answer, and then press Retry on the first. The turns that have come
 between have *overtaken* that Retry, and their calls are questioned in the same way.
@@ -111,7 +112,7 @@ class LostCalls:
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
-                counts = write.has_succeeded and task.workflow_id in self._retried
+                counts = write.has_succeeded and (is_news or task.workflow_id in self._retried)
             else:
                 counts = (write.has_succeeded or is_news) and not event.optional
             write.reader = self._id if counts else ""
