@@ -7,6 +7,7 @@ from contextlib import closing, contextmanager, suppress
 import django
 from django.conf import settings
 from django.db import connection, transaction
+from tests.services.own_write_cases import OWN_WRITE_CASES, count_warnings
 from tests.services.transaction_cases import ORM_CASES, play
 
 
@@ -44,3 +45,4 @@ class Django:
 if __name__ == "__main__":
     database = Django(sys.argv[1])
     print(json.dumps({case.__name__: play(case, database) for case in ORM_CASES}))
+    print(json.dumps({case.__name__: count_warnings(case, database) for case in OWN_WRITE_CASES}))

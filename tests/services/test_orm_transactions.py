@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import create_engine, delete, insert, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from tests.services.own_write_cases import OWN_WRITE_CASES, count_warnings
 from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import workflow
@@ -120,8 +121,21 @@ def test_an_operator_hears_of_a_rollback_that_follows_the_success(end, kinds):
     assert service.statement == ["+ada", "+bob"]
 
 
+@pytest.mark.parametrize("store", STORES.values(), ids=STORES)
+@pytest.mark.parametrize(("case", "is_warned"), OWN_WRITE_CASES.items())
+def test_a_failed_job_is_warned_of_the_rows_that_its_rollback_would_leave(case, is_warned, store):
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        counts = count_warnings(case, SqlAlchemy(session, store))
+    engine.dispose()
+    assert counts == [0, is_warned, is_warned]
+
+
 def test_django(tmp_path):
     command = [sys.executable, "-m", "tests.services.django_job", tmp_path / "shop.db"]
     ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
-    assert json.loads(ran.stdout) == {case.__name__: expected for case, expected in ORM_CASES.items()}
+    books, warnings = map(json.loads, ran.stdout.splitlines())
+    assert books == {case.__name__: expected for case, expected in ORM_CASES.items()}
+    assert warnings == {case.__name__: [0, is_warned, is_warned] for case, is_warned in OWN_WRITE_CASES.items()}

@@ -48,6 +48,11 @@ _OPEN_TRANSACTION = (
     "job %r ends before the transaction in which %s has written. If that is rolled back, the job still counts as "
     "finished, and no retry restores its rows. Open and commit the transaction inside the workflow."
 )
+_OWN_WRITES = (
+    "job %r has failed after its own code has written to %s. If the job's calls are undone, those rows stay, so a "
+    "later job may take undone work for done. If they record progress, write them through a reversible tool or "
+    "intercepted SQL."
+)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -713,11 +718,19 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         session = self._session
         if cause is not None:
             self._warn_of_clean_exit(cause)
+        if cause is not None or self._has_failed:
+            self._warn_of_own_writes()
         if rejection is None or self._gate is None:
             return session.end(cause)
         session.leave_lease_ms = session.pause_reason = None  # there is nothing to resume
         flow = session.end(cause)
         return flow and _ending_as(Failed(f"GateRejected: {rejection.message}"[:500]), self._gate.after_rollback(flow))
+
+    def _warn_of_own_writes(self) -> None:
+        """Name the tables that a failed job's rollback would leave as they are."""
+        live = self._session.live
+        if live is not None and (tables := live.scope.events.list_own_tables()):
+            logger.warning(_OWN_WRITES, self.id, ", ".join(tables))
 
     def _warn_of_clean_exit(self, error: BaseException) -> None:
         """Warn if the block fails by an exception that the program's user will see as a success."""

@@ -1,12 +1,13 @@
 """Notices when a tool writes in its caller's open Django or SQLAlchemy transaction, with any database.
 
-`deduplication.open_writes` says why. Neither library is imported here: a program that has not loaded one has none of
-its transactions.
+`deduplication.open_writes` says why. What a job's own code commits is noticed too, for `deduplication.own_writes`.
+Neither library is imported here: a program that has not loaded one has none of its transactions.
 """
 
 from __future__ import annotations
 
 import functools
+import importlib
 import re
 import sys
 import weakref
@@ -15,11 +16,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
+from amends.tools.calling.blocks import find_owner
+from amends.tools.runner import find_step
+
 EndWrite = Callable[[bool], None]
 """Reports whether a write has been committed. It is called once."""
 
 _WRITE = re.compile(r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call)\b|^\s*replace\b", re.IGNORECASE)
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
+_TOOLS_TRANSACTION = "amends_tools_transaction"  # there too: the last one in which a tool has written
 
 _open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
 """The SQLAlchemy sessions that have begun a transaction in this thread or task."""
@@ -32,6 +37,20 @@ def listen_to_orms() -> None:
     """Begin to follow SQLAlchemy's sessions, before a job opens the transaction in which its tools may write."""
     if "sqlalchemy.orm" in sys.modules:
         _listen_to_sessions()
+
+
+def listen_to_own_writes() -> None:
+    """Begin to follow the statements that are sent outside tools."""
+    listen_to_orms()
+    for connection in _list_connections():
+        _wrap_statements(connection)
+    if "django.db" in sys.modules:  # for the connections of other threads, and those that are yet to be opened
+        importlib.import_module("django.db.backends.signals").connection_created.connect(_wrap_statements)
+
+
+def _begin_own_write(sql: str) -> EndWrite | None:
+    own_writes = None if find_step() else getattr(find_owner(), "own_writes", None)
+    return None if own_writes is None else own_writes.begin(sql)
 
 
 def is_in_transaction() -> bool:
@@ -64,12 +83,35 @@ def _watch_orms(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
 # --- Django ---------------------------------------------------------------------------------------------------------
 
 
-def _list_atomic_connections() -> list[Any]:
+def _list_connections() -> list[Any]:
     django = sys.modules.get("django.db")
     if django is None or not sys.modules["django.conf"].settings.configured:
         return []
     options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
-    return [each for each in django.connections.all(**options) if each.in_atomic_block]
+    return list(django.connections.all(**options))
+
+
+def _list_atomic_connections() -> list[Any]:
+    return [each for each in _list_connections() if each.in_atomic_block]
+
+
+def _wrap_statements(connection: Any, **_: object) -> None:
+    if _note_own_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _note_own_statement)  # `execute_wrapper` removes the last one
+
+
+def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
+    result = execute(sql, params, many, context)
+    connection = context["connection"]
+    if (end := _begin_own_write(str(sql))) and (connection.in_atomic_block or connection.get_autocommit()):
+        _await_commit(connection, end)
+    return result
+
+
+def _await_commit(connection: Any, end: EndWrite) -> None:
+    connection.on_commit(_OnCommit(end))
+    if connection.in_atomic_block:
+        connection.run_on_commit.insert(0, connection.run_on_commit.pop())  # an error in one drops those after it
 
 
 class _OnCommit:
@@ -99,8 +141,7 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
             yield
     finally:
         if has_written:
-            connection.on_commit(_OnCommit(begin_write()))
-            connection.run_on_commit.insert(0, connection.run_on_commit.pop())  # an error in one drops those after it
+            _await_commit(connection, begin_write())
 
 
 # --- SQLAlchemy -----------------------------------------------------------------------------------------------------
@@ -119,8 +160,14 @@ def _watch_sessions(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
         _written.reset(token)
         written.update(it for it in _list_open() if _list_unflushed(it) - before.get(it, set()))
         for session in written:
-            if transaction := session.get_nested_transaction() or session.get_transaction():
-                session.info.setdefault(_WRITES, []).append((transaction, begin_write()))
+            if session.in_transaction():
+                session.info[_TOOLS_TRANSACTION] = session.get_transaction()
+                _await_session(session, begin_write())
+
+
+def _await_session(session: Any, end: EndWrite) -> None:
+    transaction = session.get_nested_transaction() or session.get_transaction()
+    session.info.setdefault(_WRITES, []).append((transaction, end))
 
 
 def _list_open() -> list[Any]:
@@ -160,8 +207,13 @@ def _note_connection(session: Any, _: object, connection: Any) -> None:
 
 
 def _note_statement(connection: Any, _: object, sql: str, *__: object) -> None:
-    if _written.get() is not None and connection in _session_of and _WRITE.search(sql):
-        _note_write(_session_of[connection]())
+    session = _session_of[connection]() if connection in _session_of else None
+    if _written.get() is not None and _WRITE.search(sql):
+        _note_write(session)
+    if session is None or session.get_transaction() in (None, session.info.get(_TOOLS_TRANSACTION)):
+        return  # a later flush may be sending what a tool has added
+    if end := _begin_own_write(sql):
+        _await_session(session, end)
 
 
 def _note_write(session: Any, _: object = None) -> None:

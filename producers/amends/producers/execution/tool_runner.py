@@ -17,6 +17,7 @@ from amends.common.monitoring.tracing import Span
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
+from amends.producers.deduplication.own_writes import OwnWrites
 from amends.producers.execution import clock
 from amends.producers.execution.call_site import read_call_site
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result
@@ -77,6 +78,11 @@ class ScopeRunner(KeepsSecrets, KnowsSources):
         self.interceptor = interceptor
         self.secrets = scope.secrets
         self.sources = scope.terms.sources
+
+    @property
+    def own_writes(self) -> OwnWrites | None:
+        """For `orm_transactions`, which finds the running job by its runner."""
+        return self.scope.events.own_writes
 
     def call(self, bound: BoundCall) -> Any:
         """Make a call in this thread. Raises an `AmendsError` if the tool was not called."""

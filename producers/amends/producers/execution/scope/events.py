@@ -10,12 +10,13 @@ from typing import Any, Protocol
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.producers.deduplication.open_writes import ROLLED_BACK_LATER
+from amends.producers.deduplication.own_writes import OwnWrites
 from amends.producers.deduplication.tree_deletions import build_deletion_notice, find_deletion
 from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
-from amends.producers.execution.orm_transactions import EndWrite, listen_to_orms
+from amends.producers.execution.orm_transactions import EndWrite, listen_to_orms, listen_to_own_writes
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
@@ -91,6 +92,7 @@ class EventTracker:
         is_disowned: The scope queues nothing more, because another process may have continued its calls.
         has_child_work: A nested child has left something to undo, or another process may have started a child.
         follows_transactions: A retry may replay this workflow's calls, so it must know of their open writes.
+        own_writes: What the own code of the job, or of the job above this workflow, has written.
         choice_names: The names that this try has given to `once`.
         has_written_success: Kafka has acknowledged the report of success for which the scope has waited.
     """
@@ -114,6 +116,9 @@ class EventTracker:
         )
         if self.follows_transactions:
             listen_to_orms()
+        self.own_writes = OwnWrites() if opening.retries else None
+        if opening.retries:
+            listen_to_own_writes()
         self.choice_names: set[str] = set()
         self._opening = opening
         self._terms = opening.terms
@@ -146,6 +151,8 @@ class EventTracker:
                 call.contract.tool_name,
                 retried_step(admission.attempt),
             )
+        if self.own_writes is not None:
+            self.own_writes.note_call(call.contract)
         if (undo := call.contract.undo) is not None and undo.agent_tool:
             self._tree_undos.declare(undo)
             if why := self._explain_missed_undos():
@@ -352,6 +359,10 @@ class EventTracker:
             writes.begin(step_id)
         return end
 
+    def list_own_tables(self) -> list[str]:
+        """See `OwnWrites.list_staying`. Only the job itself reports them, and not each of its children."""
+        return self.own_writes.list_staying() if self.own_writes and self._opening.retries else []
+
     def mark_open_writes(self, outcome: StepEvent) -> StepEvent:
         """See `OpenWrites.mark`."""
         with self._lock:
@@ -495,6 +506,7 @@ class EventTracker:
         """Share ids and undos with a child in this process, and learn of its deletions. The caller holds the lock."""
         child._parent = self
         child.follows_transactions |= self.follows_transactions
+        child.own_writes = self.own_writes or child.own_writes
         child._made_ids = self._made_ids
         child._tree_undos = self._tree_undos
         if not self._terms.fleet.can_tell_relatives:

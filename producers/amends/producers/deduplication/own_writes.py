@@ -1,0 +1,42 @@
+"""Follows the tables that a job's own code has written since its first call with an undo. No I/O.
+
+A batch charges a customer, marks her as billed in its own table, and is later given up. amends refunds the charge, but
+the mark stays, so the next batch skips her. Nothing tells such a mark from a harmless log, so a try that fails only
+warns of the table.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from amends.schemas.contract import Contract
+from amends.schemas.rules.jobs import is_run_again
+
+_TABLE = re.compile(r"""\s*(?:(?:insert|replace)\b[ a-z]*?\binto|update|delete\s+from)\s+([\w."`]+)""", re.IGNORECASE)
+
+
+class OwnWrites:
+    """The own writes of one try, and of its children in this process."""
+
+    def __init__(self) -> None:
+        self._has_undo = False
+        self._is_intercepted = False
+        self._begun: set[str] = set()
+        self._committed: set[str] = set()
+
+    def note_call(self, contract: Contract) -> None:
+        self._has_undo |= contract.undo is not None
+        self._is_intercepted |= is_run_again(contract.tool_name)
+
+    def begin(self, sql: str) -> Callable[[bool], None] | None:
+        """Note a statement. If it writes to a further table, return the function that reports its commit."""
+        match = _TABLE.match(sql) if self._has_undo else None
+        if match is None or (table := re.sub('["`]', "", match[1])) in self._begun:
+            return None
+        self._begun.add(table)
+        return lambda is_committed: self._committed.add(table) if is_committed else self._begun.discard(table)
+
+    def list_staying(self) -> list[str]:
+        """Return the tables whose writes a rollback would leave. Intercepted SQL is undone with the calls."""
+        return [] if self._is_intercepted else sorted(self._committed)
