@@ -47,7 +47,7 @@ def refund(payment: str, *, idempotency_key: str = KEY) -> Undone | Accepted | N
     return Accepted(f"{made.id} is {made.status}")  # pending or requires_action
 
 
-@charge.verify
+@charge.verify(guards=True)
 def is_refunded(payment: str) -> Undone | StillThere | Unknown:
     refunds = list(api().refunds.list({"payment_intent": payment}).auto_paging_iter())
     repaid = sum(each.amount for each in refunds if each.status == "succeeded")
