@@ -377,4 +377,4 @@ def test_a_retry_warns_of_a_row_that_a_colleague_has_deleted_whatever_else_it_wr
             task.call_tools([("add", {"id": id}, f"call-{id}")])
         task.finish("All done!")
     assert column(database, "select id from seats") == [1, *further]
-    assert "may be incomplete: seat 2." in turn.notice
+    assert "may be incomplete or no longer in effect: seat 2." in turn.notice

@@ -125,7 +125,8 @@ async def test_a_chats_retry_says_what_others_have_done_to_its_rows(
     assert column(database, "select tasks::text from tasks") == rows
     assert told.text.partition("arguments")[2].partition(". That")[0].strip("; ") == doubt
     assert told.text.endswith("Saved.")
-    assert turn.notice == ("These steps of an interrupted request may be incomplete: milk." if doubt else "")
+    warning = "These steps of an interrupted request may be incomplete or no longer in effect: milk."
+    assert turn.notice == (warning if doubt else "")
 
 
 def test_a_model_may_insist_on_a_row_that_a_colleague_has_deleted(database, sandbox):

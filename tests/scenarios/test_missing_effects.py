@@ -188,6 +188,7 @@ def retry_chat(theatre, sandbox, asks=1):
     with answering("first"), tools.task(thread="chat") as task:
         told = [task.call_tools([("hold", {"seat": "7A"}, f"call-{n}")])[0].text for n in range(asks)]
         task.finish("Done.")
+    theatre.notice = task.run.notice_items
     return told
 
 
@@ -203,6 +204,7 @@ def test_a_chat_that_cannot_send_a_doubted_call_again_tells_its_model_and_uses_n
     theatre = Theatre(**options)
     told = retry_chat(theatre, sandbox, asks=2)
     assert all("cannot be found any more" in each for each in told)
+    assert [each.kind for each in theatre.notice] == ["earlier_incomplete"]
     assert (theatre.holds, len(set(theatre.requests))) == ({}, 1)
     with answering("Yes, hold it again."), protect([theatre.hold], chat="keep").task(thread="chat") as task:
         task.call_tools([("hold", {"seat": "7A"}, "confirmed")])

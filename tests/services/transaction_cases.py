@@ -207,7 +207,8 @@ def chat_finished_by_a_later_message(sandbox, service):
                     raise ConnectionError
             task.finish("Done.")
         notices.append(turn.notice)
-    assert notices[1:] == ["These steps of an interrupted request may be incomplete: open_account.", ""]
+    warning = "These steps of an interrupted request may be incomplete or no longer in effect: open_account."
+    assert notices[1:] == [warning, ""]
 
 
 def chat_closed_and_opened_again(sandbox, service):

@@ -41,7 +41,7 @@ _SENTENCES = {
     "earlier_undone": "These steps of an earlier request were undone: {}.",
     "earlier_stays": "These steps of an earlier request could not be taken back: {}.",
     "earlier_may_remain": "These steps of an earlier request may remain, and are being checked: {}.",
-    "earlier_incomplete": "These steps of an interrupted request may be incomplete: {}.",
+    "earlier_incomplete": "These steps of an interrupted request may be incomplete or no longer in effect: {}.",
     "earlier_undoing": "What was done for an earlier request is being undone, and some of it may remain.",
     "refused_later": "{} was accepted earlier, but was not done.",
     "other_version": "These steps of another version of this conversation are still in effect: {}.",
@@ -205,7 +205,10 @@ class Notice:
         items += [self._name("kept", call.tool, call._step_id) for call in self.done_before]
         # A call that took effect is no slip that the model has corrected.
         others = [it for it in self._list_unmatched() if it.took_effect or self._is_for_other_item(it)]
+        doubted = set(map(read_label, self.doubted))
         for call in self.failed + self.refused + others:
+            if call.took_effect is None and not call._step_id and self._label(call) in doubted:
+                continue  # it has only repeated a doubted call, and nothing is being checked
             items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
         unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))
         items += [self._name("unsettled", call.tool, call._step_id) for call in unsettled]
