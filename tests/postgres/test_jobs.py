@@ -5,6 +5,9 @@ from contextlib import suppress
 
 import psycopg
 import pytest
+from psycopg.sql import SQL
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
 from tests.postgres.clients import DRIVERS, ENGINES, connect
 from tests.postgres.databases import column, commit
 from tests.services.transaction_cases import CASES, play
@@ -229,3 +232,17 @@ async def test_each_client_reports_which_of_the_tools_writes_it_has_committed(da
             for owner in ("ada", "bob", "cy"):
                 await open_account(owner)
     assert (column(database, "select name from accounts"), sandbox.incidents()) == (["ada", "bob", "cy"], [])
+
+
+@pytest.mark.parametrize("statement", [SQL("select 1"), b"select 1"], ids=["composed", "bytes"])
+def test_a_job_can_send_a_statement_that_is_no_string_through_a_session(database, sandbox, statement):
+    engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(database.url))
+    with Session(engine) as session, workflow("job", retry_within="30m"):
+
+        @compensable("accounts.look")
+        def look(key: str = KEY) -> int:
+            return session.connection().exec_driver_sql(statement).scalar()
+
+        look.undo(idempotency="natural", commutes=True)(lambda: None)
+        assert (look(), session.connection().exec_driver_sql(statement).scalar()) == (1, 1)
+    engine.dispose()

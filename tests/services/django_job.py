@@ -2,13 +2,18 @@
 
 import json
 import sys
+import unittest
 from contextlib import closing, contextmanager, suppress
 
 import django
 from django.conf import settings
 from django.db import connection, transaction
+from django.test import TestCase
 from tests.services.own_write_cases import OWN_WRITE_CASES, count_warnings
-from tests.services.transaction_cases import ORM_CASES, play
+from tests.services.transaction_cases import ORM_CASES, Service, play
+
+from amends.producers import workflow
+from amends.testing import Sandbox
 
 
 class Django:
@@ -42,7 +47,16 @@ class Django:
         return [name for (name,) in rows]
 
 
+class ApplicationsTest(TestCase):
+    def test_it_captures_only_its_own_callbacks(self):
+        with Sandbox(), self.captureOnCommitCallbacks() as callbacks, workflow("job", retry_within="30m"):
+            Service(database).reading("ada")
+            database.store("billed")
+        assert callbacks == []
+
+
 if __name__ == "__main__":
     database = Django(sys.argv[1])
+    assert unittest.main(argv=sys.argv[:1], exit=False).result.wasSuccessful()
     print(json.dumps({case.__name__: play(case, database) for case in ORM_CASES}))
     print(json.dumps({case.__name__: count_warnings(case, database) for case in OWN_WRITE_CASES}))

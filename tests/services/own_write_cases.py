@@ -8,6 +8,7 @@ from tests.services.transaction_cases import Service
 
 from amends.producers import workflow
 from amends.testing import Sandbox
+from amends.tools import KEY, compensable
 
 
 def mark(service):
@@ -35,6 +36,17 @@ def marks_before_any_call(service):
     call(service)
 
 
+def marks_after_a_refusal(service):
+    @compensable("decline", refused_by=(KeyError,))
+    def decline() -> None:
+        raise KeyError
+
+    decline.undo()(lambda key=KEY: None)
+    with suppress(KeyError):
+        decline()
+    mark(service)
+
+
 def rolls_its_mark_back(service):
     with suppress(KeyError), service.database.transaction():
         service.reading("ada")
@@ -58,6 +70,7 @@ OWN_WRITE_CASES = {
     marks_in_a_child: True,
     marks_after_a_rollback: True,
     marks_before_any_call: False,
+    marks_after_a_refusal: False,
     rolls_its_mark_back: False,
     lets_its_tool_write: False,
 }

@@ -729,7 +729,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
     def _warn_of_own_writes(self) -> None:
         """Name the tables that a failed job's rollback would leave as they are."""
         live = self._session.live
-        if live is not None and (tables := live.scope.events.list_own_tables()):
+        own_writes = live.scope.events.own_writes if live and self._session.leave_lease_ms is None else None
+        if own_writes is not None and own_writes.job_id == self.id and (tables := own_writes.list_staying()):
             logger.warning(_OWN_WRITES, self.id, ", ".join(tables))
 
     def _warn_of_clean_exit(self, error: BaseException) -> None:

@@ -8,34 +8,48 @@ warns of the table.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from amends.schemas.contract import Contract
 from amends.schemas.rules.jobs import is_run_again
 
-_TABLE = re.compile(r"""\s*(?:(?:insert|replace)\b[ a-z]*?\binto|update|delete\s+from)\s+([\w."`]+)""", re.IGNORECASE)
+_TABLE = re.compile(
+    r"""\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w."`]+)""", re.IGNORECASE
+)
 
 
 class OwnWrites:
     """The own writes of one try, and of its children in this process."""
 
-    def __init__(self) -> None:
-        self._has_undo = False
+    def __init__(self, job_id: str) -> None:
+        self.job_id = job_id
+        self._undoable = Counter[str]()  # by tool, the calls that have not been refused
         self._is_intercepted = False
         self._begun: set[str] = set()
         self._committed: set[str] = set()
 
     def note_call(self, contract: Contract) -> None:
-        self._has_undo |= contract.undo is not None
+        self._undoable[contract.tool_name] += contract.undo is not None
         self._is_intercepted |= is_run_again(contract.tool_name)
+
+    def note_refusal(self, tool_name: str) -> None:
+        self._undoable[tool_name] = max(self._undoable[tool_name] - 1, 0)
 
     def begin(self, sql: str) -> Callable[[bool], None] | None:
         """Note a statement. If it writes to a further table, return the function that reports its commit."""
-        match = _TABLE.match(sql) if self._has_undo else None
+        match = _TABLE.match(sql) if self._undoable.total() else None
         if match is None or (table := re.sub('["`]', "", match[1])) in self._begun:
             return None
         self._begun.add(table)
-        return lambda is_committed: self._committed.add(table) if is_committed else self._begun.discard(table)
+        return partial(self._end, table)
+
+    def _end(self, table: str, is_committed: bool) -> None:
+        if is_committed:
+            self._committed.add(table)
+        else:
+            self._begun.discard(table)
 
     def list_staying(self) -> list[str]:
         """Return the tables whose writes a rollback would leave. Intercepted SQL is undone with the calls."""

@@ -7,7 +7,6 @@ Neither library is imported here: a program that has not loaded one has none of 
 from __future__ import annotations
 
 import functools
-import importlib
 import re
 import sys
 import weakref
@@ -24,7 +23,7 @@ EndWrite = Callable[[bool], None]
 
 _WRITE = re.compile(r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call)\b|^\s*replace\b", re.IGNORECASE)
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
-_TOOLS_TRANSACTION = "amends_tools_transaction"  # there too: the last one in which a tool has written
+_HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction in which a tool has written ends
 
 _open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
 """The SQLAlchemy sessions that have begun a transaction in this thread or task."""
@@ -44,13 +43,13 @@ def listen_to_own_writes() -> None:
     listen_to_orms()
     for connection in _list_connections():
         _wrap_statements(connection)
-    if "django.db" in sys.modules:  # for the connections of other threads, and those that are yet to be opened
-        importlib.import_module("django.db.backends.signals").connection_created.connect(_wrap_statements)
+    if signals := sys.modules.get("django.db.backends.signals"):  # for the connections that are yet to be opened
+        signals.connection_created.connect(_wrap_statements)
 
 
-def _begin_own_write(sql: str) -> EndWrite | None:
+def _begin_own_write(sql: object) -> EndWrite | None:
     own_writes = None if find_step() else getattr(find_owner(), "own_writes", None)
-    return None if own_writes is None else own_writes.begin(sql)
+    return own_writes.begin(sql) if own_writes is not None and isinstance(sql, str) else None
 
 
 def is_in_transaction() -> bool:
@@ -103,14 +102,20 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
     connection = context["connection"]
-    if (end := _begin_own_write(str(sql))) and (connection.in_atomic_block or connection.get_autocommit()):
+    will_commit = not _is_in_test_case(connection) if connection.in_atomic_block else connection.autocommit
+    if will_commit and (end := _begin_own_write(sql)):
         _await_commit(connection, end)
     return result
 
 
+def _is_in_test_case(connection: Any) -> bool:
+    """Django's `TestCase` never commits, and its tests count and run the callbacks by their position."""
+    return any(getattr(each, "_from_testcase", False) for each in getattr(connection, "atomic_blocks", ())[:1])
+
+
 def _await_commit(connection: Any, end: EndWrite) -> None:
     connection.on_commit(_OnCommit(end))
-    if connection.in_atomic_block:
+    if connection.in_atomic_block and not _is_in_test_case(connection):
         connection.run_on_commit.insert(0, connection.run_on_commit.pop())  # an error in one drops those after it
 
 
@@ -161,7 +166,7 @@ def _watch_sessions(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
         written.update(it for it in _list_open() if _list_unflushed(it) - before.get(it, set()))
         for session in written:
             if session.in_transaction():
-                session.info[_TOOLS_TRANSACTION] = session.get_transaction()
+                session.info[_HAS_TOOLS_WRITE] = True
                 _await_session(session, begin_write())
 
 
@@ -206,11 +211,11 @@ def _note_connection(session: Any, _: object, connection: Any) -> None:
     _session_of[connection] = weakref.ref(session)
 
 
-def _note_statement(connection: Any, _: object, sql: str, *__: object) -> None:
+def _note_statement(connection: Any, _: object, sql: object, *__: object) -> None:
     session = _session_of[connection]() if connection in _session_of else None
-    if _written.get() is not None and _WRITE.search(sql):
+    if _written.get() is not None and _WRITE.search(str(sql)):
         _note_write(session)
-    if session is None or session.get_transaction() in (None, session.info.get(_TOOLS_TRANSACTION)):
+    if session is None or not session.in_transaction() or _HAS_TOOLS_WRITE in session.info:
         return  # a later flush may be sending what a tool has added
     if end := _begin_own_write(sql):
         _await_session(session, end)
@@ -230,6 +235,7 @@ def _note_commit(session: Any) -> None:
 def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
         (_written.get() or set()).discard(session)
+        session.info.pop(_HAS_TOOLS_WRITE, None)
         _drop_writes(session, transaction)
 
 

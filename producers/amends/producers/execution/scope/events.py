@@ -114,11 +114,12 @@ class EventTracker:
         self.follows_transactions = not opening.observe and bool(
             opening.terms.retry_within_ms or opening.keeps_finished
         )
-        if self.follows_transactions:
-            listen_to_orms()
-        self.own_writes = OwnWrites() if opening.retries else None
+        self.own_writes: OwnWrites | None = None
         if opening.retries:
+            self.own_writes = OwnWrites(opening.terms.workflow_id)
             listen_to_own_writes()
+        elif self.follows_transactions:
+            listen_to_orms()
         self.choice_names: set[str] = set()
         self._opening = opening
         self._terms = opening.terms
@@ -359,10 +360,6 @@ class EventTracker:
             writes.begin(step_id)
         return end
 
-    def list_own_tables(self) -> list[str]:
-        """See `OwnWrites.list_staying`. Only the job itself reports them, and not each of its children."""
-        return self.own_writes.list_staying() if self.own_writes and self._opening.retries else []
-
     def mark_open_writes(self, outcome: StepEvent) -> StepEvent:
         """See `OpenWrites.mark`."""
         with self._lock:
@@ -452,6 +449,8 @@ class EventTracker:
                 self.call_log.note(event, is_awaited=is_awaited)
                 if not (is_awaited or self._opening.observe or event.status in _WITHOUT_NEWS):
                     self._status.note_call(max(self.acknowledged_to, self._status.folded_to) + 1)  # or later
+        if self.own_writes is not None and event.status in WITHOUT_EFFECT:
+            self.own_writes.note_refusal(event.tool_name)
         if self._tree_undos.deciding:
             self._tell_relatives(event)
         if ended is not None and ended.started.destroys:
