@@ -10,7 +10,6 @@ import pytest
 pytest.importorskip("langchain")
 
 
-from langchain_core.messages import AIMessage
 from tests.frameworks.langchain_chat import REQUEST, WANTED, Chat, Stopped
 
 from amends.integrations import without_notes
@@ -45,26 +44,6 @@ def test_a_retry_after_stop_has_no_notice_if_the_conversation_shows_the_calls():
             chat.send(REQUEST)
         chat.send(None)
     assert (chat.booked, chat.graph.last_run.notice) == (WANTED, "")
-
-
-@pytest.mark.parametrize(
-    ("between", "asks", "flights"), [([], 1, 1), ([], 2, 2), (["Hello?"], 1, 2)], ids=["retyped", "insists", "answered"]
-)
-def test_a_new_message_does_not_silently_repeat_a_call_that_the_checkpoint_shows(between, asks, flights):
-    with Sandbox() as sandbox:
-        chat = Chat("plain", chat="keep")
-        chat.fault = ConnectionError, "after flight"
-        with pytest.raises(ConnectionError):
-            chat.send(REQUEST)
-        for text in between:
-            chat.send({"messages": text})
-        calls = [{"name": "book", "args": {"item": "flight", "remark": "first"}, "id": f"c{n}"} for n in range(asks)]
-        replies = iter([*(AIMessage("", tool_calls=[call]) for call in calls), AIMessage("Done.")])
-        chat.respond = lambda _: next(replies)
-        chat.send(REQUEST)
-        sandbox.advance("1h")
-        assert (chat.booked, sandbox.incidents()) == (["flight"] * flights, [])
-    assert ("was not repeated" in chat.graph.last_run.notice) == (flights == 1)
 
 
 @pytest.mark.parametrize("mode", ["keep", True])

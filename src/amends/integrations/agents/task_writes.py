@@ -64,12 +64,14 @@ class NewCall:
 
     Attributes:
         key: For the call of the model's own tool, the `key` of its `SavedCall`. For a call by a tool's code, "".
+        asked_as: The id of the model's call that makes it.
     """
 
     call: Call
     digest: str
     run: Member
     key: str
+    asked_as: str = ""
 
     @cached_property
     def touches(self) -> tuple[str, ...]:
@@ -185,7 +187,7 @@ class LostWrite(ListedWrite):
         is_retried: The run answers the same message again.
         is_news: No answered turn, such as the one for "Hello?", has been told of it.
         is_overtaking: Its turn, which may have had its answer, began after the first try at the run's message.
-        is_shown: The conversation has it, but the user has had no answer, or the run answers the same message.
+        is_shown: The conversation has it.
         is_doubted: Its transaction was not committed, or its `verify` does not find it.
         is_renewed: This task has sent it again, so its model takes it for a call of its own.
         may_be_incomplete: Others have changed its rows, or its tool fails when it is repeated.
@@ -205,6 +207,11 @@ class LostWrite(ListedWrite):
     @property
     def stays(self) -> bool:
         return self.has_succeeded and not self.is_doubted
+
+    @property
+    def is_of_other_request(self) -> bool:
+        """Whether the run neither repeats its message nor has to finish it, so that a repeat is only questioned."""
+        return self.is_overtaking or (self.is_shown and not (self.is_retried or self.is_doubted))
 
     @property
     def maker(self) -> str | None:
@@ -229,8 +236,7 @@ class LostWrite(ListedWrite):
             return Likeness.NONE
         if (self.is_shown or self.is_overtaking) and maker != new.maker:
             return Likeness.NONE
-        is_other_request = self.is_overtaking or (self.is_shown and not (self.is_retried or self.is_doubted))
-        if is_other_request and not (maker or new.is_by_model):  # no model could answer the question
+        if self.is_of_other_request and not (maker or new.is_by_model):  # no model could answer the question
             return Likeness.NONE
         has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
         has_same_origin = maker == new.maker or not has_chosen_key
@@ -277,6 +283,7 @@ class Finding(NamedTuple):
 
 
 _Kind = TypeVar("_Kind", bound=ListedWrite)
+_Hearing = tuple[str, str, bool]  # a step, who has heard of it, and whether by repeating it
 
 
 class TaskWrites:
@@ -284,7 +291,8 @@ class TaskWrites:
 
     def __init__(self) -> None:
         self._writes: list[ListedWrite] = []
-        self._seen: set[tuple[str, str, bool]] = set()  # a step, who has heard of it, and whether by repeating it
+        self._seen: dict[_Hearing, str] = {}  # with the id of the model's call
+        self._seen_before_pause: dict[_Hearing, str] = {}
         self._lock = threading.RLock()
 
     def add(self, write: RunWrite) -> None:
@@ -304,16 +312,26 @@ class TaskWrites:
         return any((write.started.step_id, "", is_repeat) in self._seen for is_repeat in (True, False))
 
     def note_repeated(self, write: LostWrite) -> None:
-        self._seen.add((write.started.step_id, "", True))
+        self._seen.setdefault((write.started.step_id, "", True), "")
 
     def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
         """Have a lost call answer the next equal call too, because the last one has not got its result.
 
         If the model `is_told` why, the call is lost only until this turn is answered, and the user may then ask again.
         """
-        self._seen.discard((write.started.step_id, "", True))
+        self._seen.pop((write.started.step_id, "", True), None)
         if is_told:
-            self._seen.add((write.started.step_id, "", False))
+            self._seen.setdefault((write.started.step_id, "", False), "")
+
+    def list_heard(self) -> tuple[tuple[str, bool, str], ...]:
+        """Return the lost calls of which the model has heard, so that it can still insist after a pause."""
+        with self._lock:
+            return tuple((step, is_repeat, id) for (step, hearer, is_repeat), id in self._seen.items() if not hearer)
+
+    def load_heard(self, heard: Iterable[tuple[str, bool, str]]) -> None:
+        """Take over the `list_heard` of the run that has paused."""
+        self._seen_before_pause = {(step, "", is_repeat): id for step, is_repeat, id in heard}
+        self._seen |= self._seen_before_pause
 
     def find(self, new: NewCall) -> Finding | None:
         """Return the earlier call that decides about a new one, and note that the caller will have heard of it.
@@ -360,8 +378,10 @@ class TaskWrites:
         step_id = write.started.step_id
         hearer = new.run.id if isinstance(write, RunWrite) else ""  # all agents of a task share its conversation
         hearing = step_id, hearer, likeness is not Likeness.SIMILAR
-        is_seen = hearing in self._seen or (step_id, hearer, True) in self._seen
-        self._seen.add(hearing)
+        # A framework may run a paused tool again from its first line, which is no further call of the model.
+        is_resumed = self._seen_before_pause.pop(hearing, None) == new.asked_as
+        is_seen = (hearing in self._seen or (step_id, hearer, True) in self._seen) and not is_resumed
+        self._seen[hearing] = new.asked_as
         counts_calls = write.counts_calls(new)
         return decide(likeness, fate, is_answered=write.is_answered, is_seen=is_seen, counts_calls=counts_calls)
 

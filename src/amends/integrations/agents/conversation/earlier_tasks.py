@@ -177,7 +177,8 @@ class EarlierTasks:
             each.task_id for each in self.work.lost.list_incomplete() if UNCOMMITTED in each.started.attributes
         }
         now_ms = clock.wall_ms()
-        is_still_lost = self.work.lost.calls and not (self.work.lost.is_met or self._decision.continues)
+        has_hidden = any(each.is_doubted or not each.is_shown for each in self.work.lost.calls)
+        is_still_lost = has_hidden and not (self.work.lost.is_met or self._decision.continues)
         mark = TOLD if is_still_lost else SETTLED
         for task in self.work.view.list_unmarked(mark, now_ms):
             if task.workflow_id not in half_done:

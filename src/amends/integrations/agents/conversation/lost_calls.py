@@ -68,6 +68,15 @@ class LostCalls:
         doubted = (it for it in self.calls if it.is_doubted or (it.may_be_incomplete and it.maker not in makers))
         return [each for each in doubted if not any(_is_on_same_record(each.started, it) for it in made)]
 
+    def list_taken_over(self) -> list[str]:
+        """Return the turns with a shown call that the model has repeated, and has not insisted on making again."""
+        made = [each.started for each in self._writes.list_of(RunWrite)]
+        again = {each.attributes.get(MADE_BY, each.call_digest) for each in made}
+        shown = (it for it in self.calls if it.is_shown and not (it.is_overtaking or it.may_be_incomplete))
+        return [
+            it.task_id for it in shown if self._writes.is_met(it) and (it.maker or it.started.call_digest) not in again
+        ]
+
     @property
     def is_met(self) -> bool:
         """Whether the conversation now shows the lost calls, because the model has tried to repeat one."""
@@ -85,17 +94,18 @@ class LostCalls:
         found: dict[str, LostWrite] = {}
         self._undone = []
         for task in tasks:
-            is_news = task in untold
-            undone = (it for it in task.steps if it.step_id in _list_given_up(task) and is_news)
+            is_untold = task in untold
+            undone = (it for it in task.steps if it.step_id in _list_given_up(task) and is_untold)
             self._undone += [it.tool_name for it in undone if shown.has_call(it.call_id)]
-            found |= {each.started.step_id: each for each in self._describe(task, read(task), shown, is_news=is_news)}
+            writes = self._describe(task, read(task), shown, is_untold=is_untold)
+            found |= {each.started.step_id: each for each in writes}
         for task in overtaking:
-            later = self._describe(task, read(task), shown, is_news=False, is_overtaking=True)
+            later = self._describe(task, read(task), shown, is_untold=False, is_overtaking=True)
             found |= {each.started.step_id: each for each in later}
         self._list([*sorted(found.values(), key=lambda each: each.started.timestamp_ms), *self._own])
 
     def _describe(
-        self, task: WorkflowEcho, events: list[StepEvent], shown: Shown, *, is_news: bool, is_overtaking: bool = False
+        self, task: WorkflowEcho, events: list[StepEvent], shown: Shown, *, is_untold: bool, is_overtaking: bool = False
     ) -> Iterator[LostWrite]:
         abandoned = steps_in(task.attributes, ABANDONED)
         for event in events:
@@ -107,14 +117,14 @@ class LostCalls:
                 write.is_overtaking = True
                 write.is_retried = write.is_doubted = False
             write.is_shown = shown.has_step(event, task.workflow_id)
-            write.is_news = is_news and not write.is_shown
+            write.is_news = is_untold and not write.is_shown
             write.is_being_undone = event.step_id in _list_given_up(task) and task.open_undos > 0
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
-                counts = write.has_succeeded and (is_news or task.workflow_id in self._retried)
+                counts = write.has_succeeded and (is_untold or is_overtaking or task.workflow_id in self._retried)
             else:
-                counts = (write.has_succeeded or is_news) and not event.optional
+                counts = (write.has_succeeded or is_untold) and not event.optional
             write.reader = self._id if counts else ""
             yield write
 
@@ -152,7 +162,7 @@ class LostCalls:
         """Return a line for each step that the tool call `id` has made in a task. `events` may be in effect."""
         call = Shown(frozenset([id]))
         lines = {it.step_id: f"- {it.tool_name}: {it.fate}" for it in task.steps if call.has_call(it.call_id)}
-        for write in self._describe(task, events, call, is_news=False):
+        for write in self._describe(task, events, call, is_untold=False):
             if write.is_shown and not write.started.optional:
                 lines[write.started.step_id] = _describe_write(write, list_parameters)
         return list(lines.values())[-CALLS_MAX:]

@@ -74,7 +74,7 @@ def answer_lost(
         related = [each for each in lost if each.is_overtaking == write.is_overtaking]
         if write.started.step_id not in list_built_on(related):
             is_gone = yield from is_gone_flow(call, write)
-    if is_gone and not write.is_overtaking:  # a re-send would make the other request's work a part of this one's
+    if is_gone and not write.is_of_other_request:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
         return (yield from _resend(root, handle, new, write, invocation, is_repeat=found.likeness is Likeness.EQUAL))

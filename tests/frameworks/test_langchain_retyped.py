@@ -1,0 +1,120 @@
+"""A turn pays and is interrupted, its checkpoint shows that payment, and the next message's model pays again."""
+
+from contextlib import suppress
+from uuid import uuid4
+
+import pytest
+
+pytest.importorskip("langchain")
+
+from langchain.agents import create_agent
+from langchain.agents.middleware import HumanInTheLoopMiddleware
+from langchain_core.language_models import GenericFakeChatModel
+from langchain_core.messages import AIMessage
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.types import Command
+
+from amends.integrations import answering
+from amends.integrations.langchain import protect
+from amends.producers import undo
+from amends.testing import Sandbox
+from amends.tools import KEY, Rejected, StillThere, Undone, compensable
+
+APPROVE = Command(resume={"decisions": [{"type": "approve"}]})
+
+
+class Model(GenericFakeChatModel):
+    def bind_tools(self, tools, **options):
+        return self
+
+
+class Shop:
+    def __init__(self, *middleware):
+        self.records = {}
+        self.model = Model(messages=iter(()))
+        tools = [self.declare("pay"), self.declare("ship")]
+        agent = create_agent(self.model, tools, checkpointer=InMemorySaver(), middleware=middleware)
+        self.agent = protect(agent, chat="keep", undo_for="1h")
+
+    def declare(self, name):
+        def store(key: str = KEY) -> str:
+            """Store a record."""
+            self.records[key] = name
+            return key
+
+        store.__name__ = name
+        tool = compensable(name)(store)
+        tool.undo(arguments={"id": "output"}, idempotency="natural")(lambda id: self.records.pop(id, None))
+        tool.verify(lambda id: StillThere() if id in self.records else Undone())
+        return tool
+
+    def send(self, message, *calls, input=None, fails=False):
+        def reply():
+            for name in calls:
+                yield AIMessage("", tool_calls=[{"name": name, "args": {}, "id": uuid4().hex}])
+            if fails:
+                raise ConnectionError
+            yield AIMessage("Done.")
+
+        self.model.messages = reply()
+        with suppress(ConnectionError), answering(message) as turn:
+            self.agent.invoke(input or {"messages": message}, {"configurable": {"thread_id": "ada"}}, durability="sync")
+        return turn
+
+    @property
+    def books(self):
+        return sorted(self.records.values())
+
+
+@pytest.fixture(autouse=True)
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+        opened.advance("2h")
+        assert opened.incidents() == []
+
+
+@pytest.fixture
+def shop():
+    shop = Shop()
+    shop.send("first", "pay", fails=True)
+    return shop
+
+
+def test_the_retyped_turn_takes_the_payment_over(shop):
+    assert "was not repeated" in shop.send("again", "pay", "ship").notice
+    with pytest.raises(Rejected):
+        shop.send("first", "pay", "ship")
+    assert shop.books == ["pay", "ship"]
+    assert (undo("again", thread="ada").is_undone, shop.books) == (True, [])
+
+
+def test_a_late_retry_is_questioned_about_a_later_turns_call_that_the_checkpoint_shows(shop):
+    shop.send("Go on.", "ship")
+    assert ("was not repeated" in shop.send("first", "ship").notice, shop.books) == (True, ["pay", "ship"])
+
+
+def test_a_model_that_insists_makes_a_payment_of_its_own(shop):
+    assert (shop.send("another", "pay", "pay").notice, shop.books) == ("", ["pay", "pay"])
+    assert (undo("another", thread="ada").is_undone, shop.books) == (True, ["pay"])
+
+
+def test_it_may_insist_if_the_first_payment_has_been_refunded(shop):
+    shop.records.clear()
+    assert (shop.send("again", "pay", "pay").notice, shop.books) == ("", ["pay"])
+
+
+def test_an_equal_call_is_new_work_once_the_user_has_had_an_answer(shop):
+    shop.send("Hello?")
+    assert (shop.send("another", "pay").notice, shop.books) == ("", ["pay", "pay"])
+
+
+def test_it_may_insist_across_an_approval():
+    shop = Shop(HumanInTheLoopMiddleware({"pay": True}))
+    shop.send("first", "pay")
+    shop.send("yes 1", input=APPROVE, fails=True)
+    shop.send("another", "pay")
+    shop.send("yes 2", "pay", input=APPROVE)
+    assert shop.books == ["pay"]
+    shop.send("yes 3", input=APPROVE)
+    assert shop.books == ["pay", "pay"]
