@@ -212,3 +212,28 @@ def test_a_plain_workflow_is_all_or_nothing(sandbox):
     with pytest.raises(WorkflowTurned), workflow("batch"):
         skip(billing, (1, 2, 3))
     assert (list_incidents(sandbox), billing.books) == ([], {})
+
+
+@pytest.mark.parametrize(
+    ("tries", "undo_abandoned", "is_warned"), [(1, False, True), (2, False, False), (1, True, False)]
+)
+def test_a_job_is_warned_of_a_charge_that_stays_although_it_has_timed_out(
+    sandbox, caplog, tries, undo_abandoned, is_warned
+):
+    books = {}
+
+    @compensable("charge", key_ttl="24h")
+    def charge(order: int, key: str = KEY) -> str:
+        if key not in books:
+            books[key] = order
+            raise TimeoutError
+        return key
+
+    charge.probe(lambda: Present(*books))
+    charge.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)(lambda id: books.pop(id))
+    with workflow("batch", retry_within="30m", undo_abandoned=undo_abandoned):
+        for _ in range(tries):
+            with suppress(TimeoutError):
+                charge(1)
+    assert (list_incidents(sandbox), len(books)) == ([], 0 if undo_abandoned else 1)
+    assert ("a call of charge got no answer" in caplog.text) == is_warned

@@ -280,6 +280,11 @@ class CallLog:
             return False
         return not self._self_undos.has_reverted(step, call)
 
+    def list_unanswered_tools(self) -> list[str]:
+        """Return the tools with an undo whose calls may have taken effect without giving any caller a result."""
+        steps = (each for each in tuple(self._steps.values()) if each.is_unanswered)
+        return sorted(self._tools_with_undo.intersection(each.tool_name for each in steps))
+
     def describe_doubled(self) -> str:
         """Return the `DOUBLED` of a success."""
         return self.sites.describe_doubled(self._is_left)

@@ -715,6 +715,19 @@ class Session:
             logger.warning("workflow %r: %s.", self.id, describe_skipped_work(status.attributes[UNDONE_TOOLS]))
         if error is None and not self.live.observe:
             self._report_outcome()
+            if self.live.scope.events.call_log.unanswered:
+                self._warn_of_unanswered()
+
+    def _warn_of_unanswered(self) -> None:
+        """Warn a job that has succeeded and keeps a call which it takes for failed."""
+        keeps_them = self.scope.has_succeeded and self._options.retries and not self._options.undo_abandoned
+        if keeps_them and (tools := self.scope.events.call_log.list_unanswered_tools()):
+            logger.warning(
+                "job %r has succeeded although a call of %s got no answer. If that call took effect, it stays, and a "
+                "later job may make it again. To have such calls undone, pass undo_abandoned=True.",
+                self.id,
+                ", ".join(tools),
+            )
 
     def _report_outcome(self) -> None:
         """Raise or log if the processor did not confirm the reported success."""
