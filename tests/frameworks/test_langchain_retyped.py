@@ -12,13 +12,13 @@ from langchain.agents.middleware import HumanInTheLoopMiddleware
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage
 from langgraph.checkpoint.memory import InMemorySaver
-from langgraph.types import Command
+from langgraph.types import Command, interrupt
 
 from amends.integrations import answering
 from amends.integrations.langchain import protect
 from amends.producers import undo
 from amends.testing import Sandbox
-from amends.tools import KEY, Rejected, StillThere, Undone, compensable
+from amends.tools import KEY, Rejected, StillThere, Undone, compensable, contract
 
 APPROVE = Command(resume={"decisions": [{"type": "approve"}]})
 
@@ -32,9 +32,16 @@ class Shop:
     def __init__(self, *middleware):
         self.records = {}
         self.model = Model(messages=iter(()))
-        tools = [self.declare("pay"), self.declare("ship")]
-        agent = create_agent(self.model, tools, checkpointer=InMemorySaver(), middleware=middleware)
-        self.agent = protect(agent, chat="keep", undo_for="1h")
+        pay, ship = self.declare("pay"), self.declare("ship")
+
+        def order() -> None:
+            """Pay, ask and ship."""
+            pay()
+            interrupt("Ship it?")
+            ship()
+
+        agent = create_agent(self.model, [pay, ship, order], checkpointer=InMemorySaver(), middleware=middleware)
+        self.agent = protect(agent, contracts=[contract("order", effect="none")], chat="keep", undo_for="1h")
 
     def declare(self, name):
         def store(key: str = KEY) -> str:
@@ -97,6 +104,33 @@ def test_a_late_retry_is_questioned_about_a_later_turns_call_that_the_checkpoint
 def test_a_model_that_insists_makes_a_payment_of_its_own(shop):
     assert (shop.send("another", "pay", "pay").notice, shop.books) == ("", ["pay", "pay"])
     assert (undo("another", thread="ada").is_undone, shop.books) == (True, ["pay"])
+
+
+@pytest.mark.parametrize("message", ["first", "again"])
+def test_a_second_interruption_does_not_deny_the_payment(shop, message):
+    assert [each.kind for each in shop.send(message, "pay", fails=True).notice_items] == ["not_repeated"]
+
+
+def test_a_second_order_is_told_how_to_get_each_of_its_calls():
+    shop = Shop()
+    shop.send("first", "pay", "ship", fails=True)
+    shop.send("another", "pay", "pay", "ship")
+    stored = shop.agent.get_state({"configurable": {"thread_id": "ada"}}).values["messages"]
+    assert "If the user wants a further one" in stored[-2].text
+
+
+def test_it_may_insist_in_a_retry_of_the_new_message(shop):
+    shop.send("another", fails=True)
+    shop.send("another", "pay", "pay")
+    assert shop.books == ["pay", "pay"]
+
+
+def test_insisting_runs_the_whole_of_a_tool_that_pauses():
+    shop = Shop()
+    for message, calls in (("first", ["order"]), ("another", ["order", "order"])):
+        shop.send(message, *calls)
+        shop.send(f"yes to {message}", input=Command(resume="yes"), fails=message == "first")
+    assert shop.books == ["pay", "pay", "ship", "ship"]
 
 
 def test_it_may_insist_if_the_first_payment_has_been_refunded(shop):

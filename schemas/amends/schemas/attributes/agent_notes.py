@@ -44,8 +44,8 @@ INVALID_CALL = declare("invalid_call", "WorkflowEvent", JSON, "0.5.0", IGNORED)
 PAUSED_AT = declare("paused_at", "WorkflowEvent", JSON, "0.8.0", IGNORED)
 """The response of each call that waits, by its id, for a conversation that cannot name its task."""
 
-HEARD_OF = declare("heard_of", "WorkflowEvent", JSON, "0.9.0", IGNORED)
-"""The earlier turns' steps that the model has repeated before a pause, each with the kind of repeat and its call id."""
+QUESTIONED = declare("questioned", "WorkflowEvent", JSON, "0.9.0", IGNORED)
+"""The earlier turns' steps about whose repeats the model has been questioned before a pause."""
 
 TOOL_RESULT = declare("tool_result", "WorkflowEvent", JSON, "0.9.0", IGNORED)
 """The steps that a tool's code has made, and the payload that the tool has returned.

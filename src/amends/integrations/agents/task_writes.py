@@ -64,14 +64,12 @@ class NewCall:
 
     Attributes:
         key: For the call of the model's own tool, the `key` of its `SavedCall`. For a call by a tool's code, "".
-        asked_as: The id of the model's call that makes it.
     """
 
     call: Call
     digest: str
     run: Member
     key: str
-    asked_as: str = ""
 
     @cached_property
     def touches(self) -> tuple[str, ...]:
@@ -283,7 +281,6 @@ class Finding(NamedTuple):
 
 
 _Kind = TypeVar("_Kind", bound=ListedWrite)
-_Hearing = tuple[str, str, bool]  # a step, who has heard of it, and whether by repeating it
 
 
 class TaskWrites:
@@ -291,8 +288,7 @@ class TaskWrites:
 
     def __init__(self) -> None:
         self._writes: list[ListedWrite] = []
-        self._seen: dict[_Hearing, str] = {}  # with the id of the model's call
-        self._seen_before_pause: dict[_Hearing, str] = {}
+        self._seen: set[tuple[str, str, bool]] = set()  # a step, who has heard of it, and whether by repeating it
         self._lock = threading.RLock()
 
     def add(self, write: RunWrite) -> None:
@@ -312,26 +308,27 @@ class TaskWrites:
         return any((write.started.step_id, "", is_repeat) in self._seen for is_repeat in (True, False))
 
     def note_repeated(self, write: LostWrite) -> None:
-        self._seen.setdefault((write.started.step_id, "", True), "")
+        self._seen.add((write.started.step_id, "", True))
+
+    def list_questioned(self) -> tuple[str, ...]:
+        """Return the steps on whose repeats a model may insist after a pause.
+
+        They are those that its conversation shows. A framework may run a paused response again, which is no insisting.
+        """
+        shown = (each for each in self.list_of(LostWrite) if each.is_shown and each.is_of_other_request)
+        return tuple(each.started.step_id for each in shown if self.is_met(each))
+
+    def load_questioned(self, step_ids: Iterable[str]) -> None:
+        self._seen.update((step_id, "", True) for step_id in step_ids)
 
     def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
         """Have a lost call answer the next equal call too, because the last one has not got its result.
 
         If the model `is_told` why, the call is lost only until this turn is answered, and the user may then ask again.
         """
-        self._seen.pop((write.started.step_id, "", True), None)
+        self._seen.discard((write.started.step_id, "", True))
         if is_told:
-            self._seen.setdefault((write.started.step_id, "", False), "")
-
-    def list_heard(self) -> tuple[tuple[str, bool, str], ...]:
-        """Return the lost calls of which the model has heard, so that it can still insist after a pause."""
-        with self._lock:
-            return tuple((step, is_repeat, id) for (step, hearer, is_repeat), id in self._seen.items() if not hearer)
-
-    def load_heard(self, heard: Iterable[tuple[str, bool, str]]) -> None:
-        """Take over the `list_heard` of the run that has paused."""
-        self._seen_before_pause = {(step, "", is_repeat): id for step, is_repeat, id in heard}
-        self._seen |= self._seen_before_pause
+            self._seen.add((write.started.step_id, "", False))
 
     def find(self, new: NewCall) -> Finding | None:
         """Return the earlier call that decides about a new one, and note that the caller will have heard of it.
@@ -378,10 +375,8 @@ class TaskWrites:
         step_id = write.started.step_id
         hearer = new.run.id if isinstance(write, RunWrite) else ""  # all agents of a task share its conversation
         hearing = step_id, hearer, likeness is not Likeness.SIMILAR
-        # A framework may run a paused tool again from its first line, which is no further call of the model.
-        is_resumed = self._seen_before_pause.pop(hearing, None) == new.asked_as
-        is_seen = (hearing in self._seen or (step_id, hearer, True) in self._seen) and not is_resumed
-        self._seen[hearing] = new.asked_as
+        is_seen = hearing in self._seen or (step_id, hearer, True) in self._seen
+        self._seen.add(hearing)
         counts_calls = write.counts_calls(new)
         return decide(likeness, fate, is_answered=write.is_answered, is_seen=is_seen, counts_calls=counts_calls)
 

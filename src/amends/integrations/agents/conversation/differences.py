@@ -64,13 +64,18 @@ class Shown:
 
     def has_call(self, recorded_id: str) -> bool:
         """Return whether a branch shows the tool call that has made a step."""
-        return recorded_id.partition("#")[0] in (self.call_ids or ())
+        return read_models_id(recorded_id) in (self.call_ids or ())
 
     def has_step(self, step: StepEvent, task_id: str) -> bool:
         """Like `has_call`, also for a step of a sub-agent. Its workflow is named after the call that has run it."""
         if step.workflow_id == task_id:
             return self.has_call(step.call_id)
         return self.has_call(step.workflow_id.removeprefix(f"{task_id}/").partition("/")[0])
+
+
+def read_models_id(recorded_id: str) -> str:
+    """Return the id of the model's call that has made a step, given that step's `call_id`."""
+    return recorded_id.partition("#")[0]
 
 
 def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:

@@ -36,6 +36,7 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.data_flow import newly_made
 from amends.schemas.rules.jobs import is_run_again
+from amends.schemas.rules.repeats import may_overlap
 
 
 class LostCalls:
@@ -63,19 +64,20 @@ class LostCalls:
 
     def list_incomplete(self) -> list[LostWrite]:
         """Return the doubted calls, except those on whose record this task has worked, as by cancelling it."""
-        made = [each.started for each in self._writes.list_of(RunWrite) if each.record.took_effect is not False]
+        made = self._list_made()
         makers = {each.attributes.get(MADE_BY) for each in made}
         doubted = (it for it in self.calls if it.is_doubted or (it.may_be_incomplete and it.maker not in makers))
         return [each for each in doubted if not any(_is_on_same_record(each.started, it) for it in made)]
 
     def list_taken_over(self) -> list[str]:
-        """Return the turns with a shown call that the model has repeated, and has not insisted on making again."""
-        made = [each.started for each in self._writes.list_of(RunWrite)]
-        again = {each.attributes.get(MADE_BY, each.call_digest) for each in made}
+        """Return the turns with a shown call that the model has repeated, unless it has then made one in its place."""
+        made = self._list_made()
         shown = (it for it in self.calls if it.is_shown and not (it.is_overtaking or it.may_be_incomplete))
-        return [
-            it.task_id for it in shown if self._writes.is_met(it) and (it.maker or it.started.call_digest) not in again
-        ]
+        repeated = filter(self._writes.is_met, shown)
+        return [it.task_id for it in repeated if not any(_may_stand_for(each, it.started) for each in made)]
+
+    def _list_made(self) -> list[StepEvent]:
+        return [each.started for each in self._writes.list_of(RunWrite) if each.record.took_effect is not False]
 
     @property
     def is_met(self) -> bool:
@@ -117,12 +119,14 @@ class LostCalls:
                 write.is_overtaking = True
                 write.is_retried = write.is_doubted = False
             write.is_shown = shown.has_step(event, task.workflow_id)
+            if write.is_shown and not write.is_doubted and task.workflow_id not in self._retried:
+                write.is_retried = False  # the run may retry a later message, which asks for a further one
             write.is_news = is_untold and not write.is_shown
             write.is_being_undone = event.step_id in _list_given_up(task) and task.open_undos > 0
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
-                counts = write.has_succeeded and (is_untold or is_overtaking or task.workflow_id in self._retried)
+                counts = write.has_succeeded and (is_untold or is_overtaking or write.is_retried)
             else:
                 counts = (write.has_succeeded or is_untold) and not event.optional
             write.reader = self._id if counts else ""
@@ -176,6 +180,12 @@ def _describe_write(write: LostWrite, list_parameters: ListParameters) -> str:
     if write.stays and is_models_call and event.output_payload:
         line += f"; it returned {event.output_payload.decode()[:ARGUMENTS_CHARACTERS_MAX]}"
     return line
+
+
+def _may_stand_for(later: StepEvent, lost: StepEvent) -> bool:
+    """Whether the model has made both steps with one tool, and perhaps for one item."""
+    tools = {each.attributes.get(MADE_BY, each.tool_name).partition(" ")[0] for each in (later, lost)}
+    return len(tools) == 1 and may_overlap(later.touches, lost.touches)
 
 
 def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:

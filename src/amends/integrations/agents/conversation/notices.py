@@ -223,7 +223,8 @@ class Notice:
             else:
                 items.append(self._name("not_repeated", tool, label=label))
         # A slot on Tuesday is no answer to a request for Wednesday.
-        items += [each for each in self.reworded if each.label and not self._is_done(each.label)]
+        reworded = (each for each in self.reworded if each.label not in ("", self.done_instead.get(each.tool)))
+        items += [each for each in reworded if not self._is_done(each.label)]
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
 
     def _classify_failure(self, call: CallRecord) -> str:

@@ -214,8 +214,7 @@ class CallIndex:
         entries: dict[tuple[str, str, str], SavedCall] = {}
         for note in read_notes(history):
             entries |= {(each.tool, each.key, each.maker): each for each in note.calls_done}  # the last one is valid
-            if note.heard_of:
-                self.writes.load_heard(note.heard_of)
+            self.writes.load_questioned(note.questioned)
             if note.changed_step:
                 self._changes[note.changed_step] = note.change or _IN_DOUBT
         for write in self._own.values():

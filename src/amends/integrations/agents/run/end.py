@@ -315,8 +315,8 @@ class _End:
         run = self._run
         reports = self._reports
         notes = run.children.build_notes(is_pausing=is_pausing)
-        if is_pausing and run.earlier is not None and (heard := self._calls.index.writes.list_heard()):
-            notes.append(Note(heard_of=heard))
+        if is_pausing and run.earlier is not None and (steps := self._calls.index.writes.list_questioned()):
+            notes.append(Note(questioned=steps))
         if has_answered and run.message:
             notes.append(Note(answered=run.message))
         has_left_pause = run.decision.action is Action.RESUME and reports.resumed_response not in (

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from amends.integrations._changed_rows import find_changed
+from amends.integrations.agents.conversation.differences import read_models_id
 from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import RESULT_NOT_KEPT, ToolInvocation
@@ -139,13 +140,19 @@ def _decode_result(maker_result: str) -> object:
 
 def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostWrite]:
     """Return the steps of the tool call that has made `write`, and note them as repeated, if all are in effect."""
-    call = write.maker, write.started.attributes.get(MAKER_RESULT)
-    steps = [it for it in writes.list_of(LostWrite) if (it.maker, it.started.attributes.get(MAKER_RESULT)) == call]
+    steps = [it for it in writes.list_of(LostWrite) if it.maker == write.maker and _is_of_same_call(it, write)]
     if not all(each.stays and writes.find_fate(each, run) is Fate.IN_EFFECT for each in steps):
         return []
     for each in steps:
         writes.note_repeated(each)
     return steps
+
+
+def _is_of_same_call(one: LostWrite, other: LostWrite) -> bool:
+    """A tool's result names only the steps since its last pause, so the id of the model's call counts too."""
+    events = one.started, other.started
+    ids = {(each.workflow_id, read_models_id(each.call_id) or each.step_id) for each in events}
+    return len(ids) == 1 or len({each.attributes.get(MAKER_RESULT) for each in events}) == 1
 
 
 def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, str]:
@@ -232,7 +239,7 @@ def _question(
     why = f"{called_as(new.call.contract)} was not run, because {maker}"
     if found.verdict is Verdict.WAIT:
         _stop(new, EarlierCallUnknown(f"{why} may have made that call. {_ASK_USER}"), invocation)
-    condition = "a later call has reverted that" if found.fate else "the user wants a further one"
+    condition = "the user wants a further one" + (", or a later call has reverted that" if found.fate else "")
     why += f" has already made such a call; {doubt}" if doubt else " has already made such a call"
     message = f"{why}. If {condition}, make it again. Its result:"
     _stop(new, EarlierCallDone(message, None if result is MISSING else result), invocation)
