@@ -89,6 +89,6 @@ def count_warnings(case, database):
             if end == "gives up":
                 job.fail("no longer wanted")
         logging.getLogger("amends").removeHandler(log)
-        counts.append(sum("own code has written to accounts." in each.getMessage() for each in log.buffer))
+        counts.append(sum("has written to accounts." in each.getMessage() for each in log.buffer))
         database.take_rows()
     return counts

@@ -3,16 +3,18 @@
 import json
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from sqlalchemy import create_engine, delete, insert, select, text
+from sqlalchemy import StaticPool, create_engine, delete, insert, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.services.own_write_cases import OWN_WRITE_CASES, count_warnings
 from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import workflow
 from amends.testing import Sandbox
+from amends.tools import reversible
 
 
 class Base(DeclarativeBase):
@@ -130,6 +132,58 @@ def test_a_failed_job_is_warned_of_the_rows_that_its_rollback_would_leave(case, 
         counts = count_warnings(case, SqlAlchemy(session, store))
     engine.dispose()
     assert counts == [0, is_warned, is_warned]
+
+
+def test_a_batch_that_could_be_killed_after_its_mark_is_warned_once(caplog):
+    engine = create_engine("sqlite://")
+    with Session(engine) as session, Sandbox():
+        session.execute(text("create table nightly_marks (name text)"))
+        service = Service(SqlAlchemy(session, add_and_flush))
+        service.database.look = lambda: None
+        for night in ("monday", "tuesday"):
+            with workflow(night, retry_within="30m"):
+                for name in ("ada", "bob", "cy"):
+                    service.reading(name)
+                    session.execute(text("insert into nightly_marks values ('billed')"))
+                    session.commit()
+    engine.dispose()
+    assert caplog.text.count("has written to nightly_marks.") == 1
+
+
+@pytest.mark.parametrize(("tries", "positions"), [(2, [1]), (1, [1, 2])])
+@pytest.mark.parametrize(("colleague", "left", "kinds"), [(None, 0, []), (7, 7, ["changed_since"])])
+def test_the_undo_of_a_rolled_back_cursor_blames_no_other_writer(tries, positions, colleague, left, kinds):
+    engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
+    session = Session(engine)
+
+    @reversible("batch.advance", resources=["'cursor'"], idempotency="natural")
+    def advance(position: int) -> None:
+        session.execute(text("update cursor set position = :position"), {"position": position})
+
+    @advance.capture(writes="input.position")
+    def read() -> int:
+        return session.scalar(text("select position from cursor"))
+
+    @advance.restore(arguments={"position": "captured"})
+    def move(position: int) -> None:
+        advance.__wrapped__(position)
+        session.commit()
+
+    session.execute(text("create table cursor as select 0 as position"))
+    with session, Sandbox() as sandbox:
+        for _ in range(tries):
+            with suppress(ConnectionError), workflow("job", retry_within="30m"):
+                advance(10)
+                session.commit()
+                for position in positions:
+                    advance(10 + position)
+                session.rollback()
+                raise ConnectionError
+        if colleague:
+            move(colleague)
+        sandbox.advance("1h")
+        assert (read(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
+    engine.dispose()
 
 
 def test_django(tmp_path):

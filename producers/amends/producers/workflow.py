@@ -48,11 +48,6 @@ _OPEN_TRANSACTION = (
     "job %r ends before the transaction in which %s has written. If that is rolled back, the job still counts as "
     "finished, and no retry restores its rows. Open and commit the transaction inside the workflow."
 )
-_OWN_WRITES = (
-    "job %r has failed after its own code has written to %s. If the job's calls are undone, those rows stay, so a "
-    "later job may take undone work for done. If they record progress, write them through a reversible tool or "
-    "intercepted SQL."
-)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -730,8 +725,8 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         """Name the tables that a failed job's rollback would leave as they are."""
         live = self._session.live
         own_writes = live.scope.events.own_writes if live and self._session.leave_lease_ms is None else None
-        if own_writes is not None and own_writes.job_id == self.id and (tables := own_writes.list_staying()):
-            logger.warning(_OWN_WRITES, self.id, ", ".join(tables))
+        if own_writes is not None and own_writes.job_id == self.id:
+            own_writes.warn()
 
     def _warn_of_clean_exit(self, error: BaseException) -> None:
         """Warn if the block fails by an exception that the program's user will see as a success."""

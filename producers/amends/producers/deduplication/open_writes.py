@@ -17,7 +17,7 @@ from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import COMMITTED, UNCOMMITTED
+from amends.schemas.attributes.jobs import COMMITTED, NEVER_COMMITTED, UNCOMMITTED
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 
@@ -64,20 +64,25 @@ class OpenWrites:
         self._marked[step_id] = outcome
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
 
-    def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | None:
-        """Note what has become of a write. Return the event that lifts the step's mark, if that is due."""
+    def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:
+        """Note what has become of a write. Return the event that lifts or confirms the step's mark, if that is due."""
         self.open[step_id] -= 1
         if not self.open[step_id]:
             del self.open[step_id]
         if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
             return None
         if not is_committed:
-            del self._marked[step_id]
-            self.lost.add(step_id)
-            self.rolled_back[step_id] = None
-        if not is_committed or step_id in self.open:
+            return self._lose(self._marked.pop(step_id))
+        if step_id in self.open:
             return None
         outcome = self._marked.pop(step_id)
         self.lost.discard(step_id)
         beat = build_heartbeat((outcome.workflow_id, outcome.workflow_offset), outcome)
         return replace(beat, attributes={COMMITTED: step_id})
+
+    def _lose(self, outcome: StepEvent) -> StepEvent | None:
+        self.lost.add(outcome.step_id)
+        self.rolled_back[outcome.step_id] = None
+        if outcome.written is None:  # only an undo that compares with an after-image has to know
+            return None
+        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", NEVER_COMMITTED: "true"})
