@@ -12,6 +12,8 @@ from langchain.agents.middleware import HumanInTheLoopMiddleware
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import Command, interrupt
 
 from amends.integrations import answering
@@ -57,8 +59,8 @@ class Shop:
 
     def send(self, message, *calls, input=None, fails=False):
         def reply():
-            for name in calls:
-                yield AIMessage("", tool_calls=[{"name": name, "args": {}, "id": uuid4().hex}])
+            for names in calls:
+                yield AIMessage("", tool_calls=[{"name": it, "args": {}, "id": uuid4().hex} for it in names.split()])
             if fails:
                 raise ConnectionError
             yield AIMessage("Done.")
@@ -152,3 +154,20 @@ def test_it_may_insist_across_an_approval():
     assert shop.books == ["pay"]
     shop.send("yes 3", input=APPROVE)
     assert shop.books == ["pay", "pay"]
+
+
+def test_a_node_that_runs_again_after_its_pause_does_not_insist():
+    shop = Shop()
+
+    def ask() -> str:
+        """Ask the user."""
+        return interrupt("Are you sure?")
+
+    graph = StateGraph(MessagesState).add_node("tools", ToolNode([shop.declare("wire"), ask]))
+    graph.add_node("model", lambda state: {"messages": next(shop.model.messages)})
+    graph.add_edge(START, "model").add_conditional_edges("model", tools_condition).add_edge("tools", "model")
+    shop.agent = protect(graph.compile(InMemorySaver()), contracts=[contract("ask", effect="none")], chat="keep")
+    shop.send("first", "wire", fails=True)
+    shop.send("again", "wire ask")
+    shop.send("yes", input=Command(resume="yes"))
+    assert shop.books == ["wire"]

@@ -45,7 +45,7 @@ PAUSED_AT = declare("paused_at", "WorkflowEvent", JSON, "0.8.0", IGNORED)
 """The response of each call that waits, by its id, for a conversation that cannot name its task."""
 
 QUESTIONED = declare("questioned", "WorkflowEvent", JSON, "0.9.0", IGNORED)
-"""The earlier turns' steps about whose repeats the model has been questioned before a pause."""
+"""The earlier turns' steps whose repeats were questioned before a pause, each with the id of the model's call."""
 
 TOOL_RESULT = declare("tool_result", "WorkflowEvent", JSON, "0.9.0", IGNORED)
 """The steps that a tool's code has made, and the payload that the tool has returned.

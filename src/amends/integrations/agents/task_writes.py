@@ -64,12 +64,14 @@ class NewCall:
 
     Attributes:
         key: For the call of the model's own tool, the `key` of its `SavedCall`. For a call by a tool's code, "".
+        asked_as: The id of the model's call that makes it.
     """
 
     call: Call
     digest: str
     run: Member
     key: str
+    asked_as: str = ""
 
     @cached_property
     def touches(self) -> tuple[str, ...]:
@@ -289,6 +291,8 @@ class TaskWrites:
     def __init__(self) -> None:
         self._writes: list[ListedWrite] = []
         self._seen: set[tuple[str, str, bool]] = set()  # a step, who has heard of it, and whether by repeating it
+        self._asked_as: dict[str, str] = {}  # by step, the model's first call that has repeated it
+        self._before_pause: dict[str, str] = {}  # those of an earlier run, until their steps are repeated again
         self._lock = threading.RLock()
 
     def add(self, write: RunWrite) -> None:
@@ -310,16 +314,20 @@ class TaskWrites:
     def note_repeated(self, write: LostWrite) -> None:
         self._seen.add((write.started.step_id, "", True))
 
-    def list_questioned(self) -> tuple[str, ...]:
-        """Return the steps on whose repeats a model may insist after a pause.
+    def list_questioned(self) -> tuple[tuple[str, str], ...]:
+        """Return the steps on whose repeats a model may insist after a pause, each with the id of its first repeat.
 
-        They are those that its conversation shows. A framework may run a paused response again, which is no insisting.
+        A framework may run a paused response again, which is no insisting. Its ids may change, as in a sub-agent, so
+        the model must have the step in its conversation too.
         """
         shown = (each for each in self.list_of(LostWrite) if each.is_shown and each.is_of_other_request)
-        return tuple(each.started.step_id for each in shown if self.is_met(each))
+        steps = (each.started.step_id for each in shown if self.is_met(each))
+        return tuple((step, self._asked_as.get(step, "")) for step in steps)
 
-    def load_questioned(self, step_ids: Iterable[str]) -> None:
-        self._seen.update((step_id, "", True) for step_id in step_ids)
+    def load_questioned(self, questioned: Iterable[tuple[str, str]]) -> None:
+        self._before_pause.update(questioned)
+        self._asked_as |= self._before_pause
+        self._seen.update((step_id, "", True) for step_id in self._before_pause)
 
     def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
         """Have a lost call answer the next equal call too, because the last one has not got its result.
@@ -376,6 +384,8 @@ class TaskWrites:
         hearer = new.run.id if isinstance(write, RunWrite) else ""  # all agents of a task share its conversation
         hearing = step_id, hearer, likeness is not Likeness.SIMILAR
         is_seen = hearing in self._seen or (step_id, hearer, True) in self._seen
+        is_seen &= self._before_pause.pop(step_id, None) != new.asked_as
+        self._asked_as.setdefault(step_id, new.asked_as)
         self._seen.add(hearing)
         counts_calls = write.counts_calls(new)
         return decide(likeness, fate, is_answered=write.is_answered, is_seen=is_seen, counts_calls=counts_calls)

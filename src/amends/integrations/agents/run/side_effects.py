@@ -88,7 +88,7 @@ def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pr
     if run.keeps_finished and handle.config.fleet.can_finish_calls and (outer := find_step()) is not None:
         call = replace(call, attributes={**(call.attributes or {}), INSIDE: outer.step_id})
     key = build_key(invocation.known, invocation.compared) if invocation and is_models_tool else ""
-    new = NewCall(call, handle.digest(call), index.member, key)
+    new = NewCall(call, handle.digest(call), index.member, key, (invocation and invocation.call.id) or "")
     if invocation is not None:
         invocation.doubt_if_repeat = ""
         invocation.require_going_on(new.identity)
