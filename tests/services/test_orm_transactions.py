@@ -152,7 +152,10 @@ def test_a_batch_that_could_be_killed_after_its_mark_is_warned_once(caplog):
 
 @pytest.mark.parametrize(("tries", "positions"), [(2, [1]), (1, [1, 2])])
 @pytest.mark.parametrize(("colleague", "left", "kinds"), [(None, 0, []), (7, 7, ["changed_since"])])
-def test_the_undo_of_a_rolled_back_cursor_blames_no_other_writer(tries, positions, colleague, left, kinds):
+@pytest.mark.parametrize("has_commit", [False, True])
+def test_the_undo_of_a_rolled_back_cursor_blames_only_a_real_writer(
+    tries, positions, colleague, left, kinds, has_commit
+):
     engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
     session = Session(engine)
 
@@ -170,11 +173,13 @@ def test_the_undo_of_a_rolled_back_cursor_blames_no_other_writer(tries, position
         session.commit()
 
     session.execute(text("create table cursor as select 0 as position"))
+    session.commit()
     with session, Sandbox() as sandbox:
         for _ in range(tries):
             with suppress(ConnectionError), workflow("job", retry_within="30m"):
-                advance(10)
-                session.commit()
+                if has_commit:
+                    advance(10)
+                    session.commit()
                 for position in positions:
                     advance(10 + position)
                 session.rollback()

@@ -713,20 +713,15 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         session = self._session
         if cause is not None:
             self._warn_of_clean_exit(cause)
-        if cause is not None or self._has_failed:
-            self._warn_of_own_writes()
+        has_failed = (cause is not None or self._has_failed) and session.leave_lease_ms is None
+        own_writes = session.live.scope.events.own_writes if has_failed and session.live else None
+        if own_writes is not None and own_writes.job_id == self.id:
+            own_writes.warn()
         if rejection is None or self._gate is None:
             return session.end(cause)
         session.leave_lease_ms = session.pause_reason = None  # there is nothing to resume
         flow = session.end(cause)
         return flow and _ending_as(Failed(f"GateRejected: {rejection.message}"[:500]), self._gate.after_rollback(flow))
-
-    def _warn_of_own_writes(self) -> None:
-        """Name the tables that a failed job's rollback would leave as they are."""
-        live = self._session.live
-        own_writes = live.scope.events.own_writes if live and self._session.leave_lease_ms is None else None
-        if own_writes is not None and own_writes.job_id == self.id:
-            own_writes.warn()
 
     def _warn_of_clean_exit(self, error: BaseException) -> None:
         """Warn if the block fails by an exception that the program's user will see as a success."""

@@ -86,8 +86,8 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
             current_digest=digest(current),
         )
 
-    if step.is_rolled_back and is_known and not is_as_written:  # no other writer is needed to explain that
-        return MatchesBeforeImage("the call's transaction was rolled back, and the resource lacks what it wrote")
+    if digest(current) == step.rolled_back_to:
+        return MatchesBeforeImage("the call's transaction was rolled back, and the resource holds its earlier value")
     if current == _as_stored(step.captured):
         if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)

@@ -17,9 +17,11 @@ from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import COMMITTED, NEVER_COMMITTED, UNCOMMITTED
+from amends.schemas.attributes.jobs import COMMITTED, ROLLED_BACK_TO, UNCOMMITTED
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.keys import digest
+from amends.schemas.payload.codec import canonical, decode_payload
 
 ROLLED_BACK_LATER = "the transaction around the workflow was rolled back, so the rows that its tools wrote are lost"
 
@@ -44,6 +46,8 @@ class OpenWrites:
         self.rolled_back: dict[str, None] = {}
         self.open = Counter[str]()
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
+        self._before: dict[str, str] = {}  # for those, the digest of the value from before the transaction
+        self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}  # the same, by resources and after-image
 
     def list_awaiting_commit(self) -> list[str]:
         """Return the tools whose calls have returned, and whose transactions are still open."""
@@ -53,7 +57,7 @@ class OpenWrites:
         """Note that a running tool has written in a transaction."""
         self.open[step_id] += 1
 
-    def mark(self, outcome: StepEvent) -> StepEvent:
+    def mark(self, outcome: StepEvent, started: StepEvent | None = None) -> StepEvent:
         """Return a call's outcome, with `UNCOMMITTED` if one of its writes is still open."""
         step_id = outcome.step_id
         if outcome.status is StepStatus.SUCCEEDED:
@@ -61,7 +65,14 @@ class OpenWrites:
             self.rolled_back.pop(step_id, None)
         if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
+        if not self._marked:
+            self._before.clear()
+            self._before_of.clear()
         self._marked[step_id] = outcome
+        if started is not None and started.captured is not None and outcome.written is not None:
+            own = digest(canonical(decode_payload(started.captured), exact_text=True))
+            before = self._before_of.get((started.touches, started.captured), own)
+            self._before[step_id] = self._before_of[started.touches, outcome.written] = before
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
 
     def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:
@@ -83,6 +94,6 @@ class OpenWrites:
     def _lose(self, outcome: StepEvent) -> StepEvent | None:
         self.lost.add(outcome.step_id)
         self.rolled_back[outcome.step_id] = None
-        if outcome.written is None:  # only an undo that compares with an after-image has to know
+        if (before := self._before.get(outcome.step_id)) is None:  # only an undo that compares has to know
             return None
-        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", NEVER_COMMITTED: "true"})
+        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", ROLLED_BACK_TO: before})

@@ -88,8 +88,11 @@ UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 COMMITTED = declare("committed", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
 """On a HEARTBEAT, a step with such an outcome whose transaction has now been committed."""
 
-NEVER_COMMITTED = declare("never_committed", "StepEvent", FLAG, "0.9.0", IGNORED)
-"""Such an outcome is written again after its transaction's rollback, so that its undo blames no other writer."""
+ROLLED_BACK_TO = declare("rolled_back_to", "StepEvent", TEXT, "0.9.0", IGNORED)
+"""After a rollback, such an outcome is written again with the digest of the captured value from before the transaction.
+
+An undo that finds that value blames no other writer.
+"""
 
 CHOICE = declare("choice", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
 """On a HEARTBEAT, the name that the job has given to `once`."""

@@ -363,7 +363,8 @@ class EventTracker:
     def mark_open_writes(self, outcome: StepEvent) -> StepEvent:
         """See `OpenWrites.mark`."""
         with self._lock:
-            return self.call_log.open_writes.mark(outcome)
+            attempt = self._heartbeats.attempts.get(outcome.attempt)
+            return self.call_log.open_writes.mark(outcome, None if attempt is None else attempt.started)
 
     def read_others(self, effect: ReadOthers) -> History:
         """Read what other agents of this workflow have written, if there may be any. Blocks."""
