@@ -684,7 +684,7 @@ def choices_are_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 
 def uncommitted_calls_are_replayed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(OpenWrites, "mark", lambda writes, outcome: outcome)
+    patch.setattr(OpenWrites, "mark", lambda writes, outcome, started=None: outcome)
 
 
 def retries_do_not_ask_verify(patch: pytest.MonkeyPatch) -> None:
