@@ -26,6 +26,11 @@ class PausingOperator(Process):
         self._rng = rng
         self._lane = min(pipeline.terms.lanes)
         self._decision_fields = {"by": "dave", "reason": "an outage", "now_ms": 0}
+        self._delayed = 0
+
+    def is_busy(self) -> bool:
+        """Whether a decision, such as the resume that ends a pause, is waiting for the end of a ledger outage."""
+        return self._delayed > 0
 
     def start(self) -> None:
         pipeline, rng = self._pipeline, self._rng
@@ -49,9 +54,14 @@ class PausingOperator(Process):
     def _write(self, after_ms: int, event: Resolution) -> None:
         pipeline = self._pipeline
 
+        def append_after_outage() -> None:
+            self._delayed -= 1
+            append()
+
         def append() -> None:
             if pipeline.schedule.now_ms < pipeline.outage_until_ms:
-                pipeline.schedule.after(pipeline.outage_until_ms - pipeline.schedule.now_ms + 1, append)
+                self._delayed += 1
+                pipeline.schedule.after(pipeline.outage_until_ms - pipeline.schedule.now_ms + 1, append_after_outage)
                 return
             pipeline.schedule.log(self.name, f"decides {event.attributes}")
             for key, partition in actions.destinations(event, pipeline.mix.partitions):

@@ -391,6 +391,7 @@ class Run:
         self.groups = [self._new_group(number) for number in range(scenario.mix.partitions)]
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
         self.bulk_operator: BulkRollbackOperator | None = None
+        self.pausing_operator: PausingOperator | None = None
         self.application = Application(self.pipeline, scenario.scripts, partial(self._begin, resumes=True))
         self._names = 10
         jobs = [script.workflow_id for script in scenario.scripts if scenario.mix.retries_jobs]
@@ -647,7 +648,8 @@ class Run:
             self.bulk_operator = BulkRollbackOperator(self.pipeline, Random(self.rng.random()))
             self.bulk_operator.start(mix.bulk_rollbacks)
         if mix.pauses:
-            PausingOperator(self.pipeline, Random(self.rng.random())).start()
+            self.pausing_operator = PausingOperator(self.pipeline, Random(self.rng.random()))
+            self.pausing_operator.start()
         if mix.has_application:
             self.application.start()
         if mix.concurrent_writes:
@@ -740,6 +742,8 @@ class Run:
         if self.application.is_busy() or any(queue.is_busy() for queue in self.queues.values()):
             return False
         if self.bulk_operator is not None and self.bulk_operator.is_busy():
+            return False
+        if self.pausing_operator is not None and self.pausing_operator.is_busy():
             return False
         workers = [(w, w is group.lane.owner) for group in self.groups for w in group.workers]
         if any(w.alive and not w.idle() for w, owns in workers if owns or w.running()):

@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    14300273733: "checker: a run ended while an operator's resume of a lane was waiting for a ledger outage",
     14000272347: "checker: a replaced agent gave up a turn that had sent nothing, and that then ended as interrupted",
     13900277309: "checker: a parent waited for its child's incident about a late success, which is a stated limit",
     13900272841: "after a rollback to a savepoint, a failed read told the agent that nothing was done",
