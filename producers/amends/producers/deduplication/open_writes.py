@@ -20,8 +20,7 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import COMMITTED, ROLLED_BACK_TO, UNCOMMITTED
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
-from amends.schemas.keys import digest
-from amends.schemas.payload.codec import canonical, decode_payload
+from amends.schemas.payload.codec import digest_image
 
 ROLLED_BACK_LATER = "the transaction around the workflow was rolled back, so the rows that its tools wrote are lost"
 
@@ -65,15 +64,23 @@ class OpenWrites:
             self.rolled_back.pop(step_id, None)
         if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
-        if not self._marked:
+        if not self._marked:  # a new transaction has begun
             self._before.clear()
             self._before_of.clear()
         self._marked[step_id] = outcome
-        if started is not None and started.captured is not None and outcome.written is not None:
-            own = digest(canonical(decode_payload(started.captured), exact_text=True))
-            before = self._before_of.get((started.touches, started.captured), own)
-            self._before[step_id] = self._before_of[started.touches, outcome.written] = before
+        if started is not None:
+            self._note_value_before(started, outcome)
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
+
+    def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
+        """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
+        if started.captured is None or outcome.written is None:
+            return
+        before = self._before_of.get((started.touches, started.captured))
+        if before is None:
+            before = digest_image(started.captured)
+        self._before[outcome.step_id] = before
+        self._before_of[started.touches, outcome.written] = before
 
     def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:
         """Note what has become of a write. Return the event that lifts or confirms the step's mark, if that is due."""

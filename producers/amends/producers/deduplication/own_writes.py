@@ -41,7 +41,9 @@ class OwnWrites:
         self._committed: set[str] = set()
 
     def note_call(self, contract: Contract) -> None:
-        self._undoable[contract.tool_name] += contract.undo is not None
+        """Note a call that is about to be made, and warn if the job has written to a table that is not yet named."""
+        if contract.undo is not None:
+            self._undoable[contract.tool_name] += 1
         self._is_intercepted |= is_run_again(contract.tool_name)
         if not self._committed <= _named:
             self.warn()
@@ -52,7 +54,10 @@ class OwnWrites:
     def begin(self, sql: str) -> Callable[[bool], None] | None:
         """Note a statement. If it writes to a further table, return the function that reports its commit."""
         match = _TABLE.match(sql) if self._undoable.total() else None
-        if match is None or (table := re.sub('["`]', "", match[1])) in self._begun:
+        if match is None:
+            return None
+        table = re.sub('["`]', "", match[1])
+        if table in self._begun:
             return None
         self._begun.add(table)
         return partial(self._end, table)

@@ -48,8 +48,10 @@ def listen_to_own_writes() -> None:
 
 
 def _begin_own_write(sql: object) -> EndWrite | None:
-    own_writes = None if find_step() else getattr(find_owner(), "own_writes", None)
-    return own_writes.begin(sql) if own_writes is not None and isinstance(sql, str) else None
+    if find_step() is not None or not isinstance(sql, str):
+        return None
+    own_writes = getattr(find_owner(), "own_writes", None)
+    return None if own_writes is None else own_writes.begin(sql)
 
 
 def is_in_transaction() -> bool:
@@ -110,7 +112,8 @@ def _note_own_statement(execute: Callable[..., Any], sql: object, params: object
 
 def _is_in_test_case(connection: Any) -> bool:
     """Django's `TestCase` never commits, and its tests count and run the callbacks by their position."""
-    return any(getattr(each, "_from_testcase", False) for each in getattr(connection, "atomic_blocks", ())[:1])
+    blocks = getattr(connection, "atomic_blocks", [])  # since Django 4.1
+    return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
 
 
 def _await_commit(connection: Any, end: EndWrite) -> None:
@@ -215,8 +218,10 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
     session = _session_of[connection]() if connection in _session_of else None
     if _written.get() is not None and _WRITE.search(str(sql)):
         _note_write(session)
-    if session is None or not session.in_transaction() or _HAS_TOOLS_WRITE in session.info:
-        return  # a later flush may be sending what a tool has added
+    if session is None or not session.in_transaction():
+        return
+    if _HAS_TOOLS_WRITE in session.info:  # this flush may be sending what a tool has added
+        return
     if end := _begin_own_write(sql):
         _await_session(session, end)
 

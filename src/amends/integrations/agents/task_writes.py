@@ -384,7 +384,8 @@ class TaskWrites:
         hearer = new.run.id if isinstance(write, RunWrite) else ""  # all agents of a task share its conversation
         hearing = step_id, hearer, likeness is not Likeness.SIMILAR
         is_seen = hearing in self._seen or (step_id, hearer, True) in self._seen
-        is_seen &= self._before_pause.pop(step_id, None) != new.asked_as
+        if self._before_pause.pop(step_id, None) == new.asked_as:  # the framework runs the paused response again
+            is_seen = False
         self._asked_as.setdefault(step_id, new.asked_as)
         self._seen.add(hearing)
         counts_calls = write.counts_calls(new)

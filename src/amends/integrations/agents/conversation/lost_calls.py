@@ -184,8 +184,11 @@ def _describe_write(write: LostWrite, list_parameters: ListParameters) -> str:
 
 def _may_stand_for(later: StepEvent, lost: StepEvent) -> bool:
     """Whether the model has made both steps with one tool, and perhaps for one item."""
-    tools = {each.attributes.get(MADE_BY, each.tool_name).partition(" ")[0] for each in (later, lost)}
-    return len(tools) == 1 and may_overlap(later.touches, lost.touches)
+    return _name_models_tool(later) == _name_models_tool(lost) and may_overlap(later.touches, lost.touches)
+
+
+def _name_models_tool(step: StepEvent) -> str:
+    return step.attributes.get(MADE_BY, step.tool_name).partition(" ")[0]
 
 
 def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:

@@ -207,7 +207,8 @@ class Notice:
         others = [it for it in self._list_unmatched() if it.took_effect or self._is_for_other_item(it)]
         doubted = set(map(read_label, self.doubted))
         for call in self.failed + self.refused + others:
-            if call.took_effect is None and not call._step_id and self._label(call) in doubted:
+            is_stopped = call.took_effect is None and not call._step_id
+            if is_stopped and self._label(call) in doubted:
                 continue  # it has only repeated a doubted call, and nothing is being checked
             items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
         unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))

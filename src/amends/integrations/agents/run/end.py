@@ -457,8 +457,9 @@ class _End:
                 self._abandon_unreported()
                 run.keep_open(reason, None if error is None else self._shorten_pause())
                 return error
-        for id in run.earlier.work.lost.list_taken_over() if run.earlier else ():
-            run.note_continued(id)
+        if run.earlier is not None:
+            for id in run.earlier.work.lost.list_taken_over():
+                run.note_continued(id)
         # If another run has ended the task, that is why this run's calls have failed, and its answer must not count.
         is_chat = self._settings.is_chat and (self._workflow.status() is Phase.RUNNING or self._is_kept_by_lease())
         if error is not None:

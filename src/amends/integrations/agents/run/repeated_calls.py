@@ -150,9 +150,11 @@ def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostW
 
 def _is_of_same_call(one: LostWrite, other: LostWrite) -> bool:
     """A tool's result names only the steps since its last pause, so the id of the model's call counts too."""
-    events = one.started, other.started
-    ids = {(each.workflow_id, read_models_id(each.call_id) or each.step_id) for each in events}
-    return len(ids) == 1 or len({each.attributes.get(MAKER_RESULT) for each in events}) == 1
+    if one.started.attributes.get(MAKER_RESULT) == other.started.attributes.get(MAKER_RESULT):
+        return True
+    id = read_models_id(one.started.call_id)
+    is_same_workflow = one.started.workflow_id == other.started.workflow_id
+    return is_same_workflow and id != "" and id == read_models_id(other.started.call_id)
 
 
 def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, str]:
