@@ -103,6 +103,33 @@ def test_a_batch_that_skips_a_record_keeps_the_others(sandbox, job, resources, o
     assert (billing.list_orders("charge"), billing.list_orders("ship")) == ([1, 3], [1, 3])
 
 
+@pytest.mark.parametrize("job", [skip, report_failures])
+def test_a_batch_with_only_a_bad_record_left_just_ends(sandbox, job):
+    billing = Billing()
+    for night in ("monday", "tuesday"):
+        with workflow(night, retry_within="30m"):
+            job(billing, [2])
+    assert (list_incidents(sandbox), billing.undone, billing.list_orders("ship")) == ([], [], [])
+    assert billing.list_orders("report") == ([2, 2] if job is report_failures else [])
+
+
+@pytest.mark.parametrize("error", [TimeoutError, ConnectionResetError])
+def test_it_is_retried_if_that_record_has_met_an_outage(sandbox, error):
+    billing = Billing(error)
+    with pytest.raises(WorkflowTurned), workflow("batch", retry_within="30m"):
+        skip(billing, [2])
+    assert (list_incidents(sandbox), billing.books) == ([], {})
+
+
+def test_it_is_undone_if_its_child_has_shipped_that_record(sandbox):
+    billing = Billing()
+    with pytest.raises(WorkflowTurned), workflow("order", retry_within="30m"):
+        skip(billing, [2])
+        with workflow("parcel"):
+            billing.ship(2)
+    assert (list_incidents(sandbox), billing.books) == ([], {})
+
+
 def test_a_retry_may_skip_that_record_again(sandbox):
     billing = Billing()
     with suppress(ConnectionError), workflow("batch", retry_within="30m"):

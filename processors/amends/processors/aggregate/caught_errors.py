@@ -28,16 +28,18 @@ def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
     steps = [step for step in (*_list_work(workflow), *failed) if not is_run_again(step.tool_name)]  # SQL has one name
     records = {(step.tool_name, frozenset(declared_resources(step)) or step.call_digest) for step in steps}
     is_batch = len(records) > len({step.tool_name for step in steps})
-    return is_batch or header.keeps_answer
+    return is_batch or header.keeps_answer or _has_only_bad_records(workflow, failed)
 
 
 def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether most records have worked, and nothing was done for those whose calls have failed.
+    """Whether only bad records were left, or most have worked and nothing was done for the failed ones.
 
     A tool that has more calls than the failed one has successes may have served a failed record. One that has fewer
     may have done so if it shares a value with a failed call, or if it follows one and is no closing summary.
     """
-    if any(step.child is not None and not step.queued_by for step in workflow.steps):  # its calls are not seen here
+    if _has_only_bad_records(workflow, failed):
+        return True
+    if _has_unseen_calls(workflow):
         return False
     work = _list_work(workflow)
     counts = Counter(step.tool_name for step in work)
@@ -54,6 +56,16 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
         return False
     values_of_failed = _list_values(failed).union(*map(declared_resources, failed))
     return of_failed.isdisjoint(of_work) and _list_values(rarer).isdisjoint({*values_of_failed, UNKNOWN_ID})
+
+
+def _has_only_bad_records(workflow: Workflow, failed: Sequence[Step]) -> bool:
+    """Whether there is no work to undo, and a retry would not do better."""
+    has_work = _list_work(workflow) or _has_unseen_calls(workflow)
+    return not has_work and all(step.has_lasting_error for step in failed)
+
+
+def _has_unseen_calls(workflow: Workflow) -> bool:
+    return any(step.child is not None and not step.queued_by for step in workflow.steps)
 
 
 def _list_ids(steps: Iterable[Step]) -> set[str]:

@@ -287,6 +287,7 @@ class Step(Record, array_like=True, gc=False):
     is_built_on: bool = False  # it gave no result, and a later call of its chat may rely on it
     values: str = ""  # its `VALUES`
     may_stand_for: str = ""  # the earlier step that `DOUBLED` pairs it with
+    has_lasting_error: bool = False  # an outcome has had `LASTING`
 
     @property
     def awaits_review(self) -> bool:

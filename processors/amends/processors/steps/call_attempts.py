@@ -48,7 +48,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.attributes.calls import LATE, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INSIDE
-from amends.schemas.attributes.jobs import ON_ERROR, VALUES
+from amends.schemas.attributes.jobs import LASTING, ON_ERROR, VALUES
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import holds_lost_value
@@ -335,6 +335,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
             changes.update(is_cut_off=False, notes=step.notes._replace(undone_alone=False))
     elif event.error is not None and event.error.type == INTERRUPTED:
         changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
+    elif LASTING in event.attributes:
+        changes["has_lasting_error"] = True
     if undo_arguments is None:
         return changes
     reads = contract is not None and contract.captures

@@ -8,11 +8,12 @@ from contextlib import suppress
 from amends.producers.model.effects import Result, Returned
 from amends.producers.model.outcome import Call, Reported
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import NOT_REPLAYABLE
+from amends.schemas.attributes.jobs import LASTING, NOT_REPLAYABLE
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import StepEvent
+from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.secrets import redact_secrets
+from amends.tools.http_errors import is_unavailable
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -28,6 +29,13 @@ def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> St
     else:
         is_replayable = _is_rebuilt(result.value, outcome.output_payload, call.result)
     return outcome if is_replayable else replace(outcome, attributes={**outcome.attributes, NOT_REPLAYABLE: "true"})
+
+
+def mark_if_lasting(outcome: StepEvent, error: BaseException) -> StepEvent:
+    """Return the outcome of a call that has raised, with `LASTING` if that applies."""
+    if outcome.status is not StepStatus.UNKNOWN or is_unavailable(error):
+        return outcome
+    return replace(outcome, attributes={**outcome.attributes, LASTING: "true"})
 
 
 def encode_result(value: object, rebuild: Callable[[bytes], object], secrets: Collection[str]) -> str:

@@ -82,6 +82,9 @@ ON_ERROR = declare("on_error", "StepEvent", FLAG, "0.8.0", IGNORED)
 NOT_REPLAYABLE = declare("not_replayable", "StepEvent", FLAG, "0.8.0", IGNORED)
 """On SUCCEEDED, the recorded output would not give a retry the value that the tool has returned."""
 
+LASTING = declare("lasting", "StepEvent", FLAG, "0.9.0", IGNORED)
+"""On a job's UNKNOWN, the tool's error shows no outage or timeout, so a retry would probably meet it too."""
+
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""
 
