@@ -7,7 +7,7 @@ import pytest
 from amends.producers import workflow
 from amends.schemas.commands import Phase
 from amends.testing import Sandbox
-from amends.tools import Absent, Present, Step, StillThere, Undone, compensable, current_step
+from amends.tools import Absent, Present, Rejected, Step, StillThere, Undone, compensable, current_step, irreversible
 
 
 @pytest.fixture
@@ -81,6 +81,27 @@ def test_the_rollback_of_a_parent_verifies_which_duplicate_was_reverted(box, num
     revert(box, shop, number)
     box.roll_back()
     assert (sorted(shop.refunds), box.incidents(), box.phase()) == ([1, 2], [], Phase.COMPENSATED)
+
+
+def test_a_resumed_workflow_gets_no_result_from_an_abandoned_call_that_was_reverted(box):
+    @irreversible("desk.issue", idempotency="neither")
+    def issue(seat: str) -> int:
+        return 1
+
+    @issue.probe(settles_in="1s")
+    def was_issued(step: Step) -> Present | Absent:
+        return Present(output=1)
+
+    box.lose_answer(issue)
+    with workflow("test", undo_abandoned=True), suppress(TimeoutError):
+        issue("4A")
+    box.settle()
+    (incident,) = box.incidents()
+    assert incident.kind == "abandoned_call"
+    box.decide(incident, "mark-undone")
+    assert [step.fate for step in box.status().steps] == ["undone"]
+    with workflow("test", on_existing="resume"), pytest.raises(Rejected):
+        issue("4A")
 
 
 def test_duplicates_that_were_kept_are_both_undone(box):

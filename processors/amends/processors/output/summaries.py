@@ -194,7 +194,8 @@ def fate(workflow: Workflow, step: Step) -> str:
     """Return a short description of what happened to a step."""
     undo = step.undo
     marked = step.number in workflow.marked
-    if step.number in workflow.outstanding:
+    is_reverted_by_hand = not marked and undo is not None and undo.closed_by is ClosedBy.OPERATOR
+    if step.number in workflow.outstanding or is_reverted_by_hand:
         what = outstanding_status(step, workflow.contract_of(step))
     else:
         what = ABSENT if marked else call_status(step)

@@ -81,6 +81,7 @@ from amends.producers.model.effects import (
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import LATE, OWN_KEY
+from amends.schemas.attributes.decisions import KIND
 from amends.schemas.attributes.jobs import NOT_REPLAYABLE
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import Phase
@@ -101,6 +102,7 @@ from amends.schemas.facts import (
 )
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.jobs import follow_commits
 from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
 from amends.tools.arguments.secrets import has_secret
@@ -804,6 +806,8 @@ class CallLog:
             step.undo_arguments = event.undo_arguments or step.undo_arguments
         elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
             step.absent.update(event.attempts)
+        elif event.decision is Decision.MARK_UNDONE and event.attributes.get(KIND) == ABANDONED_CALL:
+            step.is_reverted_by_hand = True
 
 
 def _asks_the_same(step: KnownStep, call: Admit) -> bool:

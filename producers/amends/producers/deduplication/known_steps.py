@@ -62,6 +62,7 @@ class KnownStep(Struct):
     # Before-images by attempt, kept until the step is known to have succeeded.
     images: dict[str, bytes] = field(default_factory=dict)
     is_doubted: bool = False  # it has succeeded, but is made again because its effect may be gone
+    is_reverted_by_hand: bool = False  # an operator has marked its `abandoned_call` incident as undone
     key: str = ""  # the caller's own idempotency key, if the first attempt had one
 
     @property
@@ -104,8 +105,8 @@ class KnownStep(Struct):
                 self.positions[attempt] = LedgerPosition(position.epoch, offset)
 
     def marked(self, status: StatusView) -> bool:
-        """Return whether a rollback has marked the step for compensation and the processor has not spared it."""
-        if self.step_id in status.abandoned:
+        """Return whether the step is marked for compensation and not spared, or an operator has reverted it."""
+        if self.step_id in status.abandoned or self.is_reverted_by_hand:
             return True
         if not status.turns or self.step_id in status.spared:
             return False
