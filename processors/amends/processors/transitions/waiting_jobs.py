@@ -94,14 +94,24 @@ def keep_earlier_calls(workflow: Workflow) -> None:
 
     The last try has skipped or replayed them, or has run their SQL again, so they neither fail it nor need an operator.
     But the last try relies on a call whose equal it has withheld, as when a replaced worker has just sent that call.
+    If it has already read of such a call, it withholds its own without any event.
     """
     instance = workflow.header.instance
     withheld = {step.call_digest for step in workflow.steps if step.call_digest and _is_unsent(step, instance)}
     for step in workflow.steps:
         is_awaited = any(each.accepted or is_attempt_of(each.name, instance) for each in step.attempts)
+        is_awaited = is_awaited or (_is_sent_since_takeover(workflow, step) and _is_unrepeatable(workflow, step))
         had_no_answer = step.handled or step.outcome_offset == NOWHERE
         if had_no_answer and not is_awaited and step.child is None and step.call_digest not in withheld:
             workflow.put(replace(step, handled=True, optional=True))
+
+
+def _is_sent_since_takeover(workflow: Workflow, step: Step) -> bool:
+    header = workflow.header
+    if not (header.finishes_calls and header.resumptions):  # a replay keeps what 0.8.0 has decided
+        return False
+    _, resumed_at_ms = header.resumptions[-1]
+    return any(attempt.armed_at_ms >= resumed_at_ms for attempt in step.attempts)
 
 
 def _is_unsent(step: Step, instance: str) -> bool:
@@ -113,11 +123,11 @@ def _is_unsent(step: Step, instance: str) -> bool:
 
 def _list_unrepeatable(workflow: Workflow) -> list[Step]:
     """Return the calls with an unknown outcome that a retry must not send again."""
-    found = []
-    for number in sorted(workflow.unsure):
-        step = workflow.steps[number]
-        contract = workflow.contract_of(step)
-        is_idempotent = contract is not None and contract.call.idempotency is not Idempotency.NEITHER
-        if not (is_idempotent or step.effect is NO_EFFECT or is_run_again(step.tool_name)):
-            found.append(step)
-    return found
+    steps = (workflow.steps[number] for number in sorted(workflow.unsure))
+    return [step for step in steps if _is_unrepeatable(workflow, step)]
+
+
+def _is_unrepeatable(workflow: Workflow, step: Step) -> bool:
+    contract = workflow.contract_of(step)
+    is_idempotent = contract is not None and contract.call.idempotency is not Idempotency.NEITHER
+    return not (is_idempotent or step.effect is NO_EFFECT or is_run_again(step.tool_name))

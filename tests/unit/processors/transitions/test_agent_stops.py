@@ -6,7 +6,7 @@ import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model.state import STORED_TEXT_MAX
-from amends.schemas.attributes.chats import KEEPS_FINISHED
+from amends.schemas.attributes.chats import FINISHES_CALLS, KEEPS_FINISHED
 from amends.schemas.attributes.jobs import RETRY_WITHIN
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.commands import WorkflowEcho
@@ -50,6 +50,19 @@ def test_a_jobs_success_waits_for_an_earlier_workers_unknown_call_only_if_it_has
     ledger.started("second", pay, attempt="new/1", call_digest=digest)
     ledger.ended("second", StepStatus.NOT_EXECUTED, attempt="new/1")
     ledger.report(WorkflowStatus.SUCCEEDED)
+    assert ledger.phase == phase
+
+
+@pytest.mark.parametrize(("release", "phase"), [({FINISHES_CALLS: "true"}, "FINISHING"), ({}, "SUCCEEDED")])
+def test_a_jobs_success_waits_for_an_unknown_call_that_a_replaced_worker_has_sent_since(release, phase):
+    ledger = Ledger()
+    options = {"on_existing": "retry", RETRY_WITHIN: "60000", **release}
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="old", attributes=options))
+    takeover = {**options, "on_existing": "acquire", "silent_since": "1"}
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="new", attributes=takeover))
+    ledger.started("payment", contract_of("pay"), attempt="old/1")
+    ledger.ended("payment", StepStatus.UNKNOWN, attempt="old/1")
+    ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, instance="new"))
     assert ledger.phase == phase
 
 
