@@ -26,6 +26,7 @@ from amends.schemas.commands import Incident, IncidentState, Phase
 
 UNDONE = (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
 CLOCK_ERROR_MS = 20
+SETTLING_WAIT_MS = 10_000
 
 
 class Limit(Enum):
@@ -51,6 +52,10 @@ class Limit(Enum):
         "Until the first worker learns of that, it can make calls with a choice of its own, and they can stay without "
         "an incident."
     )
+    UNUSED_CHOICE = (
+        "If the job has succeeded by then, the first worker can return its own choice together with the other worker's "
+        "results."
+    )
     PAST_AN_OPERATOR = "An incident opens, and by default amends still refunds the payment"
     LEFT_BY_A_SAVEPOINT = (
         "If a rollback to a savepoint leaves an undo waiting, that undo may run after the agent's next calls. "
@@ -67,6 +72,9 @@ class Limit(Enum):
         "open although the effect is gone. In a child workflow, that incident also holds up the parent."
     )
     DEAD_HOLD = "If a hold has lapsed and its service remembers the key, every retry of the job fails"
+    EARLY_LAPSE = (
+        "A job's retry does not notice a lapsed hold while more than ten seconds of the call's `settles_in` are left."
+    )
     EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
 
 
@@ -243,7 +251,8 @@ class Oracle:
                 if effect.id in worker.results.values():
                     if effect.undone and effect.undone[0].key != BY_AGENT:
                         message = f"{worker.name} relies on {effect}, which {effect.undone[0].by} has undone"
-                        yield Finding(7, message, self._find_limit(effect))
+                        limit = Limit.EARLY_LAPSE if self._has_lapsed_early(effect, worker) else None
+                        yield Finding(7, message, limit or self._find_limit(effect))
                 elif self._is_loose(effect) and effect.tool not in worker.unsure:
                     if effect.id in worker.dropped:
                         if not self._world.was_restored_past(effect):
@@ -268,12 +277,17 @@ class Oracle:
             known = (each for each in earlier if each is not self._world.first_tries.get(each.reference))
             makers = {each.attempt: workers.get(each.attempt.partition("/")[0]) for each in known}
             choices = sorted({each.choice for each in makers.values() if each})
-            has_acted = worker.results or any(sent.worker is worker for sent in self._diary.sent.values())
+            has_sent = any(sent.worker is worker for sent in self._diary.sent.values())
+            has_acted = worker.results or has_sent
             is_late = any(0 < each.reported_success_ms < worker.chose_ms for each in self._list_workers(worker.run))
             if choices and worker.choice not in choices and (has_acted or not is_late):
                 message = f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}"
                 is_excused = all(_missed_takeover(each, attempt, worker) for attempt, each in makers.items() if each)
-                yield Finding(7, message, Limit.REPLACED_CHOOSER if is_excused else None)
+                limit = Limit.REPLACED_CHOOSER if is_excused else None
+                was_replaced = all(worker.start_offset < each.start_offset for each in makers.values() if each)
+                if was_replaced and is_late and not has_sent:
+                    limit = Limit.UNUSED_CHOICE
+                yield Finding(7, message, limit)
 
     def _check_reports(self) -> Iterator[Finding]:
         """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""
@@ -388,6 +402,11 @@ class Oracle:
         if self._was_restored_past_newer_value(effect):
             return Limit.LATE_OVERWRITE
         return self._find_limit_of_run(self._sent(effect).run)
+
+    def _has_lapsed_early(self, effect: AppliedEffect, retry: Worker) -> bool:
+        """Whether an effect has lapsed, and a retry began too long before the call had settled to wait for that."""
+        settled_ms = effect.landed_at_ms + self._setup.tools[effect.tool].kind.settle_ms
+        return effect.undone[0].key == LAPSED and settled_ms - retry.began_ms > SETTLING_WAIT_MS
 
     def _has_landed_after_its_cover(self, effect: AppliedEffect) -> bool:
         """Whether a queued request has landed after a covering undo that has removed another try of the same call."""

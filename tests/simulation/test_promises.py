@@ -14,6 +14,10 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    14400278849: "a resumed agent got the result of an abandoned call that an operator had reverted",
+    14400277662: "a job succeeded without waiting for an unknown call that its replaced worker had just sent",
+    14400271952: "checker: a hold lapsed long before its call had settled, which is a stated limit",
+    14400271884: "checker: a replaced worker woke after its job's success and chose anew, which is a stated limit",
     14300273733: "checker: a run ended while an operator's resume of a lane was waiting for a ledger outage",
     14000272347: "checker: a replaced agent gave up a turn that had sent nothing, and that then ended as interrupted",
     13900277309: "checker: a parent waited for its child's incident about a late success, which is a stated limit",
