@@ -6,7 +6,7 @@ import pytest
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, NotConfirmed, Present, Step, WorkflowTurned, compensable
+from amends.tools import KEY, Absent, NotConfirmed, Present, Step, WorkflowTurned, compensable, current_step
 
 
 class Billing:
@@ -241,26 +241,102 @@ def test_a_plain_workflow_is_all_or_nothing(sandbox):
     assert (list_incidents(sandbox), billing.books) == ([], {})
 
 
-@pytest.mark.parametrize(
-    ("tries", "undo_abandoned", "is_warned"), [(1, False, True), (2, False, False), (1, True, False)]
-)
-def test_a_job_is_warned_of_a_charge_that_stays_although_it_has_timed_out(
-    sandbox, caplog, tries, undo_abandoned, is_warned
-):
-    books = {}
+class Lossy:
+    """The first request for order 2 takes effect, and loses its answer."""
 
-    @compensable("charge", key_ttl="24h")
-    def charge(order: int, key: str = KEY) -> str:
-        if key not in books:
-            books[key] = order
-            raise TimeoutError
-        return key
+    def __init__(self, key=KEY, undo=None, **options):
+        self.books = {}
 
-    charge.probe(lambda: Present(*books))
-    charge.undo(arguments={"id": "output"}, idempotency="natural", commutes=True)(lambda id: books.pop(id))
-    with workflow("batch", retry_within="30m", undo_abandoned=undo_abandoned):
-        for _ in range(tries):
+        @compensable("charge", resources=["input.order"], **options)
+        def charge(order: int, key: str = key) -> str:
+            key = key or current_step().key
+            is_lost = order == 2 and key not in self.books
+            self.books[key] = order
+            if is_lost:
+                raise TimeoutError
+            return key
+
+        @charge.probe
+        def find(step: Step) -> Present | Absent:
+            return Present(step.key, evidence=step.key) if step.key in self.books else Absent()
+
+        undo = {"arguments": {"id": "output"}} if undo is None else undo
+        charge.undo(idempotency="natural", commutes=True, **undo)(lambda id="": self.books.pop(id, None))
+        self.charge = charge
+
+    def bill(self, *orders):
+        for order in orders:
             with suppress(TimeoutError):
-                charge(1)
-    assert (list_incidents(sandbox), len(books)) == ([], 0 if undo_abandoned else 1)
-    assert ("a call of charge got no answer" in caplog.text) == is_warned
+                self.charge(order)
+
+    def list_orders(self):
+        return sorted(self.books.values())
+
+
+@pytest.mark.parametrize("options", [{}, {"key": ""}])
+@pytest.mark.parametrize("job", [{"retry_within": "30m"}, {"on_existing": "retry"}])
+def test_a_charge_that_the_job_takes_for_failed_stays_and_is_reported(sandbox, options, job):
+    service = Lossy(**options)
+    with workflow("batch", **job):
+        service.bill(1, 2, 3)
+    assert (list_incidents(sandbox), service.list_orders()) == (["abandoned_call"], [1, 2, 3])
+    [incident] = sandbox.incidents()
+    assert "a later job may make it again" in incident.detail
+    sandbox.decide(incident, "accept-loss")
+    assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2, 3])
+
+
+def test_it_is_refunded_with_undo_abandoned(sandbox):
+    service = Lossy()
+    with workflow("batch", retry_within="30m", undo_abandoned=True):
+        service.bill(1, 2, 3)
+    assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 3])
+
+
+@pytest.mark.parametrize("options", [{"undo": {"residue": "the mail stays"}}, {"key": "", "idempotency": "natural"}])
+def test_a_mail_or_a_value_is_not_reported(sandbox, options):
+    service = Lossy(**options)
+    with workflow("batch", retry_within="30m"):
+        service.bill(1, 2, 3)
+    assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2, 3])
+
+
+def test_nor_is_a_charge_that_the_job_has_repeated(sandbox):
+    service = Lossy()
+    with workflow("batch", retry_within="30m"):
+        service.bill(1, 2, 2)
+    assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2])
+
+
+@pytest.mark.parametrize("key", [KEY, ""])
+@pytest.mark.parametrize(
+    ("first", "second", "kinds"),
+    [
+        ((1, 2, 3), (1, 2, 3), []),
+        ((1, 2), (1, 3), []),  # the error has ended the try, and the retry may have asked the service
+        ((1, 2, 3), (3, 4), ["abandoned_call"]),  # its cursor has passed the order
+    ],
+)
+def test_an_earlier_tries_charge_is_reported_only_if_the_job_has_passed_over_it(sandbox, key, first, second, kinds):
+    service = Lossy(key)
+    with suppress(ConnectionError), workflow("batch", retry_within="30m"):
+        service.bill(*first)
+        raise ConnectionError
+    sandbox.advance("2m")
+    with workflow("batch", retry_within="30m"):
+        service.bill(*second)
+    assert (list_incidents(sandbox), service.list_orders()) == (kinds, sorted({*first, *second}))
+
+
+def test_nor_is_one_that_an_earlier_retry_has_repeated(sandbox):
+    service = Lossy()
+    with suppress(ConnectionError), workflow("batch", retry_within="30m"):
+        service.bill(1, 2, 3)
+        raise ConnectionError
+    sandbox.advance("2m")
+    with suppress(ConnectionError), workflow("batch", retry_within="30m"):
+        service.bill(1, 2, 3)
+        raise ConnectionError
+    with workflow("batch", retry_within="30m"):
+        service.bill(3, 4)
+    assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2, 3, 4])

@@ -1,8 +1,10 @@
-"""Judge a job that has caught a call's error and reported success, once a probe has confirmed that the call failed.
+"""Judge a job that has caught a call's error and reported success.
 
-Undoing the job helps only if its queue then retries it, and the retry does better. But a batch's bad record may fail in
-every try, and a job that has already returned is not retried. Such a job keeps its work. An operator hears of the
-failed calls, unless the job has plainly just skipped them.
+If the call has taken effect after all, it stays, and an operator hears of it, because a later job may make it again.
+
+If it has not, undoing the job helps only if its queue then retries it, and the retry does better. But a batch's bad
+record may fail in every try, and a job that has already returned is not retried. Such a job keeps its work. An operator
+hears of the failed calls, unless the job has plainly just skipped them.
 """
 
 from __future__ import annotations
@@ -12,10 +14,34 @@ from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
-from amends.processors.model.state import NO_EFFECT, PRESENT, Step
+from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, Step, replace
 from amends.processors.model.step_queries import call_status
+from amends.schemas.contract import stays_after_undo
+from amends.schemas.keys import is_attempt_of
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE
 from amends.schemas.rules.jobs import is_run_again
+from amends.schemas.rules.repeats import sets_value
+
+
+def note_unanswered(workflow: Workflow, step_ids: Iterable[str]) -> None:
+    """Mark the calls in a success's `UNANSWERED` that a later job must not make again."""
+    for step in filter(None, map(workflow.find, step_ids)):
+        contract = workflow.contract_of(step)
+        if contract is None or contract.undo is None or stays_after_undo(contract):
+            continue
+        if sets_value(contract, step.flow.touches if step.flow else ()):
+            continue
+        if not (step.is_request or is_run_again(step.tool_name)) and _was_caught(workflow, step):
+            workflow.put(replace(step, is_taken_for_failed=True))
+
+
+def _was_caught(workflow: Workflow, step: Step) -> bool:
+    """Whether a try has gone on without the call's result. If that try ended instead, its retry may have looked."""
+    if any(is_attempt_of(each.name, workflow.header.instance) for each in step.attempts):
+        return True
+    regular = (each for it in workflow.steps[step.number :] if not it.is_on_error for each in it.attempts)
+    later = {each.name.rpartition("-")[0]: each.started_offset for each in regular}  # by try
+    return any(later.get(each.name.rpartition("-")[0], NOWHERE) > each.ended_offset for each in step.attempts)
 
 
 def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:

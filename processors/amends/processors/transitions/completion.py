@@ -109,6 +109,9 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         workflow.put(abandoned_steps.reported(step, offset, at_ms))
     for number in sorted(released):
         workflow.put(abandoned_steps.release(workflow, workflow.steps[number], offset, at_ms))
+    for step in workflow.steps:
+        if step.is_taken_for_failed and call_status(step) is not ABSENT:
+            workflow.put(replace(step, handled=True, optional=False))
     is_reviewing = handled_requests.review(workflow, offset, at_ms) or (header.is_reviewing and _has_rechecks(workflow))
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, status_shards
+from amends.processors.aggregate import abandoned_steps, caught_errors, status_shards
 from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
@@ -59,7 +59,7 @@ from amends.schemas.attributes.chats import (
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
-from amends.schemas.attributes.jobs import CHOICE, RETRY_WITHIN, UNDONE_IDS
+from amends.schemas.attributes.jobs import CHOICE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
 from amends.schemas.attributes.lookups import CHILD_SKIPS
 from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
 from amends.schemas.attributes.undos import REPLIES_WITHIN
@@ -79,6 +79,7 @@ from amends.schemas.attributes.workflows import (
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy
+from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.jobs import RETRY, UNDONE_IDS_LENGTH_MAX
 from amends.schemas.rules.lookups import CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.ownership import ACQUIRE
@@ -298,6 +299,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 completion.note_doubled(workflow, event)
             if workflow.header.retry_within_ms:
                 waiting_jobs.keep_earlier_calls(workflow)
+            if UNANSWERED in event.attributes and not workflow.header.observe:
+                caught_errors.note_unanswered(workflow, steps_in(event.attributes, UNANSWERED))
         case Action.INCIDENT:
             workflow.with_incident("failed_after_success", f"it had succeeded; then {reason}", offset, at_ms)
         case Action.NOTHING:

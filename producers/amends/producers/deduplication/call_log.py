@@ -282,10 +282,9 @@ class CallLog:
             return False
         return not self._self_undos.has_reverted(step, call)
 
-    def list_unanswered_tools(self) -> list[str]:
-        """Return the tools with an undo whose calls may have taken effect without giving any caller a result."""
-        steps = (each for each in tuple(self._steps.values()) if each.is_unanswered)
-        return sorted(self._tools_with_undo.intersection(each.tool_name for each in steps))
+    def describe_unanswered(self) -> str:
+        """Return the `UNANSWERED` of a success."""
+        return " ".join(each.step_id for each in tuple(self._steps.values()) if each.is_unanswered)
 
     def describe_doubled(self) -> str:
         """Return the `DOUBLED` of a success."""

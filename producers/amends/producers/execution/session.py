@@ -585,6 +585,7 @@ class Session:
         if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
             return succeed_without_effects_flow(scope.terms, status)
         if error is None:
+            keeps_unanswered = self._options.retries and not self._options.undo_abandoned
             ending = succeed_flow(
                 scope.terms,
                 undo_abandoned=self._options.undo_abandoned,
@@ -593,6 +594,7 @@ class Session:
                 raises_if_unconfirmed=self._options.confirm == "raise",
                 result=self.result,
                 doubled=scope.events.describe_doubled() if scope.events.call_log.earlier.has_any else "",
+                unanswered=scope.events.call_log.describe_unanswered() if keeps_unanswered else "",
             )
         else:
             replies_within_ms = None
@@ -715,19 +717,6 @@ class Session:
             logger.warning("workflow %r: %s.", self.id, describe_skipped_work(status.attributes[UNDONE_TOOLS]))
         if error is None and not self.live.observe:
             self._report_outcome()
-            if self.live.scope.events.call_log.unanswered:
-                self._warn_of_unanswered()
-
-    def _warn_of_unanswered(self) -> None:
-        """Warn a job that has succeeded and keeps a call which it takes for failed."""
-        keeps_them = self.scope.has_succeeded and self._options.retries and not self._options.undo_abandoned
-        if keeps_them and (tools := self.scope.events.call_log.list_unanswered_tools()):
-            logger.warning(
-                "job %r has succeeded although a call of %s got no answer. If that call took effect, it stays, and a "
-                "later job may make it again. To have such calls undone, pass undo_abandoned=True.",
-                self.id,
-                ", ".join(tools),
-            )
 
     def _report_outcome(self) -> None:
         """Raise or log if the processor did not confirm the reported success."""

@@ -67,7 +67,7 @@ from amends.schemas.attributes.chats import (
     THREAD,
 )
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
-from amends.schemas.attributes.jobs import RESULT
+from amends.schemas.attributes.jobs import RESULT, UNANSWERED
 from amends.schemas.attributes.undo_requests import UNDO_FOR
 from amends.schemas.attributes.undos import REPLIES_WITHIN
 from amends.schemas.attributes.workflows import (
@@ -344,6 +344,7 @@ def succeed_flow(
     raises_if_unconfirmed: bool = False,
     result: str = "",
     doubled: str = "",
+    unanswered: str = "",
 ) -> EndFlow:
     """Report success and wait for the processor's decision. `handled` lists the requests with a handled error.
 
@@ -374,10 +375,9 @@ def succeed_flow(
         claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
         if is_prompt:
             claim = with_reply_time(config, claim, PROMPT_MS)
-    if result:
-        claim = replace(claim, attributes={**claim.attributes, RESULT: result})
-    if doubled:
-        claim = replace(claim, attributes={**claim.attributes, DOUBLED: doubled})
+    for name, value in ((RESULT, result), (DOUBLED, doubled), (UNANSWERED, unanswered)):
+        if value:
+            claim = replace(claim, attributes={**claim.attributes, name: value})
     events = [build_child_finished(config, status, now.wall_ms), claim] if status.parent_id else [claim]
     why = (
         ""

@@ -85,6 +85,9 @@ NOT_REPLAYABLE = declare("not_replayable", "StepEvent", FLAG, "0.8.0", IGNORED)
 LASTING = declare("lasting", "StepEvent", FLAG, "0.9.0", IGNORED)
 """On a job's UNKNOWN, the tool's error shows no outage or timeout, so a retry would probably meet it too."""
 
+UNANSWERED = declare("unanswered", "WorkflowEvent", LIST, "0.9.0", IGNORED)
+"""On a job's SUCCEEDED, the steps that may have taken effect without giving it a result, even on a repeat."""
+
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""
 

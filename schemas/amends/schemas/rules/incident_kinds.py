@@ -286,8 +286,8 @@ _KINDS = {
     "abandoned_call": IncidentKind(
         title="A workflow succeeded without a call's result",
         happened="The agent got no result from a call and went on. The call has no undo, a later call depends on it, "
-        "it is a request whose error the program caught, or what its probe has found may be another call's.",
-        at_stake="The call took effect or may have, and the agent does not know.",
+        "the program caught its error, or what its probe has found may be another call's.",
+        at_stake="The call took effect or may have. The agent does not know, so a later job may make it again.",
         check="Look the call up at the service. If it has had no effect, there is nothing to revert." + _MAY_STILL_LAND,
         press="Revert the effect yourself and use `mark-undone`, or use `accept-loss` to leave it in place. "
         "Rolling the workflow back also closes the incident, and leaves out a call that you have marked as undone.",
