@@ -1,7 +1,7 @@
 """The transactions of a job with `retry_within` stay between its tries, and are undone together."""
 
 from asyncio import CancelledError
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import psycopg
 import pytest
@@ -15,6 +15,8 @@ from tests.services.transaction_cases import CASES, play
 from amends.integrations import answering, intercept
 from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
+from amends.producers.execution.driver_transactions import listen_to_drivers
+from amends.testing import Sandbox
 from amends.tools import KEY, compensable, contract, read_only
 
 
@@ -198,23 +200,41 @@ class Psycopg:
         return sorted(name for (name,) in self.run("delete from accounts returning name"))
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_a_tools_write_is_replayed_only_if_it_was_committed(database, case):
+@pytest.fixture(params=["intercepted", "plain"])
+def maybe_intercepted(request, database):
     database.run("create table accounts (name text primary key)")
     database.install()
-    with intercept(contracts=["postgres"]), psycopg.connect(database.url, autocommit=True) as connection:
+    listen_to_drivers()  # as an earlier job would
+    with intercept(contracts=["postgres"]) if request.param == "intercepted" else nullcontext():
+        yield
+
+
+@pytest.fixture
+def plain_sandbox():
+    with Sandbox(contracts=["postgres"]) as running:
+        yield running
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_tools_write_is_replayed_only_if_it_was_committed(database, maybe_intercepted, case):
+    with psycopg.connect(database.url, autocommit=True) as connection:
         assert play(case, Psycopg(connection), contracts=["postgres"]) == CASES[case]
 
 
 @pytest.mark.parametrize("name", DRIVERS + ENGINES)
-async def test_each_client_reports_which_of_the_tools_writes_it_has_committed(database, sandbox, name):
-    database.run("create table accounts (name text primary key)")
-    database.install()
+async def test_each_client_reports_which_of_the_tools_writes_it_has_committed(
+    database, plain_sandbox, maybe_intercepted, name
+):
     async with connect(name, database.url) as client:
 
         @compensable("accounts.open", resources=["input.owner"])
         async def open_account(owner: str, key: str = KEY) -> None:
             await client.run(f"insert into accounts values ('{owner}')")
+
+        async def fail_at_the_commit():
+            async with client.transaction():
+                await open_account("ed")
+                await client.run("update accounts set sponsor = 'nobody'")
 
         open_account.undo(idempotency="natural", commutes=True)(lambda: None)
         with suppress(TimeoutError):
@@ -231,7 +251,18 @@ async def test_each_client_reports_which_of_the_tools_writes_it_has_committed(da
         async with workflow("job", retry_within="30m"), client.transaction():
             for owner in ("ada", "bob", "cy"):
                 await open_account(owner)
-    assert (column(database, "select name from accounts"), sandbox.incidents()) == (["ada", "bob", "cy"], [])
+        with suppress(TimeoutError):
+            async with workflow("refused", retry_within="30m"):
+                await open_account("di")  # in autocommit mode
+                database.run("alter table accounts add sponsor text references accounts initially deferred")
+                with pytest.raises(Exception, match="violates foreign key"):
+                    await fail_at_the_commit()
+                raise TimeoutError
+        async with workflow("refused", retry_within="30m"), client.transaction():
+            for owner in ("di", "ed"):
+                await open_account(owner)
+    assert column(database, "select name from accounts") == ["ada", "bob", "cy", "di", "ed"]
+    assert plain_sandbox.incidents() == []
 
 
 @pytest.mark.parametrize("statement", [SQL("select 1"), b"select 1"], ids=["composed", "bytes"])

@@ -7,7 +7,6 @@ Neither library is imported here: a program that has not loaded one has none of 
 from __future__ import annotations
 
 import functools
-import re
 import sys
 import weakref
 from collections.abc import Callable, Iterator
@@ -15,13 +14,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
+from amends.producers.deduplication.sql_transaction import EndWrite, is_write
+from amends.producers.execution.driver_transactions import listen_to_drivers, watch_drivers
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
 
-EndWrite = Callable[[bool], None]
-"""Reports whether a write has been committed. It is called once."""
-
-_WRITE = re.compile(r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call)\b|^\s*replace\b", re.IGNORECASE)
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
 _HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction in which a tool has written ends
 
@@ -33,7 +30,8 @@ _session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyD
 
 
 def listen_to_orms() -> None:
-    """Begin to follow SQLAlchemy's sessions, before a job opens the transaction in which its tools may write."""
+    """Begin to follow sessions and drivers, before a job opens the transaction in which its tools may write."""
+    listen_to_drivers()
     if "sqlalchemy.orm" in sys.modules:
         _listen_to_sessions()
 
@@ -74,6 +72,7 @@ async def await_watching_orms(begin_write: Callable[[], EndWrite], tool: Callabl
 @contextmanager
 def _watch_orms(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
     with ExitStack() as stack:
+        stack.enter_context(watch_drivers(begin_write))
         if "sqlalchemy.orm" in sys.modules:
             stack.enter_context(_watch_sessions(begin_write))
         for connection in _list_atomic_connections():
@@ -141,7 +140,7 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
 
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
         nonlocal has_written
-        has_written = has_written or _WRITE.search(str(sql)) is not None
+        has_written = has_written or is_write(sql)
         return execute(sql, *arguments)
 
     try:
@@ -216,7 +215,7 @@ def _note_connection(session: Any, _: object, connection: Any) -> None:
 
 def _note_statement(connection: Any, _: object, sql: object, *__: object) -> None:
     session = _session_of[connection]() if connection in _session_of else None
-    if _written.get() is not None and _WRITE.search(str(sql)):
+    if _written.get() is not None and is_write(sql):
         _note_write(session)
     if session is None or not session.in_transaction():
         return

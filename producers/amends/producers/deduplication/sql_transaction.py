@@ -1,0 +1,55 @@
+"""Learns from a connection's statements what becomes of the writes that tools have left in its transaction. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+EndWrite = Callable[[bool], None]
+"""Reports whether a write has been committed. It is called once."""
+
+_WRITE = re.compile(
+    r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin)\b|^\s*replace\b", re.IGNORECASE
+)
+_CONTROL = re.compile(
+    r"\s*(?P<verb>begin|start|commit|end|rollback|abort|savepoint|release)\b"
+    r"""(?:\s+(?:transaction|work|(?P<to>to)|savepoint)\b)*\s*["`]?(?P<name>[^\s"`;]*)""",
+    re.IGNORECASE,
+)
+
+
+def is_write(sql: object) -> bool:
+    """Return whether a statement may change rows."""
+    return _WRITE.search(str(sql)) is not None
+
+
+class SqlTransaction:
+    """The open writes of one connection, and the savepoints that were made after them."""
+
+    def __init__(self) -> None:
+        self._entries: list[EndWrite | str] = []
+
+    def add(self, end: EndWrite) -> None:
+        """Note a tool's write."""
+        self._entries.append(end)
+
+    def note(self, sql: str) -> None:
+        """Note a statement, and report the writes that it has committed or rolled back."""
+        match = _CONTROL.match(sql) if self._entries else None
+        if match is None:
+            return
+        verb = match["verb"].lower()
+        name = match["name"].lower()
+        places = [place for place, entry in enumerate(self._entries) if entry == name]
+        if verb == "savepoint":
+            self._entries.append(name)
+        elif verb == "release":
+            if places:
+                del self._entries[places[-1]]
+        else:  # a savepoint that is not listed is older than all the writes
+            kept = places[-1] + 1 if match["to"] and places else 0
+            ended = self._entries[kept:]
+            del self._entries[kept:]
+            for entry in ended:
+                if not isinstance(entry, str):
+                    entry(verb in ("commit", "end"))
