@@ -123,10 +123,15 @@ def test_it_is_retried_if_that_record_has_met_an_outage(sandbox, error):
 
 def test_it_is_undone_if_its_child_has_shipped_that_record(sandbox):
     billing = Billing()
-    with pytest.raises(WorkflowTurned), workflow("order", retry_within="30m"):
+
+    @workflow.run("order", retry_within="30m")
+    def fulfil():
         skip(billing, [2])
         with workflow("parcel"):
             billing.ship(2)
+
+    with pytest.raises(WorkflowTurned):
+        fulfil()
     assert (list_incidents(sandbox), billing.books) == ([], {})
 
 

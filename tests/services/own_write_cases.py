@@ -1,8 +1,6 @@
-"""Jobs that write a row themselves, with a database as in `transaction_cases.py`, and whether each must be warned."""
+"""Jobs that write a row themselves, with a database as in `transaction_cases.py`, and whether each is reported."""
 
-import logging
 from contextlib import suppress
-from logging.handlers import BufferingHandler
 
 from tests.services.transaction_cases import Service
 
@@ -13,12 +11,13 @@ from amends.tools import KEY, compensable
 
 def mark(service):
     with service.database.transaction():
+        service.database.look()
         service.database.store("billed")
 
 
-def call(service):
+def call(service, name="ada"):
     with service.database.transaction():
-        service.reading("ada")
+        service.reading(name)
 
 
 def marks_after_a_call(service):
@@ -49,6 +48,7 @@ def marks_after_a_refusal(service):
 
 def rolls_its_mark_back(service):
     with suppress(KeyError), service.database.transaction():
+        service.database.look()
         service.reading("ada")
         service.database.store("billed")
         service.database.look()
@@ -62,13 +62,52 @@ def marks_after_a_rollback(service):
 
 def lets_its_tool_write(service):
     with service.database.transaction():
+        service.database.look()
         service.with_key("ada")
+
+
+def only_logs(service):
+    call(service)
+    with service.database.transaction():
+        service.database.store("log")
+
+
+def mark_failure(service):
+    try:
+        raise KeyError
+    except KeyError:
+        mark(service)
+
+
+def marks_a_failure(service, name="ada"):
+    call(service, name)
+    mark_failure(service)
+
+
+def corrects_its_mark(service):
+    marks_after_a_call(service)
+    mark_failure(service)
+
+
+def marks_one_billed_and_one_failed(service):
+    marks_after_a_call(service)
+    marks_a_failure(service, "bob")
+
+
+def marks_after_a_failure(service):
+    marks_a_failure(service)
+    mark(service)
 
 
 OWN_WRITE_CASES = {
     marks_after_a_call: True,
     marks_in_a_child: True,
     marks_after_a_rollback: True,
+    marks_one_billed_and_one_failed: True,
+    marks_after_a_failure: True,
+    only_logs: False,
+    marks_a_failure: False,
+    corrects_its_mark: False,
     marks_before_any_call: False,
     marks_after_a_refusal: False,
     rolls_its_mark_back: False,
@@ -76,19 +115,21 @@ OWN_WRITE_CASES = {
 }
 
 
-def count_warnings(case, database):
+def count_reports(case, database):
     """Return how often the table is named for a job that succeeds, for one that raises and for one that gives up."""
     counts = []
     for end in ("succeeds", "raises", "gives up"):
-        log = BufferingHandler(1000)
-        logging.getLogger("amends").addHandler(log)
-        with Sandbox(), suppress(ConnectionError), workflow("job", retry_within="30m") as job:
-            case(Service(database))
-            if end == "raises":
-                raise ConnectionError
-            if end == "gives up":
-                job.fail("no longer wanted")
-        logging.getLogger("amends").removeHandler(log)
-        counts.append(sum("has written to accounts." in each.getMessage() for each in log.buffer))
+        service = Service(database)
+        with Sandbox() as sandbox:
+            with suppress(ConnectionError), workflow("job", retry_within="30m") as job:
+                case(service)
+                if end == "raises":
+                    raise ConnectionError
+                if end == "gives up":
+                    job.fail("no longer wanted")
+            sandbox.advance("1h")
+            assert all("own writes to accounts." in each.detail for each in sandbox.incidents())
+            counts.append(len(sandbox.incidents()))
+        assert service.statement.count("-ada") == (end != "succeeds" and "+ada" in service.statement)
         database.take_rows()
     return counts

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from sqlalchemy import StaticPool, create_engine, delete, insert, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-from tests.services.own_write_cases import OWN_WRITE_CASES, count_warnings
+from tests.services.own_write_cases import OWN_WRITE_CASES, count_reports
 from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
-from amends.producers import workflow
-from amends.testing import Sandbox
-from amends.tools import reversible
+from amends.producers import undo, workflow
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import Present, reversible
 
 
 class Base(DeclarativeBase):
@@ -124,30 +124,96 @@ def test_an_operator_hears_of_a_rollback_that_follows_the_success(end, kinds):
 
 
 @pytest.mark.parametrize("store", STORES.values(), ids=STORES)
-@pytest.mark.parametrize(("case", "is_warned"), OWN_WRITE_CASES.items())
-def test_a_failed_job_is_warned_of_the_rows_that_its_rollback_would_leave(case, is_warned, store):
+@pytest.mark.parametrize(("case", "is_reported"), OWN_WRITE_CASES.items())
+def test_an_operator_hears_of_the_marks_that_a_rollback_leaves(case, is_reported, store):
     engine = create_engine("sqlite://")
     Base.metadata.create_all(engine)
     with Session(engine) as session:
-        counts = count_warnings(case, SqlAlchemy(session, store))
+        counts = count_reports(case, SqlAlchemy(session, store))
     engine.dispose()
-    assert counts == [0, is_warned, is_warned]
+    assert counts == [0, is_reported, is_reported]
 
 
-def test_a_batch_that_could_be_killed_after_its_mark_is_warned_once(caplog):
+@pytest.fixture
+def nightly():
+    """A batch that bills those whom its own table does not name."""
     engine = create_engine("sqlite://")
-    with Session(engine) as session, Sandbox():
-        session.execute(text("create table nightly_marks (name text)"))
+    Base.metadata.create_all(engine)
+    with Session(engine) as session, Sandbox() as sandbox:
         service = Service(SqlAlchemy(session, add_and_flush))
         service.database.look = lambda: None
-        for night in ("monday", "tuesday"):
-            with workflow(night, retry_within="30m"):
-                for name in ("ada", "bob", "cy"):
-                    service.reading(name)
-                    session.execute(text("insert into nightly_marks values ('billed')"))
-                    session.commit()
+
+        def bill(*names):
+            billed = session.scalars(select(Account.name)).all()
+            for name in (each for each in names if each not in billed):
+                service.reading(name)
+                session.add(Account(name=name))
+                session.commit()
+
+        yield sandbox, service, bill
     engine.dispose()
-    assert caplog.text.count("has written to nightly_marks.") == 1
+
+
+@pytest.mark.parametrize("wait", ["40m", "3h"])
+def test_the_marks_of_a_killed_batch_are_reported_and_hold_up_no_delivery(nightly, wait):
+    sandbox, service, bill = nightly
+    service.verified.probe(lambda: Present("bob"))
+    options = {"retry_within": "30m", "remember_for": "14d"}
+    with suppress(AgentKilled), workflow("monday", **options):
+        bill("ada")
+        sandbox.kill_in(service.verified)
+        service.verified("bob")
+    sandbox.advance(wait)
+    [incident] = sandbox.incidents()
+    assert (incident.kind, "-ada" in service.statement) == ("contradiction", True)
+    service.database.session.execute(delete(Account))
+    with workflow("monday", **options):
+        bill("ada")
+        service.verified("bob")
+    assert service.statement.count("+ada") == 2
+    sandbox.advance("3h")
+    assert [each.incident_id for each in sandbox.incidents()] == [incident.incident_id]
+    sandbox.decide(incident, "mark-undone")
+    sandbox.advance("3h")
+    assert (sandbox.incidents(), service.statement.count("-ada")) == ([], 1)
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_so_is_a_mark_that_is_committed_after_its_try(nightly, gives_up):
+    sandbox, service, _ = nightly
+    session = service.database.session
+    with suppress(KeyError), workflow("monday", retry_within="30m", fail_on=(KeyError,) if gives_up else ()):
+        session.scalars(select(Account)).all()
+        service.reading("ada")
+        add_and_flush(session, "ada")
+        raise KeyError
+    sandbox.advance("1m")
+    session.commit()
+    sandbox.advance("10m")
+    assert ("-ada" in service.statement) == gives_up
+    sandbox.advance("30m")
+    assert (service.statement, [each.kind for each in sandbox.incidents()]) == (["+ada", "-ada"], ["contradiction"])
+
+
+def test_an_application_that_undoes_its_job_repairs_its_marks_itself(nightly):
+    sandbox, service, bill = nightly
+    with workflow("monday", retry_within="30m", undo_for="1h"):
+        bill("ada")
+    assert undo("monday").is_undone
+    sandbox.advance("1m")
+    assert (service.statement, sandbox.incidents()) == (["+ada", "-ada"], [])
+
+
+def test_a_mark_does_not_keep_a_retry_from_continuing(nightly):
+    sandbox, service, bill = nightly
+    with suppress(ConnectionError), workflow("monday", retry_within="30m"):
+        bill("ada")
+        raise ConnectionError
+    sandbox.advance("10m")
+    with workflow("monday", retry_within="30m"):
+        bill("ada", "bob")
+    sandbox.advance("1h")
+    assert (service.statement, sandbox.incidents()) == (["+ada", "+bob"], [])
 
 
 @pytest.mark.parametrize(("tries", "positions"), [(2, [1]), (1, [1, 2])])
@@ -195,6 +261,6 @@ def test_django(tmp_path):
     command = [sys.executable, "-m", "tests.services.django_job", tmp_path / "shop.db"]
     ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert ran.returncode == 0, ran.stderr
-    books, warnings = map(json.loads, ran.stdout.splitlines())
+    books, reports = map(json.loads, ran.stdout.splitlines())
     assert books == {case.__name__: expected for case, expected in ORM_CASES.items()}
-    assert warnings == {case.__name__: [0, is_warned, is_warned] for case, is_warned in OWN_WRITE_CASES.items()}
+    assert reports == {case.__name__: [0, is_reported, is_reported] for case, is_reported in OWN_WRITE_CASES.items()}

@@ -713,10 +713,6 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         session = self._session
         if cause is not None:
             self._warn_of_clean_exit(cause)
-        has_failed = (cause is not None or self._has_failed) and session.leave_lease_ms is None
-        own_writes = session.live.scope.events.own_writes if has_failed and session.live else None
-        if own_writes is not None and own_writes.job_id == self.id:
-            own_writes.warn()
         if rejection is None or self._gate is None:
             return session.end(cause)
         session.leave_lease_ms = session.pause_reason = None  # there is nothing to resume

@@ -51,10 +51,14 @@ def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
         return False
     if any(step.is_request or step.may_repeat or any(each.accepted for each in step.attempts) for step in failed):
         return False  # the job got a response, and may have taken it for a success
-    steps = [step for step in (*_list_work(workflow), *failed) if not is_run_again(step.tool_name)]  # SQL has one name
-    records = {(step.tool_name, frozenset(declared_resources(step)) or step.call_digest) for step in steps}
-    is_batch = len(records) > len({step.tool_name for step in steps})
-    return is_batch or header.keeps_answer or _has_only_bad_records(workflow, failed)
+    return is_batch((*_list_work(workflow), *failed)) or header.keeps_answer or _has_only_bad_records(workflow, failed)
+
+
+def is_batch(steps: Iterable[Step]) -> bool:
+    """Whether one tool was called for several records."""
+    calls = [step for step in steps if not is_run_again(step.tool_name)]  # SQL has one name
+    records = {(step.tool_name, frozenset(declared_resources(step)) or step.call_digest) for step in calls}
+    return len(records) > len({step.tool_name for step in calls})
 
 
 def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:

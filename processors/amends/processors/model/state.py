@@ -469,6 +469,7 @@ class Header(Record, array_like=True, gc=False):
     undone_items: str = ""  # the `UNDONE_ITEMS` of its job's earlier runs
     has_choices: bool = False  # its job uses `once`
     unsure_child: str = ""  # its `UNSURE_CHILD`, only for its status
+    own_tables: tuple[tuple[str, bool], ...] = ()  # each `OWN_TABLE`, and whether it last came with `ON_ERROR`
 
     @property
     def grace_from_ms(self) -> int:

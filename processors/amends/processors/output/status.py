@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from amends.processors.aggregate import own_tables
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import NO_EFFECT, NOWHERE, UNDONE, Step
 from amends.processors.model.step_queries import find_residue
@@ -78,6 +79,9 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
     if reported and lists_steps:
         steps, digits = _describe_steps(workflow, summaries.at_most(STEPS_MAX, reported))
         attributes[UNDONE_STEPS] = digits
+    incidents = workflow.list_open_incidents()
+    if header.own_tables:  # the job's next run would wait for an incident that is counted here
+        incidents = [(step, each) for step, each in incidents if step is not None or each.kind != own_tables.KIND]
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
@@ -85,7 +89,7 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
         phase=Phase.TURNED if is_being_refused else header.phase,
         folded_to=header.folded_to,
         story=header.refusal if is_being_refused else summaries.workflow_report(workflow, reported),
-        incidents_open=len(workflow.list_open_incidents()),
+        incidents_open=len(incidents),
         agent_id=header.agent_id,
         started_at_ms=header.started_at_ms,
         answers_offset=header.asked_offset,

@@ -327,6 +327,7 @@ _read_header = _row_reader(
     sharing=lambda row: Sharing(tuple(row[0]), *row[1:]),
     unconfirmed=_rows(UnconfirmedDecision),
     resumptions=_pairs,
+    own_tables=_pairs,
     shards=tuple,
     intent=Intent._make,
     skips=_pairs,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, caught_errors, doubted_refusals, handled_requests
+from amends.processors.aggregate import abandoned_steps, caught_errors, doubted_refusals, handled_requests, own_tables
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
@@ -54,6 +54,8 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     if phase is not workflow.header.phase:
         closed_at_ms = 0 if phase is Phase.TURNED else at_ms
         workflow.put_header(replace(workflow.header, phase=phase, closed_at_ms=closed_at_ms))
+    if workflow.header.own_tables and phase is not _TURNED:
+        own_tables.report(workflow, offset, at_ms)
     if workflow.header.parent_link is not None:
         child_side.answer(workflow)
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, caught_errors, status_shards
+from amends.processors.aggregate import abandoned_steps, caught_errors, own_tables, status_shards
 from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
@@ -59,7 +59,7 @@ from amends.schemas.attributes.chats import (
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
-from amends.schemas.attributes.jobs import CHOICE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
+from amends.schemas.attributes.jobs import CHOICE, OWN_TABLE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
 from amends.schemas.attributes.lookups import CHILD_SKIPS
 from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
 from amends.schemas.attributes.undos import REPLIES_WITHIN
@@ -228,6 +228,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.put_header(replace(workflow.header, keeps_answer=True))
         if CHOICE in event.attributes:
             workflow.put_header(replace(workflow.header, has_choices=True))
+        if OWN_TABLE in event.attributes:
+            own_tables.note(workflow, event)
         if UNSURE_CHILD in event.attributes:
             workflow.put_header(replace(workflow.header, unsure_child=truncate_text(event.attributes[UNSURE_CHILD])))
         if BUILT_ON in event.attributes:

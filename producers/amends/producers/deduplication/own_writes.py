@@ -1,75 +1,63 @@
-"""Follows the tables that a job's own code has written since its first call with an undo. No I/O.
+"""Follows the tables in which a job's own code may record its progress. No I/O.
 
 A batch charges a customer, marks her as billed in its own table, and is later given up. amends refunds the charge, but
-the mark stays, so the next batch skips her. Nothing tells such a mark from a harmless log, so amends only warns of the
-table. It does so when a try fails. A killed try cannot warn, so a process also warns once when a job goes on to a
-further call after such a write.
+the mark stays, so the next batch skips her. Unlike a log, such a table is read before it is written. It is recorded at
+the commit, because the try may be killed. `processors.aggregate.own_tables` reports it after a rollback.
 """
 
 from __future__ import annotations
 
-import logging
 import re
+import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
 from amends.schemas.contract import Contract
 from amends.schemas.rules.jobs import is_run_again
 
-logger = logging.getLogger(__name__)
-
-_WARNING = (
-    "the own code of job %r has written to %s. If the job's calls are undone, those rows stay, so a later job may take "
-    "undone work for done. If they record progress, write them through a reversible tool or intercepted SQL."
-)
-_TABLE = re.compile(
-    r"""\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w."`]+)""", re.IGNORECASE
-)
-
-_named: set[str] = set()  # the tables of which this process has warned
+_WRITTEN = re.compile(r"\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w.]+)")
+_READ = re.compile(r"\b(?:from|join)\s+([\w.]+)")
 
 
 class OwnWrites:
-    """The own writes of one try, and of its children in this process."""
+    """The own writes of one try, and of its children in this process. `record` writes a HEARTBEAT's attributes."""
 
-    def __init__(self, job_id: str) -> None:
-        self.job_id = job_id
+    def __init__(self, record: Callable[[dict[str, str]], None]) -> None:
+        self._record = record
         self._undoable = Counter[str]()  # by tool, the calls that have not been refused
         self._is_intercepted = False
-        self._begun: set[str] = set()
-        self._committed: set[str] = set()
+        self._read: set[str] = set()
+        self._written: dict[str, bool] = {}  # by table, whether its last write was made on an error
 
     def note_call(self, contract: Contract) -> None:
-        """Note a call that is about to be made, and warn if the job has written to a table that is not yet named."""
+        """Note a call that is about to be made."""
         if contract.undo is not None:
             self._undoable[contract.tool_name] += 1
         self._is_intercepted |= is_run_again(contract.tool_name)
-        if not self._committed <= _named:
-            self.warn()
 
     def note_refusal(self, tool_name: str) -> None:
         self._undoable[tool_name] = max(self._undoable[tool_name] - 1, 0)
 
     def begin(self, sql: str) -> Callable[[bool], None] | None:
-        """Note a statement. If it writes to a further table, return the function that reports its commit."""
-        match = _TABLE.match(sql) if self._undoable.total() else None
+        """Note a statement. If it is a write that must be recorded, return the function that reports its commit."""
+        sql = sql.lower().replace('"', "").replace("`", "")
+        match = _WRITTEN.match(sql)
         if match is None:
+            self._read.update(_READ.findall(sql))
             return None
-        table = re.sub('["`]', "", match[1])
-        if table in self._begun:
+        table = match[1]
+        if table not in self._read or not self._undoable.total():
             return None
-        self._begun.add(table)
-        return partial(self._end, table)
+        is_on_error = sys.exception() is not None
+        if self._written.get(table) == is_on_error:
+            return None
+        self._written[table] = is_on_error
+        return partial(self._end, table, is_on_error)
 
-    def _end(self, table: str, is_committed: bool) -> None:
-        if is_committed:
-            self._committed.add(table)
-        else:
-            self._begun.discard(table)
-
-    def warn(self) -> None:
-        """Name the tables whose writes a rollback would leave. Intercepted SQL is undone with the calls."""
-        if self._committed and not self._is_intercepted:
-            _named.update(self._committed)
-            logger.warning(_WARNING, self.job_id, ", ".join(sorted(self._committed)))
+    def _end(self, table: str, is_on_error: bool, is_committed: bool) -> None:
+        if not is_committed:
+            self._written.pop(table, None)
+        elif not self._is_intercepted:  # such SQL is undone with the calls
+            self._record({OWN_TABLE: table, ON_ERROR: "true"} if is_on_error else {OWN_TABLE: table})

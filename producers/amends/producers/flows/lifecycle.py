@@ -375,6 +375,8 @@ def succeed_flow(
         claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
         if is_prompt:
             claim = with_reply_time(config, claim, PROMPT_MS)
+    if not config.fleet.can_finish_calls:  # a replay would open an incident that 0.8.0 has not
+        unanswered = ""
     for name, value in ((RESULT, result), (DOUBLED, doubled), (UNANSWERED, unanswered)):
         if value:
             claim = replace(claim, attributes={**claim.attributes, name: value})

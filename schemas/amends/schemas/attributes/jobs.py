@@ -76,8 +76,11 @@ Its codec is `payload.codec`.
 NAMED = declare("named", "StepEvent", FLAG, "0.8.0", IGNORED)
 """On STARTED, the program has given the call an id or a key."""
 
-ON_ERROR = declare("on_error", "StepEvent", FLAG, "0.8.0", IGNORED)
-"""On STARTED, the program was handling an exception, so a good try need not make the call."""
+ON_ERROR = declare("on_error", "StepEvent WorkflowEvent", FLAG, "0.8.0", IGNORED)
+"""On STARTED or beside `own_table`, the program was handling an exception, so a good try need not do the same."""
+
+OWN_TABLE = declare("own_table", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
+"""On a HEARTBEAT, a table that the job's own code has read, and has then written after a call with an undo."""
 
 NOT_REPLAYABLE = declare("not_replayable", "StepEvent", FLAG, "0.8.0", IGNORED)
 """On SUCCEEDED, the recorded output would not give a retry the value that the tool has returned."""

@@ -61,7 +61,7 @@ from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import UndoTerms
-from amends.schemas.facts import Failure, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Failure, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import retried_step, salt_of
 
 logger = logging.getLogger(__name__)
@@ -115,8 +115,8 @@ class EventTracker:
             opening.terms.retry_within_ms or opening.keeps_finished
         )
         self.own_writes: OwnWrites | None = None
-        if opening.retries:
-            self.own_writes = OwnWrites(opening.terms.workflow_id)
+        if opening.terms.retry_within_ms and opening.terms.fleet.can_finish_calls:
+            self.own_writes = OwnWrites(self._record_own_write)
             listen_to_own_writes()
         elif self.follows_transactions:
             listen_to_orms()
@@ -359,6 +359,12 @@ class EventTracker:
         with self._lock:
             writes.begin(step_id)
         return end
+
+    def _record_own_write(self, attributes: dict[str, str]) -> None:
+        if (status := self._status.latest) is not None:
+            beat = heartbeat(self._terms, status, "", clock.wall_ms())
+            # An agent's own heartbeat would end the wait for the retry.
+            self.queue_untracked(replace(beat, writer=Party.PARENT, lease_ms=None, attributes=attributes))
 
     def mark_open_writes(self, outcome: StepEvent) -> StepEvent:
         """See `OpenWrites.mark`."""

@@ -1,0 +1,43 @@
+"""Report the tables in which a job that was rolled back may still count its work as done.
+
+A job for one record that writes to such a table while it handles an error is taken to correct its note. A batch then
+corrects only the record that has failed.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate.caught_errors import is_batch
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import NO_EFFECT, replace, truncate_text
+from amends.processors.model.step_queries import has_undone_any
+from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
+from amends.schemas.contract import stays_after_undo
+from amends.schemas.facts import WorkflowEvent
+
+KIND = "contradiction"
+"""A workflow itself has this kind for no other reason. It does not hold up the job's next run."""
+TABLES_MAX = 20
+
+
+def note(workflow: Workflow, event: WorkflowEvent) -> None:
+    """Store a heartbeat's `OWN_TABLE`."""
+    tables = dict(workflow.header.own_tables)
+    table = truncate_text(event.attributes[OWN_TABLE])
+    if table in tables or ON_ERROR not in event.attributes:
+        tables[table] = ON_ERROR in event.attributes
+        workflow.put_header(replace(workflow.header, own_tables=tuple(tables.items())[:TABLES_MAX]))
+
+
+def report(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Open the incident once, unless the application has asked for the rollback, and so can repair its tables."""
+    header = workflow.header
+    if header.undone_by or any(each.kind == KIND for each in header.incidents):
+        return
+    undone = map(workflow.contract_of, filter(has_undone_any, workflow.steps))
+    if all(contract is not None and stays_after_undo(contract) for contract in undone):
+        return
+    has_records = is_batch(step for step in workflow.steps if step.effect is not NO_EFFECT and not step.is_on_error)
+    if tables := [table for table, is_corrected in header.own_tables if has_records or not is_corrected]:
+        reason = f"the job's calls were undone, but not its own writes to {', '.join(tables)}. "
+        reason += "If those rows count the work as done, correct them, or a later job will skip it"
+        workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)
