@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from amends.producers import workflow
+from amends.producers import Succeeded, workflow
 from amends.testing import Sandbox
 from amends.tools import KEY, Absent, NotConfirmed, Present, Step, WorkflowTurned, compensable, current_step
 
@@ -111,6 +111,21 @@ def test_a_batch_with_only_a_bad_record_left_just_ends(sandbox, job):
             job(billing, [2])
     assert (list_incidents(sandbox), billing.undone, billing.list_orders("ship")) == ([], [], [])
     assert billing.list_orders("report") == ([2, 2] if job is report_failures else [])
+
+
+@pytest.mark.parametrize(("to", "is_kept"), [("accounts", True), (2, False)])
+def test_it_may_mail_a_summary_but_no_confirmation(sandbox, to, is_kept):
+    billing, mails = Billing(), []
+
+    @compensable("mail")
+    def mail(to: object) -> None:
+        mails.append(to)
+
+    mail.undo(idempotency="natural", commutes=True, residue="the mail stays")(lambda: None)
+    with suppress(WorkflowTurned), workflow("batch", retry_within="30m") as job:
+        skip(billing, [2])
+        mail(to)
+    assert (isinstance(job.outcome, Succeeded), mails, list_incidents(sandbox)) == (is_kept, [to], [])
 
 
 @pytest.mark.parametrize("error", [TimeoutError, ConnectionResetError])

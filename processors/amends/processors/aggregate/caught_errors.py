@@ -89,9 +89,13 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
 
 
 def _has_only_bad_records(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether there is no work to undo, and a retry would not do better."""
-    has_work = _list_work(workflow) or _has_unseen_calls(workflow)
-    return not has_work and all(step.has_lasting_error for step in failed)
+    """Whether a retry would not do better, and the job has at most sent mail about other things, such as a summary."""
+    if _has_unseen_calls(workflow) or not all(step.has_lasting_error for step in failed):
+        return False
+    work = _list_work(workflow)
+    if not all(contract and stays_after_undo(contract) for contract in map(workflow.contract_of, work)):
+        return False
+    return _list_values(work).isdisjoint({UNKNOWN_ID}.union(_list_values(failed), *map(declared_resources, failed)))
 
 
 def _has_unseen_calls(workflow: Workflow) -> bool:
