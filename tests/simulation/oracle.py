@@ -369,6 +369,8 @@ class Oracle:
         for incident in self._diary.changed_by_compaction:
             yield Finding(1, f"compaction has hidden or reopened {incident.kind}: {incident.summary}")
         for incident in self._diary.open_at_rest if self._setup.demands_progress else ():
+            if self._is_about_skipped_call(incident):
+                continue
             is_of_loser = incident.kind in ("failed_after_success", "effect_after_success", "duplicate_effect")
             has_raced = any(map(self._had_rival, self._list_workers(_run_of(incident))))
             limit = Limit.RACE if is_of_loser and has_raced else self._find_limit_of_run(_run_of(incident))
@@ -615,6 +617,12 @@ class Oracle:
         was_replaced = any(worker.began_ms < each.began_ms < worker.ended_ms for each in others)
         has_sent = any(worker.run in self._list_lineage(each.run) for each in self._diary.sent.values())
         return was_replaced and self._diary.shown[worker.run].is_interrupted and not has_sent
+
+    def _is_about_skipped_call(self, incident: Incident) -> bool:
+        """Whether a job has gone on without this call's result, so that its own records would call it failed."""
+        workers = (each for each in self._list_workers(_run_of(incident)) if each.reported_success_ms)
+        is_skipped = any(incident.tool_name in each.unsure - each.results.keys() for each in workers)
+        return incident.kind == "abandoned_call" and is_skipped
 
     def _is_about_late_success(self, incident: Incident) -> bool:
         """Whether an incident doubts an undo that had worked before the call's agent came back with the result.
