@@ -15,7 +15,6 @@ from tests.services.transaction_cases import CASES, play
 from amends.integrations import answering, intercept
 from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
-from amends.producers.execution.driver_transactions import listen_to_drivers
 from amends.testing import Sandbox
 from amends.tools import KEY, compensable, contract, read_only
 
@@ -204,7 +203,6 @@ class Psycopg:
 def maybe_intercepted(request, database):
     database.run("create table accounts (name text primary key)")
     database.install()
-    listen_to_drivers()  # as an earlier job would
     with intercept(contracts=["postgres"]) if request.param == "intercepted" else nullcontext():
         yield
 

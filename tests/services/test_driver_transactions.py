@@ -1,11 +1,12 @@
 """A retry gets no recorded result for a tool whose row `sqlite3` or SQLAlchemy's Core has rolled back."""
 
 import sqlite3
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 
 import pytest
-from sqlalchemy import create_engine
-from tests.services.transaction_cases import CASES, Service, play, retry
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
+from tests.services.transaction_cases import CASES, Service, committed, play, retry
 
 from amends.producers import workflow
 from amends.testing import Sandbox
@@ -86,11 +87,45 @@ def test_a_connection_that_each_try_opens_and_closes(tmp_path, commits, requests
         assert (Sqlite(connection).take_rows(), len(service.requests)) == (["ada"], requests)
 
 
-def test_a_connection_that_threads_may_share_gets_no_callback():
-    statements = []
-    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as connection, Sandbox():
+def test_a_commit_that_a_reader_blocks_is_no_commit(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "shop.db", timeout=0)) as connection, Sandbox():
         service = Service(Sqlite(connection))
-        connection.set_trace_callback(statements.append)
-        with suppress(ConnectionError), workflow("job", retry_within="30m"), connection:
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as reader:
+            reader.execute("begin")
+            Sqlite(reader).look()
+            blocked = pytest.raises(sqlite3.OperationalError, match="locked")
+            with blocked, workflow("job", retry_within="30m"), connection:
+                service.with_key("ada")
+        with workflow("job", retry_within="30m"), connection:
             service.with_key("ada")
-    assert statements[-1] == "COMMIT"
+        assert (service.database.take_rows(), service.statement) == (["ada"], ["+ada"])
+
+
+def test_a_query_that_quotes_a_verb_is_no_write():
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+        service = Service(Sqlite(connection))
+        tool = service.declare("look_up", "", lambda _: connection.execute("select 'please call me'"))
+
+        def work(stumble):
+            with connection:
+                connection.execute("begin")
+                tool("ada")
+                stumble()
+
+        retry(sandbox, work)
+    assert service.statement == ["+ada"]
+
+
+def test_a_session_that_a_test_has_joined_to_its_own_transaction_commits():
+    engine = create_engine("sqlite://")
+    with engine.connect() as connection, Sandbox() as sandbox:
+        database = Core(connection)
+        with connection.begin() as outer, Session(connection, join_transaction_mode="create_savepoint") as session:
+            database.transaction = session.begin
+            database.store = lambda name: session.execute(text("insert into accounts values (:name)"), {"name": name})
+            service = Service(database)
+            committed(sandbox, service)
+            outer.rollback()
+        sandbox.advance("1m")
+        assert (len(service.requests), sandbox.incidents()) == (2, [])
+    engine.dispose()

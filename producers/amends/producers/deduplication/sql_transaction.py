@@ -11,6 +11,7 @@ EndWrite = Callable[[bool], None]
 _WRITE = re.compile(
     r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin)\b|^\s*replace\b", re.IGNORECASE
 )
+_LITERAL = re.compile(r"'[^']*'")
 _CONTROL = re.compile(
     r"\s*(?P<verb>begin|start|commit|end|rollback|abort|savepoint|release)\b"
     r"""(?:\s+(?:transaction|work|(?P<to>to)|savepoint)\b)*\s*["`]?(?P<name>[^\s"`;]*)""",
@@ -20,7 +21,13 @@ _CONTROL = re.compile(
 
 def is_write(sql: object) -> bool:
     """Return whether a statement may change rows."""
-    return _WRITE.search(str(sql)) is not None
+    return _WRITE.search(_LITERAL.sub("", str(sql))) is not None
+
+
+def is_end(sql: str) -> bool:
+    """Return whether a statement begins or ends a transaction, so that no earlier write is open after it."""
+    match = _CONTROL.match(sql)
+    return match is not None and not match["to"] and match["verb"].lower() not in ("savepoint", "release")
 
 
 class SqlTransaction:

@@ -1,40 +1,50 @@
-"""Notices when a tool writes in its caller's open transaction on a connection that no ORM manages.
+"""Notices when a tool writes in its caller's open transaction through a database driver or SQLAlchemy's Core.
 
-`deduplication.open_writes` says why. The wrappers here only observe: they send nothing, and change no result. No driver
-is imported, because a program that has not loaded one has none of its transactions.
+`deduplication.open_writes` says why. The wrappers here only observe: they send nothing, and change no result.
+
+A driver is wrapped at the first job or turn after the program has imported it. But the C types of `sqlite3` and
+psycopg2 cannot be patched, so only new connections can get a subclass. A program often connects while it starts, so
+those two are imported and wrapped with this module, if they are installed.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib
+import inspect
 import logging
 import sys
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from amends.producers.deduplication.sql_transaction import EndWrite, SqlTransaction, is_write
-from amends.producers.execution.sqlite_transactions import count_changes, follow_new_changes
+from amends.producers.deduplication.sql_transaction import EndWrite, SqlTransaction, is_end, is_write
 
 logger = logging.getLogger(__name__)
 
 IsOpen = Callable[[Any], bool]
 """Returns whether a connection is in a transaction."""
 
-_IN_TRANSACTION = (2, 3)  # libpq's PQTRANS_INTRANS and PQTRANS_INERROR
+_ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
+
+
+@dataclass
+class _ToolWrites:
+    connections: dict[Any, IsOpen] = field(default_factory=dict)
+    is_left_to_orm: bool = False
+
 
 _transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection
-_written: ContextVar[dict[Any, IsOpen] | None] = ContextVar("amends_written_connections", default=None)
-"""The connections on which the running tool has an open write."""
+_tool_writes: ContextVar[_ToolWrites | None] = ContextVar("amends_tool_writes", default=None)
 
 
 def listen_to_drivers() -> None:
     """Begin to follow the statements of the drivers that the program has loaded."""
-    for name in list(_unheard):
-        if name in sys.modules and (listen := _unheard.pop(name, None)):
+    for name in list(_unwrapped):
+        if name in sys.modules and (listen := _unwrapped.pop(name, None)):
             try:
                 listen(importlib.import_module(name))  # this waits if another thread is still importing it
             except (AttributeError, ImportError) as error:
@@ -45,48 +55,72 @@ def listen_to_drivers() -> None:
 def watch_drivers(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
     """Surround a tool, and call `begin_write` for each transaction in which it leaves a write."""
     listen_to_drivers()
-    changes = count_changes()
-    written: dict[Any, IsOpen] = {}
-    token = _written.set(written)
+    writes = _ToolWrites()
+    token = _tool_writes.set(writes)
     try:
         yield
     finally:
-        _written.reset(token)
-        for transaction in follow_new_changes(changes):
-            transaction.add(begin_write())
-        for connection, is_open in list(written.items()):
-            if is_open(connection):
+        _tool_writes.reset(token)
+        for connection, is_open in list(writes.connections.items()):
+            if not writes.is_left_to_orm and is_open(connection):
                 _transactions.setdefault(connection, SqlTransaction()).add(begin_write())
+
+
+def leave_to_orm() -> None:
+    """Note that an ORM follows the running tool's writes. In a test, its commit may never reach the driver."""
+    if (writes := _tool_writes.get()) is not None:
+        writes.is_left_to_orm = True
 
 
 def _note(connection: Any, sql: object, is_open: IsOpen) -> None:
     transaction = _transactions.get(connection)
-    written = _written.get()
-    if transaction is None and written is None:
+    writes = _tool_writes.get()
+    if transaction is None and writes is None:
         return
-    text = sql.decode(errors="replace") if isinstance(sql, bytes) else str(sql)
+    if hasattr(sql, "as_string"):
+        sql = sql.as_string(connection)
+    text = sql.decode(errors="replace") if isinstance(sql, bytes) else " ".join(getattr(sql, "strings", [str(sql)]))
     if transaction is not None:
         transaction.note(text)
-    if written is not None and is_write(text):
-        written[connection] = is_open
-    elif written and not is_open(connection):
-        written.pop(connection, None)
+    if writes is not None and (is_end(text) or not is_open(connection)):
+        writes.connections.pop(connection, None)
+    elif writes is not None and is_write(text):
+        writes.connections[connection] = is_open
 
 
-@contextmanager
-def _sending(connection: Any, sql: object, is_open: IsOpen) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        if not is_open(connection):  # as after a COMMIT that the server has refused
-            _note(connection, "rollback", is_open)
-        raise
-    _note(connection, sql, is_open)
-
-
-def _wrap(owner: type, name: str, wrap: Callable[[Any], Any]) -> None:
+def _observe(owner: type, name: str, is_open: IsOpen, find_sql: Callable[..., object] | None = None) -> None:
+    """Wrap a method that sends its first argument, or else the statement that `find_sql` returns for its arguments."""
     original = getattr(owner, name)
-    setattr(owner, name, functools.wraps(original)(wrap(original)))
+
+    @contextmanager
+    def sending(sender: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Iterator[None]:
+        connection = getattr(sender, "connection", None) or getattr(sender, "_connection", sender)
+        sql = find_sql(sender, *arguments) if find_sql else next(iter(arguments or keywords.values()), "")
+        try:
+            yield
+        except BaseException:
+            if not is_open(connection):  # as after a COMMIT that the server has refused
+                _note(connection, "rollback", is_open)
+            raise
+        _note(connection, sql, is_open)
+
+    def method(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        if _tool_writes.get() is None and not _transactions:
+            return original(sender, *arguments, **keywords)
+        with sending(sender, arguments, keywords):
+            return original(sender, *arguments, **keywords)
+
+    async def coroutine(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        with sending(sender, arguments, keywords):
+            return await original(sender, *arguments, **keywords)
+
+    def generator(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        with sending(sender, arguments, keywords):
+            return (yield from original(sender, *arguments, **keywords))
+
+    is_generator = inspect.isgeneratorfunction(original)
+    wrapper = generator if is_generator else coroutine if inspect.iscoroutinefunction(original) else method
+    setattr(owner, name, functools.wraps(original)(wrapper))
 
 
 def _listen_to_sqlalchemy(sqlalchemy: Any) -> None:
@@ -95,106 +129,106 @@ def _listen_to_sqlalchemy(sqlalchemy: Any) -> None:
     def is_open(connection: Any) -> bool:
         return bool(connection.in_transaction() and not is_autocommit(connection))
 
-    def wrap_commit(original: Any) -> Any:  # the event `commit` comes before the server has agreed
-        def commit(transaction: Any) -> None:
-            with _sending(transaction.connection, "commit", is_open):
-                original(transaction)
-
-        return commit
-
     listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.engine.Engine)
     listen("after_cursor_execute", lambda connection, _, sql, *__: _note(connection, sql, is_open))
-    listen("rollback", lambda connection: _note(connection, "rollback", lambda _: False))
-    _wrap(sqlalchemy.engine.RootTransaction, "commit", wrap_commit)
+    listen("rollback", lambda connection: _note(connection, "rollback", is_open))
+    _observe(sqlalchemy.engine.RootTransaction, "commit", is_open, lambda _: "commit")  # its event comes too early
 
 
 def _listen_to_psycopg(psycopg: Any) -> None:
     def is_open(connection: Any) -> bool:
-        return connection.pgconn.transaction_status in _IN_TRANSACTION
+        status = connection.pgconn.transaction_status
+        return status in (_IN_TRANSACTION, _IN_ERROR) or (status == _ACTIVE and not connection.autocommit)
 
-    def wrap_query(original: Any) -> Any:  # each kind of cursor calls this just before it sends a statement
-        def convert_query(cursor: Any, *arguments: Any, **keywords: Any) -> Any:
-            converted = original(cursor, *arguments, **keywords)
-            _note(cursor.connection, converted.query, is_open)
-            return converted
-
-        return convert_query
-
-    def wrap_command(original: Any) -> Any:  # this sends the driver's own BEGIN, SAVEPOINT and COMMIT
-        def exec_command(connection: Any, command: object, *arguments: Any, **keywords: Any) -> Generator[Any]:
-            with _sending(connection, command, is_open):
-                return (yield from original(connection, command, *arguments, **keywords))
-
-        return exec_command
+    def find_command(connection: Any, command: object, *_: object) -> object:
+        return "rollback" if command == b"COMMIT" and connection.pgconn.transaction_status == _IN_ERROR else command
 
     for connection, cursor in ((psycopg.Connection, psycopg.Cursor), (psycopg.AsyncConnection, psycopg.AsyncCursor)):
-        _wrap(connection, "_exec_command", wrap_command)
-        _wrap(cursor, "_convert_query", wrap_query)
+        _observe(connection, "_exec_command", is_open, find_command)  # the driver's own BEGIN, SAVEPOINT and COMMIT
+        _observe(cursor, "_convert_query", is_open)  # each kind of cursor calls this before it sends a statement
 
 
 def _listen_to_asyncpg(asyncpg: Any) -> None:
     def is_open(connection: Any) -> bool:
         return not connection.is_closed() and connection.is_in_transaction()
 
-    def wrap_query(original: Any) -> Any:
-        async def query(connection: Any, *arguments: Any, **keywords: Any) -> Any:
-            sql = arguments[0] if arguments else keywords.get("query") or keywords.get("command")
-            with _sending(connection, "insert" if "copy" in original.__name__ else sql, is_open):
-                return await original(connection, *arguments, **keywords)
-
-        return query
-
-    for name in ("execute", "executemany", "fetch", "fetchrow", "fetchval", "copy_to_table", "copy_records_to_table"):
-        _wrap(asyncpg.Connection, name, wrap_query)
+    prepared = asyncpg.prepared_stmt.PreparedStatement
+    _observe(asyncpg.Connection, "execute", is_open)
+    for name in ("copy_to_table", "copy_records_to_table"):
+        _observe(asyncpg.Connection, name, is_open, lambda *_: "insert")
+    for name in vars(prepared).keys() & {"executemany", "fetch", "fetchmany", "fetchrow", "fetchval"}:
+        _observe(asyncpg.Connection, name, is_open)
+        _observe(prepared, name, is_open, lambda statement, *_: statement._query)
 
 
 def _listen_to_psycopg2(psycopg2: Any) -> None:
-    """Its C types cannot be patched, so new connections and their cursors get subclasses."""
-    extensions = psycopg2.extensions
-
     def is_open(connection: Any) -> bool:
-        return not connection.closed and connection.info.transaction_status in _IN_TRANSACTION
-
-    def wrap_query(original: Any) -> Any:
-        def query(cursor: Any, *arguments: Any, **keywords: Any) -> Any:
-            result = original(cursor, *arguments, **keywords)
-            _note(cursor.connection, "insert" if "copy" in original.__name__ else cursor.query, is_open)
-            return result
-
-        return query
+        return not connection.closed and connection.info.transaction_status in (_IN_TRANSACTION, _IN_ERROR)
 
     @functools.cache
     def derive_cursor(base: type) -> type:
-        derived = type(base.__name__, (base,), {"__module__": base.__module__})
-        for name in ("execute", "executemany", "copy_from", "copy_expert"):
-            _wrap(derived, name, wrap_query)
+        derived = _derive(base, is_open, "execute", "executemany", "copy_expert")
+        _observe(derived, "copy_from", is_open, lambda *_: "insert")
         return derived
 
-    class Connection(extensions.connection):  # type: ignore[misc, name-defined]
+    class Connection(psycopg2.extensions.connection):  # type: ignore[misc]
         def cursor(self, name: Any = None, cursor_factory: Any = None, *arguments: Any, **keywords: Any) -> Any:
-            base = cursor_factory or self.cursor_factory or extensions.cursor
+            base = cursor_factory or self.cursor_factory or psycopg2.extensions.cursor
             return super().cursor(name, derive_cursor(base) if isinstance(base, type) else base, *arguments, **keywords)
 
-        def commit(self) -> None:
-            with _sending(self, "commit", is_open):
-                super().commit()
+    def connect(dsn: str, connection_factory: Any = None, **keywords: Any) -> Any:
+        return original(dsn, connection_factory=connection_factory or Connection, **keywords)
 
-        def rollback(self) -> None:
-            with _sending(self, "rollback", is_open):
-                super().rollback()
+    def find_commit(connection: Any) -> str:
+        return "rollback" if connection.info.transaction_status == _IN_ERROR else "commit"
 
-    def wrap_connect(original: Any) -> Any:
-        def connect(dsn: str, connection_factory: Any = None, **keywords: Any) -> Any:
-            return original(dsn, connection_factory=connection_factory or Connection, **keywords)
-
-        return connect
-
-    _wrap(psycopg2, "_connect", wrap_connect)  # `connect` looks this up, also where it was imported by name
+    _observe(Connection, "commit", is_open, find_commit)
+    _observe(Connection, "rollback", is_open, lambda _: "rollback")
+    original = psycopg2._connect  # `psycopg2.connect` looks this up, also where it was imported by name
+    psycopg2._connect = connect
 
 
-_unheard: dict[str, Callable[[Any], None]] = {
+def _listen_to_sqlite(sqlite3: Any) -> None:
+    def is_open(connection: Any) -> bool:
+        with suppress(sqlite3.ProgrammingError):  # it is closed
+            return bool(connection.in_transaction)
+        return False
+
+    cursor_class = _derive(sqlite3.Cursor, is_open, "execute", "executemany")
+    _observe(cursor_class, "executescript", is_open, lambda *_: "commit")
+
+    class Connection(sqlite3.Connection):  # type: ignore[misc]
+        def cursor(self, factory: Any = cursor_class) -> Any:
+            return super().cursor(factory)
+
+    @functools.wraps(original := sqlite3.connect)
+    def connect(*arguments: Any, **keywords: Any) -> Any:
+        has_factory = len(arguments) > 5 or "factory" in keywords
+        return original(*arguments, **keywords) if has_factory else original(*arguments, **keywords, factory=Connection)
+
+    for name in ("execute", "executemany"):
+        _observe(Connection, name, is_open)
+    for name in ("commit", "executescript"):
+        _observe(Connection, name, is_open, lambda *_: "commit")
+    for name in ("rollback", "close"):
+        _observe(Connection, name, is_open, lambda _: "rollback")
+    _observe(Connection, "__exit__", is_open, lambda _, kind, *__: "commit" if kind is None else "rollback")
+    sqlite3.connect = connect  # Django and SQLAlchemy use `sqlite3.dbapi2`
+
+
+def _derive(base: type, is_open: IsOpen, *names: str) -> type:
+    derived = type(base.__name__, (base,), {"__module__": base.__module__})
+    for name in names:
+        _observe(derived, name, is_open)
+    return derived
+
+
+_unwrapped: dict[str, Callable[[Any], None]] = {
     "sqlalchemy": _listen_to_sqlalchemy,
     "psycopg": _listen_to_psycopg,
     "asyncpg": _listen_to_asyncpg,
-    "psycopg2": _listen_to_psycopg2,
 }
+with suppress(ImportError, AttributeError):
+    _listen_to_sqlite(importlib.import_module("sqlite3"))
+with suppress(ImportError, AttributeError):
+    _listen_to_psycopg2(importlib.import_module("psycopg2"))

@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from amends.producers.deduplication.sql_transaction import EndWrite, is_write
-from amends.producers.execution.driver_transactions import listen_to_drivers, watch_drivers
+from amends.producers.execution.driver_transactions import leave_to_orm, listen_to_drivers, watch_drivers
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
 
@@ -29,7 +29,7 @@ _written: ContextVar[set[Any] | None] = ContextVar("amends_written_sessions", de
 _session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()  # by connection
 
 
-def listen_to_orms() -> None:
+def listen_to_databases() -> None:
     """Begin to follow sessions and drivers, before a job opens the transaction in which its tools may write."""
     listen_to_drivers()
     if "sqlalchemy.orm" in sys.modules:
@@ -38,7 +38,7 @@ def listen_to_orms() -> None:
 
 def listen_to_own_writes() -> None:
     """Begin to follow the statements that are sent outside tools."""
-    listen_to_orms()
+    listen_to_databases()
     for connection in _list_connections():
         _wrap_statements(connection)
     if signals := sys.modules.get("django.db.backends.signals"):  # for the connections that are yet to be opened
@@ -57,20 +57,20 @@ def is_in_transaction() -> bool:
     return bool(_list_atomic_connections() or _list_open())
 
 
-def call_watching_orms(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
+def call_watching_writes(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
     """Run a tool, and call `begin_write` for each transaction in which it leaves a write."""
-    with _watch_orms(begin_write):
+    with _watch_writes(begin_write):
         return tool(key)
 
 
-async def await_watching_orms(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
-    """Async version of `call_watching_orms`."""
-    with _watch_orms(begin_write):
+async def await_watching_writes(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
+    """Async version of `call_watching_writes`."""
+    with _watch_writes(begin_write):
         return await tool(key)
 
 
 @contextmanager
-def _watch_orms(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
+def _watch_writes(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(watch_drivers(begin_write))
         if "sqlalchemy.orm" in sys.modules:
@@ -148,6 +148,7 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
             yield
     finally:
         if has_written:
+            leave_to_orm()
             _await_commit(connection, begin_write())
 
 
@@ -228,6 +229,7 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
 def _note_write(session: Any, _: object = None) -> None:
     if session is not None and (written := _written.get()) is not None:
         written.add(session)
+        leave_to_orm()
 
 
 def _note_commit(session: Any) -> None:

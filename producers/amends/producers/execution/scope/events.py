@@ -11,12 +11,13 @@ from amends.producers.deduplication.call_log import CallLog
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.producers.deduplication.open_writes import ROLLED_BACK_LATER
 from amends.producers.deduplication.own_writes import OwnWrites
+from amends.producers.deduplication.sql_transaction import EndWrite
 from amends.producers.deduplication.tree_deletions import build_deletion_notice, find_deletion
 from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
-from amends.producers.execution.orm_transactions import EndWrite, listen_to_orms, listen_to_own_writes
+from amends.producers.execution.orm_transactions import listen_to_databases, listen_to_own_writes
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
@@ -119,7 +120,7 @@ class EventTracker:
             self.own_writes = OwnWrites(self._record_own_write)
             listen_to_own_writes()
         elif self.follows_transactions:
-            listen_to_orms()
+            listen_to_databases()
         self.choice_names: set[str] = set()
         self._opening = opening
         self._terms = opening.terms
