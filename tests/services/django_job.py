@@ -10,7 +10,7 @@ from django.conf import settings
 from django.db import connection, transaction
 from django.test import TestCase
 from tests.services.own_write_cases import OWN_WRITE_CASES, count_reports
-from tests.services.transaction_cases import ORM_CASES, Service, play
+from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import workflow
 from amends.testing import Sandbox
@@ -53,6 +53,17 @@ class ApplicationsTest(TestCase):
             Service(database).reading("ada")
             database.store("billed")
         assert callbacks == []
+
+    def test_its_own_block_is_no_transaction_of_the_job(self):
+        service = Service(database)
+
+        def work(stumble):
+            service.with_key("ada")
+            stumble()
+
+        with Sandbox() as sandbox:
+            retry(sandbox, work)
+        assert database.take_rows() == ["ada"]
 
 
 if __name__ == "__main__":

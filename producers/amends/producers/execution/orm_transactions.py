@@ -109,10 +109,10 @@ def _note_own_statement(execute: Callable[..., Any], sql: object, params: object
     return result
 
 
-def _is_in_test_case(connection: Any) -> bool:
+def _is_in_test_case(connection: Any, depth: int = 0) -> bool:
     """Django's `TestCase` never commits, and its tests count and run the callbacks by their position."""
     blocks = getattr(connection, "atomic_blocks", [])  # since Django 4.1
-    return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
+    return bool(blocks) and getattr(blocks[depth], "_from_testcase", False)
 
 
 def _await_commit(connection: Any, end: EndWrite) -> None:
@@ -149,7 +149,8 @@ def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) ->
     finally:
         if has_written:
             leave_to_orm()
-            _await_commit(connection, begin_write())
+            if not _is_in_test_case(connection, depth=-1):  # the program itself has opened no block
+                _await_commit(connection, begin_write())
 
 
 # --- SQLAlchemy -----------------------------------------------------------------------------------------------------
