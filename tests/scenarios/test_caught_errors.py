@@ -113,8 +113,7 @@ def test_a_batch_with_only_a_bad_record_left_just_ends(sandbox, job):
     assert billing.list_orders("report") == ([2, 2] if job is report_failures else [])
 
 
-@pytest.mark.parametrize(("to", "is_kept"), [("accounts", True), (2, False)])
-def test_it_may_mail_a_summary_but_no_confirmation(sandbox, to, is_kept):
+def test_its_mail_may_be_a_false_confirmation_so_an_operator_hears_of_it(sandbox):
     billing, mails = Billing(), []
 
     @compensable("mail")
@@ -122,14 +121,24 @@ def test_it_may_mail_a_summary_but_no_confirmation(sandbox, to, is_kept):
         mails.append(to)
 
     mail.undo(idempotency="natural", commutes=True, residue="the mail stays")(lambda: None)
-    with suppress(WorkflowTurned), workflow("batch", retry_within="30m") as job:
+    with workflow("batch", retry_within="30m") as job:
         skip(billing, [2])
-        mail(to)
-    assert (isinstance(job.outcome, Succeeded), mails, list_incidents(sandbox)) == (is_kept, [to], [])
+        mail("accounts")
+    assert isinstance(job.outcome, Succeeded)
+    assert (mails, list_incidents(sandbox)) == (["accounts"], ["failed_after_success"])
 
 
-@pytest.mark.parametrize("error", [TimeoutError, ConnectionResetError])
-def test_it_is_retried_if_that_record_has_met_an_outage(sandbox, error):
+def test_an_operator_hears_of_a_batch_whose_records_all_fail(sandbox):
+    billing = Billing()
+    with workflow("batch", retry_within="30m"):
+        skip(billing, [2])
+        with suppress(ValueError):
+            billing.charge.options(call_id="another")(2)
+    assert (billing.books, list_incidents(sandbox)) == ({}, ["failed_after_success"])
+
+
+@pytest.mark.parametrize("error", [TimeoutError, ConnectionResetError, RuntimeError])
+def test_it_is_retried_if_that_record_may_have_met_an_outage(sandbox, error):
     billing = Billing(error)
     with pytest.raises(WorkflowTurned), workflow("batch", retry_within="30m"):
         skip(billing, [2])

@@ -9,7 +9,7 @@ import django
 from django.conf import settings
 from django.db import connection, transaction
 from django.test import TestCase
-from tests.services.own_write_cases import OWN_WRITE_CASES, count_reports
+from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
 from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import workflow
@@ -69,5 +69,6 @@ class ApplicationsTest(TestCase):
 if __name__ == "__main__":
     database = Django(sys.argv[1])
     assert unittest.main(argv=sys.argv[:1], exit=False).result.wasSuccessful()
+    check_skipped_records(database)
     print(json.dumps({case.__name__: play(case, database) for case in ORM_CASES}))
     print(json.dumps({case.__name__: count_reports(case, database) for case in OWN_WRITE_CASES}))

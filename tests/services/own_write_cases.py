@@ -99,8 +99,19 @@ def marks_after_a_failure(service):
     mark(service)
 
 
+def marks_what_it_has_not_found(service):
+    class DoesNotExist(Exception):  # noqa: N818 - Django's name
+        pass
+
+    try:
+        raise DoesNotExist
+    except DoesNotExist:
+        marks_after_a_call(service)
+
+
 OWN_WRITE_CASES = {
     marks_after_a_call: True,
+    marks_what_it_has_not_found: True,
     marks_in_a_child: True,
     marks_after_a_rollback: True,
     marks_one_billed_and_one_failed: True,
@@ -128,8 +139,35 @@ def count_reports(case, database):
                 if end == "gives up":
                     job.fail("no longer wanted")
             sandbox.advance("1h")
-            assert all("own writes to accounts." in each.detail for each in sandbox.incidents())
-            counts.append(len(sandbox.incidents()))
+            others = [each.kind for each in sandbox.incidents() if "own writes to accounts." not in each.detail]
+            has_dropped_a_call = end == "succeeds" and case in (rolls_its_mark_back, marks_after_a_rollback)
+            assert others == ["abandoned_call"] * (has_dropped_a_call and getattr(database, "has_blocks", True))
+            counts.append(len(sandbox.incidents()) - len(others))
         assert service.statement.count("-ada") == (end != "succeeds" and "+ada" in service.statement)
         database.take_rows()
     return counts
+
+
+def skip_after_a_rollback(database, tool_name, *, is_repeated):
+    """Return the service's statement and the incidents of a batch that catches a transaction's failure."""
+    service = Service(database)
+    tool = getattr(service, tool_name)
+    with Sandbox() as sandbox:
+        with workflow("job", retry_within="30m"):
+            with suppress(KeyError), database.transaction():
+                service.with_key("ada")
+                tool.options(call_id="bob")("bob")
+                raise KeyError
+            with database.transaction():
+                service.with_key("ada")
+                if is_repeated:
+                    tool.options(call_id="bob")("bob")
+        sandbox.advance("1h")
+        database.take_rows()
+        return [service.statement, [each.kind for each in sandbox.incidents()]]
+
+
+def check_skipped_records(database):
+    for tool_name in ("with_key", "reading"):
+        assert skip_after_a_rollback(database, tool_name, is_repeated=True) == [["+ada", "+bob"], []]
+        assert skip_after_a_rollback(database, tool_name, is_repeated=False) == [["+ada", "+bob"], ["abandoned_call"]]

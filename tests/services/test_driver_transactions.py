@@ -1,11 +1,13 @@
 """A retry gets no recorded result for a tool whose row `sqlite3` or SQLAlchemy's Core has rolled back."""
 
+import pickle
 import sqlite3
 from contextlib import closing, contextmanager
 
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
+from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
 from tests.services.transaction_cases import CASES, Service, committed, play, retry
 
 from amends.producers import workflow
@@ -13,6 +15,8 @@ from amends.testing import Sandbox
 
 
 class Sqlite:
+    has_blocks = False  # its transaction begins only with the first write
+
     def __init__(self, connection):
         self.connection = connection
         self.run("create table if not exists accounts (name text)")
@@ -129,3 +133,22 @@ def test_a_session_that_a_test_has_joined_to_its_own_transaction_commits():
         sandbox.advance("1m")
         assert (len(service.requests), sandbox.incidents()) == (2, [])
     engine.dispose()
+
+
+@pytest.mark.parametrize(("case", "is_reported"), OWN_WRITE_CASES.items())
+def test_an_operator_hears_of_the_rows_that_a_rollback_leaves(case, is_reported):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        assert count_reports(case, Sqlite(connection)) == [0, is_reported, is_reported]
+
+
+def test_an_operator_hears_of_a_call_whose_record_the_job_has_rolled_back():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        check_skipped_records(Sqlite(connection))
+
+
+def test_the_wrapped_driver_still_looks_like_itself():
+    class Store:
+        connect = pickle.loads(pickle.dumps(sqlite3.connect))
+
+    with closing(Store().connect(":memory:")) as connection:
+        assert repr(connection).startswith("<sqlite3.Connection object")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import StaticPool, create_engine, delete, insert, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-from tests.services.own_write_cases import OWN_WRITE_CASES, count_reports
+from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
 from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import undo, workflow
@@ -254,6 +254,14 @@ def test_the_undo_of_a_rolled_back_cursor_blames_only_a_real_writer(
             move(colleague)
         sandbox.advance("1h")
         assert (read(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
+    engine.dispose()
+
+
+def test_an_operator_hears_of_a_call_whose_record_the_job_has_rolled_back():
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        check_skipped_records(SqlAlchemy(session, add_and_flush))
     engine.dispose()
 
 

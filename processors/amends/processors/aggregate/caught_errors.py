@@ -62,16 +62,16 @@ def is_batch(steps: Iterable[Step]) -> bool:
 
 
 def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether only bad records were left, or most have worked and nothing was done for the failed ones.
+    """Whether only one bad record was left, or most have worked and nothing was done for the failed ones.
 
     A tool that has more calls than the failed one has successes may have served a failed record. One that has fewer
     may have done so if it shares a value with a failed call, or if it follows one and is no closing summary.
     """
-    if _has_only_bad_records(workflow, failed):
+    work = _list_work(workflow)
+    if not work and len(failed) == 1 and _has_only_bad_records(workflow, failed):
         return True
     if _has_unseen_calls(workflow):
         return False
-    work = _list_work(workflow)
     counts = Counter(step.tool_name for step in work)
     tools = {step.tool_name for step in failed}
     records = max(counts.values(), default=0)
@@ -89,13 +89,10 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
 
 
 def _has_only_bad_records(workflow: Workflow, failed: Sequence[Step]) -> bool:
-    """Whether a retry would not do better, and the job has at most sent mail about other things, such as a summary."""
+    """Whether a retry would not do better, and a rollback would take nothing back, as after a summary by mail."""
     if _has_unseen_calls(workflow) or not all(step.has_lasting_error for step in failed):
         return False
-    work = _list_work(workflow)
-    if not all(contract and stays_after_undo(contract) for contract in map(workflow.contract_of, work)):
-        return False
-    return _list_values(work).isdisjoint({UNKNOWN_ID}.union(_list_values(failed), *map(declared_resources, failed)))
+    return all(contract and stays_after_undo(contract) for contract in map(workflow.contract_of, _list_work(workflow)))
 
 
 def _has_unseen_calls(workflow: Workflow) -> bool:

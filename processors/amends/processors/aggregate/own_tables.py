@@ -39,5 +39,5 @@ def report(workflow: Workflow, offset: int, at_ms: int) -> None:
     has_records = is_batch(step for step in workflow.steps if step.effect is not NO_EFFECT and not step.is_on_error)
     if tables := [table for table, is_corrected in header.own_tables if has_records or not is_corrected]:
         reason = f"the job's calls were undone, but not its own writes to {', '.join(tables)}. "
-        reason += "If those rows count the work as done, correct them, or a later job will skip it"
+        reason += "If those rows count the work as done and no later run has redone it, correct them"
         workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)

@@ -282,9 +282,11 @@ class CallLog:
             return False
         return not self._self_undos.has_reverted(step, call)
 
-    def describe_unanswered(self) -> str:
-        """Return the `UNANSWERED` of a success."""
-        return " ".join(each.step_id for each in tuple(self._steps.values()) if each.is_unanswered)
+    def describe_unanswered(self, *, are_undone: bool) -> str:
+        """Return the `UNANSWERED` of a success. `are_undone` says that it gives up the calls without a result."""
+        unanswered = {each.step_id for each in tuple(self._steps.values()) if each.is_unanswered}
+        dropped = self.open_writes.dropped
+        return " ".join(sorted(dropped - unanswered if are_undone else dropped | unanswered))
 
     def describe_doubled(self) -> str:
         """Return the `DOUBLED` of a success."""
@@ -678,6 +680,8 @@ class CallLog:
             elif step is None and self._remembered:
                 step = self._find_with_other_secret(call, wall_ms)
                 identity = identity if step is None else step.call_id
+        if self.open_writes.dropped and step is not None:
+            self.open_writes.dropped.discard(step.step_id)
         if self._matched_early and step is not None and step.may_stand():
             self._doubt_early_matches(step)
         if call.tool_call_id is None:

@@ -11,6 +11,7 @@ which may find its other half, its STARTED is marked inside a transaction. That 
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 
 from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
@@ -37,12 +38,15 @@ class OpenWrites:
     Attributes:
         lost: The steps with a write that was rolled back, or that another scope has not seen committed.
         rolled_back: Those of them that this scope has seen rolled back, oldest first.
+        dropped: The steps whose transaction this scope has seen rolled back, even if their tools did not write in it,
+            and which no call has repeated. The job has probably lost its record of them.
         open: By step id, how many of its writes are in transactions that have not ended.
     """
 
     def __init__(self) -> None:
         self.lost: set[str] = set()
         self.rolled_back: dict[str, None] = {}
+        self.dropped: set[str] = set()
         self.open = Counter[str]()
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
         self._before: dict[str, str] = {}  # for those, the digest of the value from before the transaction
@@ -98,7 +102,13 @@ class OpenWrites:
         beat = build_heartbeat((outcome.workflow_id, outcome.workflow_offset), outcome)
         return replace(beat, attributes={COMMITTED: step_id})
 
+    def end_around(self, step_id: str, is_committed: bool) -> None:
+        """Note the end of a transaction in which a tool has run without writing. It needs no lock."""
+        if not is_committed and sys.exception() is not None:  # a rollback without an error may only end a read
+            self.dropped.add(step_id)
+
     def _lose(self, outcome: StepEvent) -> StepEvent | None:
+        self.dropped.add(outcome.step_id)
         self.lost.add(outcome.step_id)
         self.rolled_back[outcome.step_id] = None
         if (before := self._before.get(outcome.step_id)) is None:  # only an undo that compares has to know

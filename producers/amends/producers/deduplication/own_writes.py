@@ -1,8 +1,8 @@
 """Follows the tables in which a job's own code may record its progress. No I/O.
 
 A batch charges a customer, marks her as billed in its own table, and is later given up. amends refunds the charge, but
-the mark stays, so the next batch skips her. Unlike a log, such a table is read before it is written. It is recorded at
-the commit, because the try may be killed. `processors.aggregate.own_tables` reports it after a rollback.
+the mark stays, so the next batch skips her. Unlike a log, such a table is updated, or is read before it is written. It
+is recorded at the commit, because the try may be killed. `processors.aggregate.own_tables` reports it after a rollback.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from amends.schemas.rules.jobs import is_run_again
 
 _WRITTEN = re.compile(r"\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w.]+)")
 _READ = re.compile(r"\b(?:from|join)\s+([\w.]+)")
+_NOT_FOUND = ("DoesNotExist", "NoResultFound")  # `get_or_create` writes while it handles one
 
 
 class OwnWrites:
@@ -48,9 +49,11 @@ class OwnWrites:
             self._read.update(_READ.findall(sql))
             return None
         table = match[1]
-        if table not in self._read or not self._undoable.total():
+        is_log = table not in self._read and not match[0].lstrip().startswith("update")
+        if is_log or not self._undoable.total():
             return None
-        is_on_error = sys.exception() is not None
+        error = sys.exception()
+        is_on_error = error is not None and type(error).__name__ not in _NOT_FOUND
         if self._written.get(table) == is_on_error:
             return None
         self._written[table] = is_on_error

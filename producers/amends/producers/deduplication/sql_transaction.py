@@ -7,6 +7,8 @@ from collections.abc import Callable
 
 EndWrite = Callable[[bool], None]
 """Reports whether a write has been committed. It is called once."""
+BeginCall = Callable[[bool], EndWrite]
+"""Notes that a call has run in an open transaction, and whether its tool has written there."""
 
 _WRITE = re.compile(
     r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin)\b|^\s*replace\b", re.IGNORECASE
@@ -36,8 +38,12 @@ class SqlTransaction:
     def __init__(self) -> None:
         self._entries: list[EndWrite | str] = []
 
+    @property
+    def has_writes(self) -> bool:
+        return bool(self._entries)
+
     def add(self, end: EndWrite) -> None:
-        """Note a tool's write."""
+        """Note a write or a call."""
         self._entries.append(end)
 
     def note(self, sql: str) -> None:

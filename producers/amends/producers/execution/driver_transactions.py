@@ -17,11 +17,12 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from amends.producers.deduplication.sql_transaction import EndWrite, SqlTransaction, is_end, is_write
+from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, SqlTransaction, is_end, is_write
+from amends.producers.execution.orm_transactions import begin_own_write, is_in_transaction
+from amends.tools.calling.blocks import find_owner
 
 logger = logging.getLogger(__name__)
 
@@ -30,15 +31,10 @@ IsOpen = Callable[[Any], bool]
 
 _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
 
-
-@dataclass
-class _ToolWrites:
-    connections: dict[Any, IsOpen] = field(default_factory=dict)
-    is_left_to_orm: bool = False
-
-
 _transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection
-_tool_writes: ContextVar[_ToolWrites | None] = ContextVar("amends_tool_writes", default=None)
+_written: ContextVar[dict[Any, IsOpen] | None] = ContextVar("amends_written_connections", default=None)
+"""The connections on which the running tool has an open write."""
+_last_written: ContextVar[SqlTransaction | None] = ContextVar("amends_last_transaction", default=None)
 
 
 def listen_to_drivers() -> None:
@@ -52,40 +48,56 @@ def listen_to_drivers() -> None:
 
 
 @contextmanager
-def watch_drivers(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
-    """Surround a tool, and call `begin_write` for each transaction in which it leaves a write."""
+def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
+    """Surround a tool. If it writes through `orms`, they decide: in a test, their commit may never reach the driver."""
     listen_to_drivers()
-    writes = _ToolWrites()
-    token = _tool_writes.set(writes)
+    around = _last_written.get()
+    written: dict[Any, IsOpen] = {}
+    token = _written.set(written)
     try:
         yield
     finally:
-        _tool_writes.reset(token)
-        for connection, is_open in list(writes.connections.items()):
-            if not writes.is_left_to_orm and is_open(connection):
-                _transactions.setdefault(connection, SqlTransaction()).add(begin_write())
+        _written.reset(token)
+        for connection, is_open in list(written.items()):
+            if not orms and is_open(connection):
+                _await_commit(connection, begin(True))
+        if around is not None and around.has_writes and not written:
+            around.add(begin(False))
 
 
-def leave_to_orm() -> None:
-    """Note that an ORM follows the running tool's writes. In a test, its commit may never reach the driver."""
-    if (writes := _tool_writes.get()) is not None:
-        writes.is_left_to_orm = True
+def _await_commit(connection: Any, end: EndWrite) -> None:
+    transaction = _transactions.setdefault(connection, SqlTransaction())
+    transaction.add(end)
+    _last_written.set(transaction)
+
+
+def _is_idle() -> bool:
+    return find_owner() is None and _written.get() is None and not _transactions
 
 
 def _note(connection: Any, sql: object, is_open: IsOpen) -> None:
-    transaction = _transactions.get(connection)
-    writes = _tool_writes.get()
-    if transaction is None and writes is None:
+    if _is_idle():
         return
     if hasattr(sql, "as_string"):
         sql = sql.as_string(connection)
     text = sql.decode(errors="replace") if isinstance(sql, bytes) else " ".join(getattr(sql, "strings", [str(sql)]))
-    if transaction is not None:
+    if (transaction := _transactions.get(connection)) is not None:
         transaction.note(text)
-    if writes is not None and (is_end(text) or not is_open(connection)):
-        writes.connections.pop(connection, None)
-    elif writes is not None and is_write(text):
-        writes.connections[connection] = is_open
+    if (written := _written.get()) is None:
+        _note_own_statement(connection, text, is_open)
+    elif is_end(text) or not is_open(connection):
+        written.pop(connection, None)
+    elif is_write(text):
+        written[connection] = is_open
+
+
+def _note_own_statement(connection: Any, text: str, is_open: IsOpen) -> None:
+    if is_in_transaction() or (end := begin_own_write(text)) is None:  # an ORM follows its own transactions
+        return
+    if is_open(connection):
+        _await_commit(connection, end)
+    else:
+        end(True)
 
 
 def _observe(owner: type, name: str, is_open: IsOpen, find_sql: Callable[..., object] | None = None) -> None:
@@ -105,7 +117,7 @@ def _observe(owner: type, name: str, is_open: IsOpen, find_sql: Callable[..., ob
         _note(connection, sql, is_open)
 
     def method(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        if _tool_writes.get() is None and not _transactions:
+        if _is_idle():
             return original(sender, *arguments, **keywords)
         with sending(sender, arguments, keywords):
             return original(sender, *arguments, **keywords)
@@ -182,6 +194,7 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
     def find_commit(connection: Any) -> str:
         return "rollback" if connection.info.transaction_status == _IN_ERROR else "commit"
 
+    _take_name(Connection)
     _observe(Connection, "commit", is_open, find_commit)
     _observe(Connection, "rollback", is_open, lambda _: "rollback")
     original = psycopg2._connect  # `psycopg2.connect` looks this up, also where it was imported by name
@@ -201,11 +214,14 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
         def cursor(self, factory: Any = cursor_class) -> Any:
             return super().cursor(factory)
 
-    @functools.wraps(original := sqlite3.connect)
-    def connect(*arguments: Any, **keywords: Any) -> Any:
-        has_factory = len(arguments) > 5 or "factory" in keywords
-        return original(*arguments, **keywords) if has_factory else original(*arguments, **keywords, factory=Connection)
+    class Connect:  # like the built-in function, and unlike one of ours, it never becomes a method
+        def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+            return original(*arguments, **(keywords if len(arguments) > 5 else {"factory": Connection, **keywords}))
 
+        def __reduce__(self) -> str:
+            return "connect"
+
+    _take_name(Connection)
     for name in ("execute", "executemany"):
         _observe(Connection, name, is_open)
     for name in ("commit", "executescript"):
@@ -213,11 +229,20 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
     for name in ("rollback", "close"):
         _observe(Connection, name, is_open, lambda _: "rollback")
     _observe(Connection, "__exit__", is_open, lambda _, kind, *__: "commit" if kind is None else "rollback")
-    sqlite3.connect = connect  # Django and SQLAlchemy use `sqlite3.dbapi2`
+    original = sqlite3.connect  # `sqlite3.dbapi2` keeps this, because the ORMs that use it are watched themselves
+    sqlite3.connect = functools.update_wrapper(Connect(), original, ("__name__", "__qualname__", "__doc__"))
+    sqlite3.connect.__module__ = "sqlite3"
+
+
+def _take_name(derived: type) -> None:
+    """Name a class like its base, because libraries recognise a driver by the module of its connection."""
+    for name in ("__module__", "__name__", "__qualname__"):
+        setattr(derived, name, getattr(derived.__base__, name))
 
 
 def _derive(base: type, is_open: IsOpen, *names: str) -> type:
-    derived = type(base.__name__, (base,), {"__module__": base.__module__})
+    derived = type("", (base,), {})
+    _take_name(derived)
     for name in names:
         _observe(derived, name, is_open)
     return derived

@@ -14,8 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
-from amends.producers.deduplication.sql_transaction import EndWrite, is_write
-from amends.producers.execution.driver_transactions import leave_to_orm, listen_to_drivers, watch_drivers
+from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, is_write
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
 
@@ -24,28 +23,27 @@ _HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction 
 
 _open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
 """The SQLAlchemy sessions that have begun a transaction in this thread or task."""
-_written: ContextVar[set[Any] | None] = ContextVar("amends_written_sessions", default=None)
-"""The sessions in which the running tool has added an object or executed a write."""
+_written: ContextVar[tuple[set[Any], set[Any]] | None] = ContextVar("amends_written_sessions", default=None)
+"""The sessions in which the running tool has added an object or executed a write: those not yet ended, and all."""
 _session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()  # by connection
 
 
-def listen_to_databases() -> None:
-    """Begin to follow sessions and drivers, before a job opens the transaction in which its tools may write."""
-    listen_to_drivers()
+def listen_to_orms() -> None:
+    """Begin to follow SQLAlchemy's sessions."""
     if "sqlalchemy.orm" in sys.modules:
         _listen_to_sessions()
 
 
 def listen_to_own_writes() -> None:
-    """Begin to follow the statements that are sent outside tools."""
-    listen_to_databases()
+    """Begin to follow the statements that are sent outside tools through Django."""
     for connection in _list_connections():
         _wrap_statements(connection)
     if signals := sys.modules.get("django.db.backends.signals"):  # for the connections that are yet to be opened
         signals.connection_created.connect(_wrap_statements)
 
 
-def _begin_own_write(sql: object) -> EndWrite | None:
+def begin_own_write(sql: object) -> EndWrite | None:
+    """Pass a statement from outside any tool to its job's `OwnWrites.begin`."""
     if find_step() is not None or not isinstance(sql, str):
         return None
     own_writes = getattr(find_owner(), "own_writes", None)
@@ -57,27 +55,16 @@ def is_in_transaction() -> bool:
     return bool(_list_atomic_connections() or _list_open())
 
 
-def call_watching_writes(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
-    """Run a tool, and call `begin_write` for each transaction in which it leaves a write."""
-    with _watch_writes(begin_write):
-        return tool(key)
-
-
-async def await_watching_writes(begin_write: Callable[[], EndWrite], tool: Callable[[str], Any], key: str) -> Any:
-    """Async version of `call_watching_writes`."""
-    with _watch_writes(begin_write):
-        return await tool(key)
-
-
 @contextmanager
-def _watch_writes(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
+def watch_orms(begin: BeginCall) -> Iterator[set[Any]]:
+    """Surround a tool. The set gets the sessions and connections through which it writes, even if it commits them."""
+    used: set[Any] = set()
     with ExitStack() as stack:
-        stack.enter_context(watch_drivers(begin_write))
         if "sqlalchemy.orm" in sys.modules:
-            stack.enter_context(_watch_sessions(begin_write))
+            stack.enter_context(_watch_sessions(begin, used))
         for connection in _list_atomic_connections():
-            stack.enter_context(_watch_atomic_block(connection, begin_write))
-        yield
+            stack.enter_context(_watch_atomic_block(connection, begin, used))
+        yield used
 
 
 # --- Django ---------------------------------------------------------------------------------------------------------
@@ -104,13 +91,16 @@ def _note_own_statement(execute: Callable[..., Any], sql: object, params: object
     result = execute(sql, params, many, context)
     connection = context["connection"]
     will_commit = not _is_in_test_case(connection) if connection.in_atomic_block else connection.autocommit
-    if will_commit and (end := _begin_own_write(sql)):
+    if will_commit and (end := begin_own_write(sql)):
         _await_commit(connection, end)
     return result
 
 
 def _is_in_test_case(connection: Any, depth: int = 0) -> bool:
-    """Django's `TestCase` never commits, and its tests count and run the callbacks by their position."""
+    """Django's `TestCase` never commits, and its tests count and run the callbacks by their position.
+
+    With a `depth` of -1, return whether the program has opened no block inside the test's.
+    """
     blocks = getattr(connection, "atomic_blocks", [])  # since Django 4.1
     return bool(blocks) and getattr(blocks[depth], "_from_testcase", False)
 
@@ -135,34 +125,31 @@ class _OnCommit:
 
 
 @contextmanager
-def _watch_atomic_block(connection: Any, begin_write: Callable[[], EndWrite]) -> Iterator[None]:
-    has_written = False
-
+def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> Iterator[None]:
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
-        nonlocal has_written
-        has_written = has_written or is_write(sql)
+        if connection not in used and is_write(sql):
+            used.add(connection)
         return execute(sql, *arguments)
 
     try:
         with connection.execute_wrapper(note):
             yield
     finally:
-        if has_written:
-            leave_to_orm()
-            if not _is_in_test_case(connection, depth=-1):  # the program itself has opened no block
-                _await_commit(connection, begin_write())
+        has_written = connection in used
+        if not _is_in_test_case(connection, depth=-1 if has_written else 0):
+            _await_commit(connection, begin(has_written))
 
 
 # --- SQLAlchemy -----------------------------------------------------------------------------------------------------
 
 
 @contextmanager
-def _watch_sessions(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
+def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
     """A session sends its changes only when it is flushed, which may be after the tool has returned."""
     _listen_to_sessions()
     before = {session: _list_unflushed(session) for session in _list_open()}
     written: set[Any] = set()
-    token = _written.set(written)
+    token = _written.set((written, used))
     try:
         yield
     finally:
@@ -171,7 +158,15 @@ def _watch_sessions(begin_write: Callable[[], EndWrite]) -> Iterator[None]:
         for session in written:
             if session.in_transaction():
                 session.info[_HAS_TOOLS_WRITE] = True
-                _await_session(session, begin_write())
+                _await_session(session, begin(True))
+        for session in before.keys() - written:
+            if session.in_transaction() and (session.info.get(_WRITES) or _is_block(session.get_transaction())):
+                _await_session(session, begin(False))
+
+
+def _is_block(transaction: Any) -> bool:
+    """Return whether the program has called `begin`. A mere query begins a transaction too."""
+    return hasattr(transaction, "origin") and transaction.origin.name == "BEGIN"  # since SQLAlchemy 2.0
 
 
 def _await_session(session: Any, end: EndWrite) -> None:
@@ -223,14 +218,14 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
         return
     if _HAS_TOOLS_WRITE in session.info:  # this flush may be sending what a tool has added
         return
-    if end := _begin_own_write(sql):
+    if end := begin_own_write(sql):
         _await_session(session, end)
 
 
 def _note_write(session: Any, _: object = None) -> None:
     if session is not None and (written := _written.get()) is not None:
-        written.add(session)
-        leave_to_orm()
+        for sessions in written:
+            sessions.add(session)
 
 
 def _note_commit(session: Any) -> None:
@@ -241,7 +236,8 @@ def _note_commit(session: Any) -> None:
 
 def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
-        (_written.get() or set()).discard(session)
+        if (written := _written.get()) is not None:
+            written[0].discard(session)
         session.info.pop(_HAS_TOOLS_WRITE, None)
         _drop_writes(session, transaction)
 

@@ -585,16 +585,17 @@ class Session:
         if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
             return succeed_without_effects_flow(scope.terms, status)
         if error is None:
-            keeps_unanswered = self._options.retries and not self._options.undo_abandoned
+            calls = scope.events.call_log
+            are_undone = self._options.undo_abandoned
             ending = succeed_flow(
                 scope.terms,
-                undo_abandoned=self._options.undo_abandoned,
+                undo_abandoned=are_undone,
                 handled=scope.events.handled(),
                 is_prompt=self.tracking is Tracking.UNLESS_ABANDONED,
                 raises_if_unconfirmed=self._options.confirm == "raise",
                 result=self.result,
-                doubled=scope.events.describe_doubled() if scope.events.call_log.earlier.has_any else "",
-                unanswered=scope.events.call_log.describe_unanswered() if keeps_unanswered else "",
+                doubled=scope.events.describe_doubled() if calls.earlier.has_any else "",
+                unanswered=calls.describe_unanswered(are_undone=are_undone) if self._options.retries else "",
             )
         else:
             replies_within_ms = None

@@ -144,8 +144,8 @@ def workflow_rolled_back(workflow_id: str, status: StatusView, what: str) -> Ame
     )
     if DENIED in story:
         error.what_to_do += (
-            " If the code goes on without a failed call on purpose, list that error in the tool's `refused_by`, "
-            "or give the workflow `undo_abandoned=True`."
+            " If the code goes on without a failed call on purpose, give the workflow `undo_abandoned=True`. "
+            "If that error proves that the call had no effect, list it in the tool's `refused_by` instead."
         )
     return error
 

@@ -13,7 +13,7 @@ from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.secrets import redact_secrets
-from amends.tools.http_errors import is_unavailable
+from amends.tools.http_errors import find_http_status
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -33,7 +33,8 @@ def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> St
 
 def mark_if_lasting(outcome: StepEvent, error: BaseException) -> StepEvent:
     """Return the outcome of a call that has raised, with `LASTING` if that applies."""
-    if outcome.status is not StepStatus.UNKNOWN or is_unavailable(error):
+    is_bad_record = type(error) in (ValueError, KeyError) or find_http_status(error) in (400, 404, 410, 422)
+    if outcome.status is not StepStatus.UNKNOWN or not is_bad_record:
         return outcome
     return replace(outcome, attributes={**outcome.attributes, LASTING: "true"})
 

@@ -80,16 +80,16 @@ ON_ERROR = declare("on_error", "StepEvent WorkflowEvent", FLAG, "0.8.0", IGNORED
 """On STARTED or beside `own_table`, the program was handling an exception, so a good try need not do the same."""
 
 OWN_TABLE = declare("own_table", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
-"""On a HEARTBEAT, a table that the job's own code has read, and has then written after a call with an undo."""
+"""On a HEARTBEAT, a table in which the job's own code may have noted its progress after a call with an undo."""
 
 NOT_REPLAYABLE = declare("not_replayable", "StepEvent", FLAG, "0.8.0", IGNORED)
 """On SUCCEEDED, the recorded output would not give a retry the value that the tool has returned."""
 
 LASTING = declare("lasting", "StepEvent", FLAG, "0.9.0", IGNORED)
-"""On a job's UNKNOWN, the tool's error shows no outage or timeout, so a retry would probably meet it too."""
+"""On a job's UNKNOWN, the tool's error shows a fault of the record itself, so a retry would probably meet it too."""
 
 UNANSWERED = declare("unanswered", "WorkflowEvent", LIST, "0.9.0", IGNORED)
-"""On a job's SUCCEEDED, the steps that may have taken effect without giving it a result, even on a repeat."""
+"""On a job's SUCCEEDED, the steps that may have taken effect although they raised or their transaction failed."""
 
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""

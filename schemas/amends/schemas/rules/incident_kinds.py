@@ -271,7 +271,7 @@ _KINDS = {
         is_notice=True,
     ),
     "contradiction": IncidentKind(
-        title="Two reports contradict each other",
+        title="A record may not match what has happened",
         happened="A call or an undo was reported both as done and as not done. amends counts it as done. Or a probe "
         "found no effect of a write that a later call may have overwritten, and that call's undo may bring it back. "
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "

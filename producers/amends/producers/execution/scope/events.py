@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import Any, Protocol
 
 from amends.producers.deduplication.call_log import CallLog
@@ -17,11 +18,12 @@ from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
-from amends.producers.execution.orm_transactions import listen_to_databases, listen_to_own_writes
+from amends.producers.execution.orm_transactions import listen_to_own_writes
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.execution.start_limit import StartLimit
+from amends.producers.execution.tool_transactions import listen_to_databases
 from amends.producers.flows.intent import heartbeat
 from amends.producers.flows.lifecycle import (
     Opening,
@@ -119,7 +121,7 @@ class EventTracker:
         if opening.terms.retry_within_ms and opening.terms.fleet.can_finish_calls:
             self.own_writes = OwnWrites(self._record_own_write)
             listen_to_own_writes()
-        elif self.follows_transactions:
+        if self.follows_transactions:
             listen_to_databases()
         self.choice_names: set[str] = set()
         self._opening = opening
@@ -341,6 +343,10 @@ class EventTracker:
                 raise ValueError(f"this job has already made the choice {name!r}. Give each choice a name of its own")
             self.choice_names.add(name)
             return "" if self.call_log.kept is None else self.call_log.kept.recall_choice(name)
+
+    def begin_call(self, step_id: str, has_written: bool) -> EndWrite:
+        """See `BeginCall`."""
+        return self.begin_write(step_id) if has_written else partial(self.call_log.open_writes.end_around, step_id)
 
     def begin_write(self, step_id: str) -> EndWrite:
         """Note that a running tool has written in a transaction, and return the function that reports its end."""
