@@ -48,6 +48,7 @@ def marks_after_a_refusal(service):
 
 def rolls_its_mark_back(service):
     with suppress(KeyError), service.database.transaction():
+        service.database.store("begun")
         service.database.look()
         service.reading("ada")
         service.database.store("billed")
@@ -56,6 +57,7 @@ def rolls_its_mark_back(service):
 
 
 def marks_after_a_rollback(service):
+    """amends cannot tell that the second mark is for the same call, so its `abandoned_call` is a known false alarm."""
     rolls_its_mark_back(service)
     mark(service)
 
@@ -141,7 +143,7 @@ def count_reports(case, database):
             sandbox.advance("1h")
             others = [each.kind for each in sandbox.incidents() if "own writes to accounts." not in each.detail]
             has_dropped_a_call = end == "succeeds" and case in (rolls_its_mark_back, marks_after_a_rollback)
-            assert others == ["abandoned_call"] * (has_dropped_a_call and getattr(database, "has_blocks", True))
+            assert others == ["abandoned_call"] * has_dropped_a_call
             counts.append(len(sandbox.incidents()) - len(others))
         assert service.statement.count("-ada") == (end != "succeeds" and "+ada" in service.statement)
         database.take_rows()

@@ -2,7 +2,8 @@
 
 import pickle
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from contextvars import Context
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -12,11 +13,10 @@ from tests.services.transaction_cases import CASES, Service, committed, play, re
 
 from amends.producers import workflow
 from amends.testing import Sandbox
+from amends.tools import KEY, compensable, irreversible
 
 
 class Sqlite:
-    has_blocks = False  # its transaction begins only with the first write
-
     def __init__(self, connection):
         self.connection = connection
         self.run("create table if not exists accounts (name text)")
@@ -152,3 +152,47 @@ def test_the_wrapped_driver_still_looks_like_itself():
 
     with closing(Store().connect(":memory:")) as connection:
         assert repr(connection).startswith("<sqlite3.Connection object")
+
+
+def test_a_later_transaction_of_the_same_connection_may_be_another_jobs():
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+        service = Service(Sqlite(connection))
+
+        def begin_another_job():
+            with suppress(KeyError), workflow("other", retry_within="30m"):
+                service.with_key("cy")
+                raise KeyError
+
+        with workflow("job", retry_within="30m"):
+            with connection:
+                service.with_key("ada")
+            Context().run(begin_another_job)
+            service.reading("bob")
+            with suppress(KeyError), connection:  # the other job's transaction fails
+                raise KeyError
+        sandbox.advance("1h")
+        assert (service.statement, sandbox.incidents()) == (["+ada", "+cy", "+bob", "-cy"], [])
+
+
+@pytest.mark.parametrize(("cancelled", "kinds"), [("booking-1001", []), ("booking-2002", ["abandoned_call"])])
+def test_a_job_may_cancel_the_call_of_a_failed_transaction_itself(cancelled, kinds):
+    @compensable("book")
+    def book(key: str = KEY) -> dict:
+        return {"id": "booking-1001"}
+
+    book.undo(arguments={"id": "output.id"}, agent_tool="cancel")(lambda id, key=KEY: None)
+
+    @irreversible("cancel")
+    def cancel(id: str) -> None:
+        pass
+
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+        database = Sqlite(connection)
+        with workflow("job", retry_within="30m"):
+            with suppress(KeyError), connection:
+                database.store("begun")
+                book()
+                raise KeyError
+            cancel(cancelled)
+        sandbox.advance("1h")
+        assert [each.kind for each in sandbox.incidents()] == kinds

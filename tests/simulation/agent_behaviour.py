@@ -212,13 +212,13 @@ class Agent:
             self._note_run()
             # A job that returns unconfirmed may need an operator, so one that must progress has `confirm="raise"`.
             raises = self._pipeline.mix.demands_progress
-            keeps_unanswered = scope.terms.retry_within_ms and not script.abandons
+            unanswered = scope.events.call_log.describe_unanswered(are_undone=script.abandons)
             claim = succeed_flow(
                 scope.terms,
                 undo_abandoned=script.abandons,
                 is_prompt=True,
                 raises_if_unconfirmed=raises,
-                unanswered=scope.events.call_log.describe_unanswered() if keeps_unanswered else "",
+                unanswered=unanswered if scope.terms.retry_within_ms else "",
             )
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
 

@@ -31,8 +31,17 @@ def note_unanswered(workflow: Workflow, step_ids: Iterable[str]) -> None:
             continue
         if sets_value(contract, step.flow.touches if step.flow else ()):
             continue
+        if _has_cancelled(workflow, step, contract.undo.agent_tool):
+            continue
         if not (step.is_request or is_run_again(step.tool_name)) and _was_caught(workflow, step):
             workflow.put(replace(step, is_taken_for_failed=True))
+
+
+def _has_cancelled(workflow: Workflow, step: Step, agent_tool: str) -> bool:
+    """Whether the job has passed an id of the call to its own tool for undoing it."""
+    ids = _list_ids([step]).union(step.flow.makes or () if step.flow else ())
+    later = (each for each in workflow.steps[step.number :] if each.tool_name == agent_tool)
+    return not ids.isdisjoint(_list_ids(each for each in later if call_status(each) is PRESENT))
 
 
 def _was_caught(workflow: Workflow, step: Step) -> bool:

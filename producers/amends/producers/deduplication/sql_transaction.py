@@ -39,7 +39,8 @@ class SqlTransaction:
         self._entries: list[EndWrite | str] = []
 
     @property
-    def has_writes(self) -> bool:
+    def is_followed(self) -> bool:
+        """Whether anything awaits the end of the transaction."""
         return bool(self._entries)
 
     def add(self, end: EndWrite) -> None:

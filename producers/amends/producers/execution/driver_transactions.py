@@ -34,7 +34,7 @@ _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
 _transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection
 _written: ContextVar[dict[Any, IsOpen] | None] = ContextVar("amends_written_connections", default=None)
 """The connections on which the running tool has an open write."""
-_last_written: ContextVar[SqlTransaction | None] = ContextVar("amends_last_transaction", default=None)
+_last_followed: ContextVar[SqlTransaction | None] = ContextVar("amends_last_transaction", default=None)
 
 
 def listen_to_drivers() -> None:
@@ -51,7 +51,7 @@ def listen_to_drivers() -> None:
 def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
     """Surround a tool. If it writes through `orms`, they decide: in a test, their commit may never reach the driver."""
     listen_to_drivers()
-    around = _last_written.get()
+    around = _last_followed.get()
     written: dict[Any, IsOpen] = {}
     token = _written.set(written)
     try:
@@ -60,15 +60,15 @@ def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
         _written.reset(token)
         for connection, is_open in list(written.items()):
             if not orms and is_open(connection):
-                _await_commit(connection, begin(True))
-        if around is not None and around.has_writes and not written:
+                _follow(connection, begin(True))
+        if around is not None and around.is_followed and not written:
             around.add(begin(False))
 
 
-def _await_commit(connection: Any, end: EndWrite) -> None:
+def _follow(connection: Any, end: EndWrite) -> None:
     transaction = _transactions.setdefault(connection, SqlTransaction())
     transaction.add(end)
-    _last_written.set(transaction)
+    _last_followed.set(transaction)
 
 
 def _is_idle() -> bool:
@@ -83,19 +83,23 @@ def _note(connection: Any, sql: object, is_open: IsOpen) -> None:
     text = sql.decode(errors="replace") if isinstance(sql, bytes) else " ".join(getattr(sql, "strings", [str(sql)]))
     if (transaction := _transactions.get(connection)) is not None:
         transaction.note(text)
+        if not transaction.is_followed:  # the connection's next transaction may be another job's
+            _transactions.pop(connection, None)
     if (written := _written.get()) is None:
-        _note_own_statement(connection, text, is_open)
+        _note_outside_tool(connection, text, is_open)
     elif is_end(text) or not is_open(connection):
         written.pop(connection, None)
     elif is_write(text):
         written[connection] = is_open
 
 
-def _note_own_statement(connection: Any, text: str, is_open: IsOpen) -> None:
-    if is_in_transaction() or (end := begin_own_write(text)) is None:  # an ORM follows its own transactions
+def _note_outside_tool(connection: Any, text: str, is_open: IsOpen) -> None:
+    if is_in_transaction():  # an ORM follows its own transactions
+        return
+    if (end := begin_own_write(text, follows_any=connection not in _transactions)) is None:
         return
     if is_open(connection):
-        _await_commit(connection, end)
+        _follow(connection, end)
     else:
         end(True)
 

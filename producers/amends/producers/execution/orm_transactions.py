@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, is_write
 from amends.tools.calling.blocks import find_owner
@@ -21,10 +21,17 @@ from amends.tools.runner import find_step
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
 _HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction in which a tool has written ends
 
+
+class _Written(NamedTuple):
+    """The sessions in which the running tool has added an object or executed a write."""
+
+    open: set[Any]
+    all: set[Any]
+
+
 _open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
 """The SQLAlchemy sessions that have begun a transaction in this thread or task."""
-_written: ContextVar[tuple[set[Any], set[Any]] | None] = ContextVar("amends_written_sessions", default=None)
-"""The sessions in which the running tool has added an object or executed a write: those not yet ended, and all."""
+_written: ContextVar[_Written | None] = ContextVar("amends_written_sessions", default=None)
 _session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()  # by connection
 
 
@@ -42,12 +49,16 @@ def listen_to_own_writes() -> None:
         signals.connection_created.connect(_wrap_statements)
 
 
-def begin_own_write(sql: object) -> EndWrite | None:
-    """Pass a statement from outside any tool to its job's `OwnWrites.begin`."""
-    if find_step() is not None or not isinstance(sql, str):
-        return None
+def begin_own_write(sql: object, *, follows_any: bool = False) -> EndWrite | None:
+    """Pass a statement from outside any tool to its job's `OwnWrites.begin`.
+
+    With `follows_any`, every write of a job gets a function, so that its later calls count as inside its transaction.
+    """
     own_writes = getattr(find_owner(), "own_writes", None)
-    return None if own_writes is None else own_writes.begin(sql)
+    if own_writes is None or find_step() is not None or not isinstance(sql, str):
+        return None
+    end: EndWrite | None = own_writes.begin(sql)
+    return (lambda _: None) if end is None and follows_any and is_write(sql) else end
 
 
 def is_in_transaction() -> bool:
@@ -149,7 +160,7 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
     _listen_to_sessions()
     before = {session: _list_unflushed(session) for session in _list_open()}
     written: set[Any] = set()
-    token = _written.set((written, used))
+    token = _written.set(_Written(written, used))
     try:
         yield
     finally:
@@ -218,14 +229,14 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
         return
     if _HAS_TOOLS_WRITE in session.info:  # this flush may be sending what a tool has added
         return
-    if end := begin_own_write(sql):
+    if end := begin_own_write(sql, follows_any=not session.info.get(_WRITES)):
         _await_session(session, end)
 
 
 def _note_write(session: Any, _: object = None) -> None:
     if session is not None and (written := _written.get()) is not None:
-        for sessions in written:
-            sessions.add(session)
+        written.open.add(session)
+        written.all.add(session)
 
 
 def _note_commit(session: Any) -> None:
@@ -237,7 +248,7 @@ def _note_commit(session: Any) -> None:
 def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
         if (written := _written.get()) is not None:
-            written[0].discard(session)
+            written.open.discard(session)
         session.info.pop(_HAS_TOOLS_WRITE, None)
         _drop_writes(session, transaction)
 
