@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    14500273807: "a woken turn answered without a call that was still being finished, and the call was kept silently",
     14400278849: "a resumed agent got the result of an abandoned call that an operator had reverted",
     14400277662: "a job succeeded without waiting for an unknown call that its replaced worker had just sent",
     14400271952: "checker: a hold lapsed long before its call had settled, which is a stated limit",

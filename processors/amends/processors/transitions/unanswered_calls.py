@@ -112,10 +112,17 @@ def abandon(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -
     mark_unwanted_jobs(workflow, offset, at_ms)
 
 
-def report_kept(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Report the calls that an interrupted turn has kept, if its agent wakes and answers without them."""
+def abandon_late(workflow: Workflow, success: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Apply the success of an interrupted turn's agent that wakes and answers without some of its calls.
+
+    A call that is still being finished is undone instead. One that the turn has already kept is reported.
+    """
     if not (workflow.header.finishes_calls and workflow.header.interruption):
         return
+    for step in filter(None, map(workflow.find, steps_in(success.attributes, ABANDONED))):
+        if REPLIES_WITHIN in success.attributes and cut_off_calls.is_being_finished(workflow, step):
+            put(workflow, _with_reply_time(workflow, replace(step, is_cut_off=False), success, at_ms), offset, at_ms)
+            mark_unwanted_jobs(workflow, offset, at_ms)
     for step in _listed(workflow, success, ABANDONED):
         if call_status(step) is PRESENT and not abandoned_steps.is_abandoned(step):
             step = with_notes(step, left_in_place="its turn had already ended and kept it")

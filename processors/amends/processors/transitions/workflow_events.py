@@ -278,8 +278,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.put_header(replace(workflow.header, fenced_offset=offset))
         return
     signal, reason = found
-    if event.status is WorkflowStatus.SUCCEEDED and workflow.header.phase is Phase.SUCCEEDED:
-        unanswered_calls.report_kept(workflow, event, offset, at_ms)
+    if event.status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+        unanswered_calls.abandon_late(workflow, event, offset, at_ms)
     match failure_detection.action_for(workflow.header.phase, signal):
         case Action.TURN:
             if event.status is WorkflowStatus.FAILED:

@@ -371,7 +371,7 @@ def succeed_flow(
     claim = workflow_event(config, status, WorkflowStatus.SUCCEEDED, now.wall_ms, instance=config.instance)
     if handled:
         claim = replace(claim, handled=handled)
-    if undo_abandoned and (abandoned := (yield ListAbandoned(status))):
+    if undo_abandoned and (abandoned := (yield ListAbandoned(_as_if_finished(status)))):
         claim = replace(claim, attributes={ABANDONED: " ".join(abandoned)})
         if is_prompt:
             claim = with_reply_time(config, claim, PROMPT_MS)
@@ -417,8 +417,13 @@ def _has_lost_call(status: StatusView) -> Generator[Effect, Any, bool]:
     if not status.abandoned or not was_ended_by_another:
         return False
     results = yield ListResults(replace(status, abandoned=frozenset()))
-    lost = status.abandoned.difference(steps_in(status.attributes, BEING_FINISHED))
+    lost = _as_if_finished(status).abandoned
     return any(each.answered and each.step_id in lost for each in results)
+
+
+def _as_if_finished(status: StatusView) -> StatusView:
+    """Return a status in which the calls that are being finished do not count as abandoned, because they may stay."""
+    return replace(status, abandoned=status.abandoned.difference(steps_in(status.attributes, BEING_FINISHED)))
 
 
 def fail_flow(
