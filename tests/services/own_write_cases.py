@@ -1,10 +1,11 @@
 """Jobs that write a row themselves, with a database as in `transaction_cases.py`, and whether each is reported."""
 
 from contextlib import suppress
+from itertools import product
 
 from tests.services.transaction_cases import Service
 
-from amends.producers import workflow
+from amends.producers import once, workflow
 from amends.testing import Sandbox
 from amends.tools import KEY, compensable
 
@@ -169,7 +170,28 @@ def skip_after_a_rollback(database, tool_name, *, is_repeated):
         return [service.statement, [each.kind for each in sandbox.incidents()]]
 
 
+def skip_in_the_retry(database, tool_name, *, is_repeated):
+    """Like `skip_after_a_rollback`, for an order that is cancelled between tries. The second try fails early."""
+    service = Service(database)
+    tool = getattr(service, tool_name)
+    with Sandbox() as sandbox:
+        for number in (1, 2, 3):
+            with suppress(KeyError), workflow("job", retry_within="30m"), database.transaction():
+                if number == 2:
+                    raise KeyError
+                once("first", service.reading, "ada")
+                database.store("begun")
+                database.look()
+                if number == 1 or is_repeated:
+                    tool("bob")
+                if number == 1:
+                    raise KeyError
+        sandbox.advance("1h")
+        database.take_rows()
+        return [service.statement, [each.kind for each in sandbox.incidents()]]
+
+
 def check_skipped_records(database):
-    for tool_name in ("with_key", "reading"):
-        assert skip_after_a_rollback(database, tool_name, is_repeated=True) == [["+ada", "+bob"], []]
-        assert skip_after_a_rollback(database, tool_name, is_repeated=False) == [["+ada", "+bob"], ["abandoned_call"]]
+    for skip, tool_name in product((skip_after_a_rollback, skip_in_the_retry), ("with_key", "reading")):
+        assert skip(database, tool_name, is_repeated=True) == [["+ada", "+bob"], []]
+        assert skip(database, tool_name, is_repeated=False) == [["+ada", "+bob"], ["abandoned_call"]]

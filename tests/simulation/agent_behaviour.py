@@ -212,7 +212,7 @@ class Agent:
             self._note_run()
             # A job that returns unconfirmed may need an operator, so one that must progress has `confirm="raise"`.
             raises = self._pipeline.mix.demands_progress
-            unanswered = scope.events.call_log.describe_unanswered(are_undone=script.abandons)
+            unanswered = scope.events.call_log.describe_unanswered(only_dropped=script.abandons)
             claim = succeed_flow(
                 scope.terms,
                 undo_abandoned=script.abandons,

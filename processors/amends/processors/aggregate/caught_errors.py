@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
-from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, Step, replace
+from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step, replace
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.keys import is_attempt_of
@@ -48,6 +48,8 @@ def _was_caught(workflow: Workflow, step: Step) -> bool:
     """Whether a try has gone on without the call's result. If that try ended instead, its retry may have looked."""
     if any(is_attempt_of(each.name, workflow.header.instance) for each in step.attempts):
         return True
+    if not step.resends and any(each.state is AttemptState.SUCCEEDED for each in step.attempts):
+        return True  # an earlier try has got the result, and has rolled its record of it back
     regular = (each for it in workflow.steps[step.number :] if not it.is_on_error for each in it.attempts)
     later = {each.name.rpartition("-")[0]: each.started_offset for each in regular}  # by try
     return any(later.get(each.name.rpartition("-")[0], NOWHERE) > each.ended_offset for each in step.attempts)

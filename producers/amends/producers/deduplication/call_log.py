@@ -46,7 +46,7 @@ from amends.producers.deduplication.known_steps import (
     is_key_expired,
     result_for_repeat,
 )
-from amends.producers.deduplication.open_writes import OpenWrites
+from amends.producers.deduplication.open_writes import DROPPED_MAX, OpenWrites
 from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
 from amends.producers.deduplication.retries import (
     MAY_HAVE_EFFECT,
@@ -103,7 +103,6 @@ from amends.schemas.facts import (
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-from amends.schemas.rules.jobs import follow_commits
 from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
 from amends.tools.arguments.secrets import has_secret
 
@@ -177,7 +176,7 @@ class CallLog:
     def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
-            follow_commits(self.open_writes.lost, event)
+            self.open_writes.remember(event)
             self.earlier.follow_hand_overs(offset, event)
             if isinstance(event, StepEvent):
                 self._register_contract(decoded_contract(event.contract))
@@ -210,6 +209,7 @@ class CallLog:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
         standing = {id: step for id, step in self._steps.items() if step.may_stand() and not step.marked(status)}
         self.kept = KeptCalls([event for _, event in history], standing, self.open_writes.lost)
+        self.open_writes.dropped -= self.kept.list_inside_choices() | self.kept.lost_again  # no retry needs those
 
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
@@ -282,11 +282,11 @@ class CallLog:
             return False
         return not self._self_undos.has_reverted(step, call)
 
-    def describe_unanswered(self, *, are_undone: bool) -> str:
-        """Return the `UNANSWERED` of a success. `are_undone` says that it gives up the calls without a result."""
+    def describe_unanswered(self, *, only_dropped: bool) -> str:
+        """Return `UNANSWERED`. With `only_dropped`, leave out the calls that have given no result."""
         unanswered = {each.step_id for each in tuple(self._steps.values()) if each.is_unanswered}
-        dropped = self.open_writes.dropped
-        return " ".join(sorted(dropped - unanswered if are_undone else dropped | unanswered))
+        dropped = sorted(self.open_writes.dropped - unanswered)[:DROPPED_MAX]
+        return " ".join(dropped if only_dropped else [*dropped, *sorted(unanswered)])
 
     def describe_doubled(self) -> str:
         """Return the `DOUBLED` of a success."""

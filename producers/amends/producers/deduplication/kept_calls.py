@@ -169,6 +169,10 @@ class KeptCalls:
                 self._diverge(_CHOICE_ROLLED_BACK, name)
         return self._choices[name]
 
+    def list_inside_choices(self) -> set[str]:
+        """Return the steps that the functions of kept choices have made."""
+        return {id for name in self._choices for id in self._inside[name]}
+
     def is_stuck_on_choice(self, error: BaseException) -> bool:
         """Return whether this try has ended at the same refusal of a kept choice as the last, such as "sold out"."""
         if (refused := self._refused_choice) is None:

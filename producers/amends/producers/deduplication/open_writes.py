@@ -18,11 +18,14 @@ from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import COMMITTED, ROLLED_BACK_TO, UNCOMMITTED
+from amends.schemas.attributes.jobs import COMMITTED, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import digest_image
+from amends.schemas.rules.abandoned_calls import steps_in
+from amends.schemas.rules.jobs import follow_commits
 
+DROPPED_MAX = 100  # each may become an incident
 ROLLED_BACK_LATER = "the transaction around the workflow was rolled back, so the rows that its tools wrote are lost"
 
 
@@ -38,8 +41,8 @@ class OpenWrites:
     Attributes:
         lost: The steps with a write that was rolled back, or that another scope has not seen committed.
         rolled_back: Those of them that this scope has seen rolled back, oldest first.
-        dropped: The steps whose transaction this scope has seen rolled back, even if their tools did not write in it,
-            and which no call has repeated. The job has probably lost its record of them.
+        dropped: The steps whose transaction this try or the last has seen rolled back, even if their tools did not
+            write in it, and which no call has repeated. The job has probably lost its record of them.
         open: By step id, how many of its writes are in transactions that have not ended.
     """
 
@@ -51,6 +54,14 @@ class OpenWrites:
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
         self._before: dict[str, str] = {}  # for those, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}  # the same, by resources and after-image
+
+    def remember(self, event: Fact) -> None:
+        """Note another scope's event."""
+        follow_commits(self.lost, event)
+        if isinstance(event, WorkflowEvent) and event.error is not None:
+            self.dropped = set(steps_in(event.attributes, UNANSWERED))
+        elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED and event.writer is Party.AGENT:
+            self.dropped.clear()  # if this try was killed, nothing says which calls it has repeated
 
     def list_awaiting_commit(self) -> list[str]:
         """Return the tools whose calls have returned, and whose transactions are still open."""

@@ -581,7 +581,8 @@ class Session:
             is_unstarted = bool(scope.late_start)
             return leave_flow(scope.terms, self.leave_lease_ms, reason, paused, is_unstarted=is_unstarted, sites=sites)
         if error is not None and awaits_retry:
-            return leave_for_retry_flow(scope.terms, failure(error, scope.secrets))
+            dropped = scope.events.call_log.describe_unanswered(only_dropped=True)
+            return leave_for_retry_flow(scope.terms, failure(error, scope.secrets), dropped)
         if error is None and self.exclusive and (status := self._find_status_of_idle_task()) is not None:
             return succeed_without_effects_flow(scope.terms, status)
         if error is None:
@@ -595,7 +596,7 @@ class Session:
                 raises_if_unconfirmed=self._options.confirm == "raise",
                 result=self.result,
                 doubled=scope.events.describe_doubled() if calls.earlier.has_any else "",
-                unanswered=calls.describe_unanswered(are_undone=are_undone) if self._options.retries else "",
+                unanswered=calls.describe_unanswered(only_dropped=are_undone) if self._options.retries else "",
             )
         else:
             replies_within_ms = None

@@ -515,11 +515,13 @@ def _set_lease(
         yield AwaitProcessed(write.offset, config.confirm_within_ms)  # it says which undo windows the pause outlasts
 
 
-def leave_for_retry_flow(config: ScopeConfig, cause: Failure) -> EndFlow:
+def leave_for_retry_flow(config: ScopeConfig, cause: Failure, dropped: str = "") -> EndFlow:
     """Report that a job's try has stopped, so that the processor keeps its calls for the next one."""
     status: StatusView = yield AwaitStatus()
     now: Instant = yield ReadClock()
     event = replace(heartbeat(config, status, config.instance, now.wall_ms), error=cause)
+    if dropped:
+        event = replace(event, attributes={**event.attributes, UNANSWERED: dropped})
     write: Write | None = (yield WriteEvent(event)) if (yield AwaitPendingWrites()) else None
     if not isinstance(write, Acknowledged):
         yield QueueEvent(event)

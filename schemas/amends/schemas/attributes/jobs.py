@@ -89,7 +89,10 @@ LASTING = declare("lasting", "StepEvent", FLAG, "0.9.0", IGNORED)
 """On a job's UNKNOWN, the tool's error shows a fault of the record itself, so a retry would probably meet it too."""
 
 UNANSWERED = declare("unanswered", "WorkflowEvent", LIST, "0.9.0", IGNORED)
-"""On a job's SUCCEEDED, the steps that may have taken effect although they raised or their transaction failed."""
+"""On a job's SUCCEEDED, the steps that may have taken effect although they raised or their transaction failed.
+
+The HEARTBEAT that ends a failed try passes the latter on to the next try.
+"""
 
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""
