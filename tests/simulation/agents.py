@@ -249,6 +249,7 @@ class AgentProcess(LedgerReader):
         )
         if pipeline.mix.acquires and parent is None and not terms.retry_within_ms:
             opening = replace(opening, exclusive=Exclusive(), acquires=resumes)
+        self.worker.resumes = resumes
         self.worker.is_plain_resume = resumes and opening.exclusive is None
         if parent is None:
             opening = replace(opening, thread=pipeline.mix.thread)

@@ -39,6 +39,7 @@ class Worker:
     workflow_id: str
     began_ms: int
     parent: Parent | None = None
+    resumes: bool = False  # it continues an earlier process's workflow, with or without acquiring it
     is_plain_resume: bool = False  # it has `on_existing="resume"`, which does not stop the previous process
     run: RunId | None = None
     results: dict[str, str] = field(default_factory=dict)  # by tool, the id of the effect on which it relies

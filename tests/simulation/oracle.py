@@ -520,7 +520,7 @@ class Oracle:
         later = (each for each in self._list_workers(worker.run) if each.is_plain_resume)
         was_replaced = any(worker.began_ms < each.began_ms <= worker.ended_ms for each in later)
         has_found_it_ended = self._diary.shown[worker.run].is_interrupted and not worker.results
-        if worker.is_plain_resume and (was_replaced or has_found_it_ended):
+        if (worker.is_plain_resume and was_replaced) or (worker.resumes and has_found_it_ended):
             undone = (each for each in effects if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED))
             undone = (each for each in undone if was_replaced or each.undone[0].at_ms <= worker.ended_ms)
             has_lost_result |= any(each.id in inherited and each.tool not in worker.results for each in undone)

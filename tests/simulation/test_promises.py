@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    14700278934: "checker: like 14700275823, where a probe had found the call",
+    14700275823: "checker: like 13100279634, where the agent had asked to acquire the ended turn",
     14500278573: "checker: a call was undone beneath one that stayed for a third's closed window, a stated limit",
     14500273807: "a woken turn answered without a call that was still being finished, and the call was kept silently",
     14400278849: "a resumed agent got the result of an abandoned call that an operator had reverted",
