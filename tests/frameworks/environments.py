@@ -103,7 +103,8 @@ def environment_for(name):
 
 
 def server_environment():
-    requirements = ["langchain", "langgraph", "langgraph-cli[inmem]", "pytest"]
+    # The newer servers need an extra of their own, which the CLI's extra does not ask for. The chat guide names it too.
+    requirements = ["langchain", "langgraph", "langgraph-cli[inmem]", "langgraph-api[inmem]", "pytest"]
     return Environment("langgraph_server", requirements, "overlay", LOCKS / "langgraph_server.txt")
 
 

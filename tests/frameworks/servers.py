@@ -12,6 +12,7 @@ import time
 import uuid
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -85,8 +86,9 @@ def _listens(port):
 
 
 def read_events(stream):
-    """Return the data of each server-sent event."""
-    return [json.loads(line.removeprefix("data:")) for line in stream.splitlines() if line.startswith("data:")]
+    """Return the data of each server-sent event, up to the `end` event that LangGraph's newer servers add."""
+    lines = takewhile(lambda line: line != "event: end", stream.splitlines())
+    return [json.loads(line.removeprefix("data:")) for line in lines if line.startswith("data:")]
 
 
 @contextmanager
