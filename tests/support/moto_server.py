@@ -51,7 +51,7 @@ def _matches(text, described):
 @contextlib.contextmanager
 def running_moto(middleware=lambda backend: backend):
     """Yield a running `Moto`. `middleware` wraps moto's WSGI application, behind the faults."""
-    s3_backends.reset()  # All servers of a process share their buckets, so an earlier test's would still exist.
+    s3_backends.reset()  # All servers of a process share their buckets, so each begins and ends without any.
     moto, backend, lock = Moto(), middleware(DomainDispatcherApplication(create_backend_app)), threading.RLock()
 
     def application(environ, start_response):
@@ -79,8 +79,11 @@ def running_moto(middleware=lambda backend: backend):
     logging.getLogger("werkzeug").setLevel(logging.ERROR)
     server = make_server("127.0.0.1", 0, application, threaded=True)
     moto.url = f"http://127.0.0.1:{server.server_port}"
-    with served(server):
-        yield moto
+    try:
+        with served(server):
+            yield moto
+    finally:
+        s3_backends.reset()
 
 
 @contextlib.contextmanager
