@@ -16,7 +16,7 @@ from amends.integrations import answering, intercept
 from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, compensable, contract, read_only
+from amends.tools import KEY, WorkflowTurned, compensable, contract, read_only
 
 
 @pytest.mark.parametrize("is_given_up", [False, True])
@@ -217,6 +217,70 @@ def plain_sandbox():
 def test_a_tools_write_is_replayed_only_if_it_was_committed(database, maybe_intercepted, case):
     with psycopg.connect(database.url, autocommit=True) as connection:
         assert play(case, Psycopg(connection), contracts=["postgres"]) == CASES[case]
+
+
+@pytest.mark.parametrize("name", DRIVERS + ENGINES)
+@pytest.mark.parametrize("query", ["select add_account('ada')", "select * from add_account('ada')"])
+async def test_a_retry_repeats_a_write_that_a_function_has_made(database, plain_sandbox, name, query):
+    database.run("create table accounts (name text)")
+    database.run("create function add_account(text) returns void language sql as 'insert into accounts values ($1)'")
+    async with connect(name, database.url) as client:
+
+        @compensable("accounts.open")
+        async def open_account(key: str = KEY) -> None:
+            await client.run(query)
+
+        open_account.undo(idempotency="natural", commutes=True)(lambda: None)
+        for is_last in (False, True):
+            with suppress(TimeoutError):
+                async with workflow("job", retry_within="30m"), client.transaction():
+                    await open_account()
+                    if not is_last:
+                        raise TimeoutError
+    assert (column(database, "select name from accounts"), plain_sandbox.incidents()) == (["ada"], [])
+
+
+@pytest.mark.parametrize(("cause", "rows", "kinds"), [("fail", [], []), ("deadline", ["ada"], ["contradiction"])])
+def test_a_job_that_is_given_up_inside_its_transaction(database, plain_sandbox, cause, rows, kinds):
+    database.run("create table accounts (name text)")
+    with psycopg.connect(database.url, autocommit=True) as connection:
+
+        @compensable("accounts.open")
+        def open_account(key: str = KEY) -> None:
+            connection.execute("insert into accounts values ('ada')")
+
+        open_account.undo()(lambda key=KEY: database.run("delete from accounts"))
+        with suppress(WorkflowTurned), workflow("job", retry_within="30m", deadline="1m") as job:
+            with connection.transaction():
+                open_account()
+                if cause == "fail":
+                    assert not job.fail("no longer wanted").complete
+                else:
+                    plain_sandbox.advance("2m")
+            assert column(database, "select name from accounts") == ["ada"]
+    assert column(database, "select name from accounts") == rows
+    plain_sandbox.advance("1h")
+    assert [each.kind for each in plain_sandbox.incidents()] == kinds
+
+
+@pytest.mark.parametrize("name", DRIVERS)
+async def test_closing_a_connection_rolls_back(database, plain_sandbox, name):
+    database.run("create table accounts (name text)")
+
+    @compensable("accounts.open")
+    async def open_account(key: str = KEY) -> None:
+        pass
+
+    open_account.undo()(lambda key=KEY: None)
+    async with workflow("job", retry_within="30m"):
+        with suppress(KeyError):
+            async with connect(name, database.url) as client:
+                await client.run("begin")
+                await client.run("insert into accounts values ('ada')")
+                await open_account()
+                raise KeyError
+    plain_sandbox.advance("1h")
+    assert [each.kind for each in plain_sandbox.incidents()] == ["abandoned_call"]
 
 
 @pytest.mark.parametrize("name", DRIVERS + ENGINES)

@@ -119,6 +119,18 @@ def test_a_refused_offer_does_not_block_the_job(sandbox, agency):
     assert finish(sandbox, agency, agency.plan) == ["+train"]
 
 
+@pytest.mark.parametrize("fault", ["lose_request", "kill_in"])
+def test_nor_does_one_that_is_refused_after_a_request_without_an_answer(sandbox, agency, fault):
+    agency.book.probe(lambda: Absent())
+    agency.sold_out.add("flight")
+    getattr(sandbox, fault)(agency.book, **({"after_effect": False} if fault == "kill_in" else {}))
+    for _ in range(3):
+        with suppress(OSError):
+            fail_after(agency.plan)
+        sandbox.advance("5m")
+    assert finish(sandbox, agency, agency.plan) == ["+train"]
+
+
 def test_a_refusal_that_a_probe_has_disproved_keeps_the_choice(sandbox, agency):
     class AlreadyExistsError(Exception):
         pass

@@ -14,6 +14,7 @@ from tests.services.transaction_cases import ORM_CASES, Service, play, retry
 
 from amends.producers import workflow
 from amends.testing import Sandbox
+from amends.tools import KEY
 
 
 class Django:
@@ -54,6 +55,12 @@ class ApplicationsTest(TestCase):
             database.store("billed")
         assert callbacks == []
 
+    def test_the_end_of_the_jobs_block_counts_as_its_commit(self):
+        with Sandbox(), workflow("job", retry_within="30m") as job:
+            with transaction.atomic():
+                Service(database).with_key("ada")
+            assert job.fail("no longer wanted").complete
+
     def test_its_own_block_is_no_transaction_of_the_job(self):
         service = Service(database)
 
@@ -66,9 +73,24 @@ class ApplicationsTest(TestCase):
         assert database.take_rows() == ["ada"]
 
 
+def check_a_tools_callback():
+    queued = []
+    tool = Service(database).declare("queue", KEY, lambda name: transaction.on_commit(lambda: queued.append(name)))
+
+    def work(stumble):
+        with transaction.atomic():
+            tool("ada")
+            stumble()
+
+    with Sandbox() as sandbox:
+        retry(sandbox, work)
+    assert queued == ["ada"]
+
+
 if __name__ == "__main__":
     database = Django(sys.argv[1])
     assert unittest.main(argv=sys.argv[:1], exit=False).result.wasSuccessful()
     check_skipped_records(database)
+    check_a_tools_callback()
     print(json.dumps({case.__name__: play(case, database) for case in ORM_CASES}))
     print(json.dumps({case.__name__: count_reports(case, database) for case in OWN_WRITE_CASES}))

@@ -191,7 +191,29 @@ def skip_in_the_retry(database, tool_name, *, is_repeated):
         return [service.statement, [each.kind for each in sandbox.incidents()]]
 
 
+def skip_in_each_try(database, tool_name, *, is_repeated):
+    """Like `skip_after_a_rollback`, for a record that fails again after an outage has ended the first try."""
+    service = Service(database)
+    with Sandbox() as sandbox:
+        for number in (1, 2):
+            with suppress(ConnectionError), workflow("job", retry_within="30m"):
+                call(service)
+                with suppress(KeyError), database.transaction():
+                    database.store("begun")
+                    database.look()
+                    getattr(service, tool_name)("bob")
+                    if number == 1 or not is_repeated:
+                        raise KeyError
+                if number == 1:
+                    raise ConnectionError
+        sandbox.advance("1h")
+        database.take_rows()
+        return [service.statement, [each.kind for each in sandbox.incidents()]]
+
+
 def check_skipped_records(database):
-    for skip, tool_name in product((skip_after_a_rollback, skip_in_the_retry), ("with_key", "reading")):
+    for skip, tool_name in product(
+        (skip_after_a_rollback, skip_in_the_retry, skip_in_each_try), ("with_key", "reading")
+    ):
         assert skip(database, tool_name, is_repeated=True) == [["+ada", "+bob"], []]
         assert skip(database, tool_name, is_repeated=False) == [["+ada", "+bob"], ["abandoned_call"]]

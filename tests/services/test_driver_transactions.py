@@ -2,6 +2,9 @@
 
 import pickle
 import sqlite3
+import subprocess
+import sys
+from asyncio import CancelledError
 from contextlib import closing, contextmanager, suppress
 from contextvars import Context
 
@@ -120,6 +123,50 @@ def test_a_query_that_quotes_a_verb_is_no_write():
     assert service.statement == ["+ada"]
 
 
+def test_a_function_that_may_only_read_costs_no_second_mail():
+    sent = []
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+
+        @irreversible("mail")
+        def mail() -> None:
+            sent.append(connection.execute("select trim('PAID')").fetchone())
+
+        def work(stumble):
+            with connection:
+                connection.execute("begin")
+                mail()
+                stumble()
+
+        retry(sandbox, work)
+        assert (sent, sandbox.incidents()) == ([("PAID",)], [])
+
+
+def test_a_function_whose_transaction_ends_without_an_error_has_only_read():
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+        service = Service(Sqlite(connection))
+        tool = service.declare("look_up", KEY, lambda _: connection.execute("select trim('ada')"))
+        with workflow("job", retry_within="30m"):
+            for _ in range(2):
+                connection.rollback()
+                connection.execute("begin")
+                tool("ada")
+        connection.rollback()
+        sandbox.advance("1h")
+        assert (service.statement, sandbox.incidents()) == (["+ada", "+ada"], [])
+
+
+@pytest.mark.parametrize("end", [KeyError, CancelledError, SystemExit])
+def test_a_failure_that_awaits_its_transaction_is_reported_however_the_block_ends(end):
+    with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
+        service = Service(Sqlite(connection))
+        with suppress(end), workflow("job", retry_within="30m") as job, connection:
+            service.with_key("ada")
+            job.fail("fraud")
+            raise end
+        sandbox.advance("1s")
+        assert (service.statement, sandbox.incidents()) == (["+ada", "-ada"], [])
+
+
 def test_a_session_that_a_test_has_joined_to_its_own_transaction_commits():
     engine = create_engine("sqlite://")
     with engine.connect() as connection, Sandbox() as sandbox:
@@ -154,6 +201,21 @@ def test_the_wrapped_driver_still_looks_like_itself():
         assert repr(connection).startswith("<sqlite3.Connection object")
 
 
+def test_a_job_warns_once_of_a_driver_whose_transactions_are_not_seen():
+    program = """
+import sys, types
+from amends.producers import workflow
+from amends.testing import Sandbox
+sys.modules["pymysql"] = types.ModuleType("pymysql")
+with Sandbox():
+    for name in ("first", "second"):
+        with workflow(name, retry_within="30m"):
+            pass
+"""
+    log = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr
+    assert log.count("amends cannot see the transactions of pymysql") == 1
+
+
 def test_a_later_transaction_of_the_same_connection_may_be_another_jobs():
     with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
         service = Service(Sqlite(connection))
@@ -174,16 +236,19 @@ def test_a_later_transaction_of_the_same_connection_may_be_another_jobs():
         assert (service.statement, sandbox.incidents()) == (["+ada", "+cy", "+bob", "-cy"], [])
 
 
-@pytest.mark.parametrize(("cancelled", "kinds"), [("booking-1001", []), ("booking-2002", ["abandoned_call"])])
-def test_a_job_may_cancel_the_call_of_a_failed_transaction_itself(cancelled, kinds):
+@pytest.mark.parametrize(
+    ("undone_by", "cancelled", "kinds"),
+    [("output.id", "booking-1001", []), ("output.id", "booking-2002", ["abandoned_call"]), ("input.customer", "", [])],
+)
+def test_a_job_may_cancel_the_call_of_a_failed_transaction_itself(undone_by, cancelled, kinds):
     @compensable("book")
-    def book(key: str = KEY) -> dict:
+    def book(customer: str, key: str = KEY) -> dict:
         return {"id": "booking-1001"}
 
-    book.undo(arguments={"id": "output.id"}, agent_tool="cancel")(lambda id, key=KEY: None)
+    book.undo(arguments={"id": undone_by}, agent_tool="cancel")(lambda id, key=KEY: None)
 
     @irreversible("cancel")
-    def cancel(id: str) -> None:
+    def cancel(customer: str, id: str) -> None:
         pass
 
     with closing(sqlite3.connect(":memory:")) as connection, Sandbox() as sandbox:
@@ -191,8 +256,27 @@ def test_a_job_may_cancel_the_call_of_a_failed_transaction_itself(cancelled, kin
         with workflow("job", retry_within="30m"):
             with suppress(KeyError), connection:
                 database.store("begun")
-                book()
+                book("cus_8f3a91c2d7")
                 raise KeyError
-            cancel(cancelled)
+            cancel("cus_8f3a91c2d7", cancelled)
         sandbox.advance("1h")
+        assert [each.kind for each in sandbox.incidents()] == kinds
+
+
+@pytest.mark.parametrize(("is_row_rolled_back", "kinds"), [(False, ["contradiction"]), (True, [])])
+def test_a_row_that_outlasts_undo_to_is_reported_and_does_not_stop_the_next_run(is_row_rolled_back, kinds):
+    with Sandbox() as sandbox, closing(sqlite3.connect(":memory:")) as connection:
+        database = Sqlite(connection)
+        service = Service(database)
+        with workflow("job", retry_within="30m") as job:
+            job.savepoint("start")
+            with database.transaction():
+                service.with_key("ada")
+                job.undo_to("start")
+                if is_row_rolled_back:
+                    connection.rollback()
+            job.fail("no longer wanted")
+        with workflow("job", retry_within="30m"), database.transaction():
+            service.with_key("bob")
+        assert service.statement == ["+ada", "-ada", "+bob"]
         assert [each.kind for each in sandbox.incidents()] == kinds

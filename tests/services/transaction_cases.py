@@ -68,18 +68,24 @@ def rolled_back_without_a_key(sandbox, service):
     rolled_back(sandbox, service, service.without_key)
 
 
-def killed_without_a_key(sandbox, service):
+def killed_without_a_key(sandbox, service, rows_before=()):
     """The probe finds the account, but the row has gone with the process."""
     service.without_key.probe(lambda: Present("ada"))
     sandbox.kill_in(service.without_key)
 
     def work(_):
         with service.database.transaction():
+            for name in rows_before:
+                service.database.store(name)
             service.without_key("ada")
 
     with suppress(AgentKilled):
         retry(sandbox, work)
     retry(sandbox, work)
+
+
+def killed_after_another_write(sandbox, service):
+    killed_without_a_key(sandbox, service, ["bob"])
 
 
 def timed_out_without_a_write(sandbox, service):
@@ -262,6 +268,7 @@ OPENED = ["+ada", "+bob"]
 CASES = {
     rolled_back: [BOTH, OPENED, 4],
     rolled_back_without_a_key: [BOTH, ["+ada", "+ada", "+bob", "+bob", "-ada", "-bob"], 4],
+    killed_after_another_write: [BOTH, ["+ada", "+ada", "-ada"], 2],
     rolled_back_without_a_write: [[], OPENED, 2],
     timed_out_without_a_write: [[], ["+ada"], 1],
     committed: [BOTH, OPENED, 2],

@@ -362,6 +362,7 @@ class World:
         self.first_tries: dict[str, AppliedEffect] = {}  # by call key; only a probe can tell amends of them
         self.run_to_end: set[str] = set()  # the keys of the calls whose tool has run without being cut off
         self.rows: set[tuple[str, str]] = set()  # the workflow id and the tool of each committed row
+        self.committed_ms: dict[str, int] = {}  # by call key, when a row of the call was last committed
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment
         self._hidden: set[int] = set()
         self._looked: dict[str, int] = {}  # owner of an undo -> when it last read the register

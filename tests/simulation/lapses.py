@@ -12,6 +12,7 @@ from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 
 from amends.producers.execution.scope import Scope
+from amends.schemas.keys import forward_key
 from amends.tools import StillThere, Undone
 
 
@@ -22,7 +23,7 @@ class Transaction:
         self._pipeline = pipeline
         self._scope = scope
         self._worker = worker
-        self._rows: list[tuple[str, Callable[[bool], None]]] = []
+        self._rows: list[tuple[str, str, Callable[[bool], None]]] = []
 
     def has_row(self, tool: Tool) -> bool:
         is_used = self._pipeline.mix.has_transactions and self._scope.terms.retry_within_ms
@@ -30,7 +31,7 @@ class Transaction:
 
     def write_row(self, tool: Tool, step_id: str) -> None:
         if self.has_row(tool):
-            self._rows.append((tool.name, self._scope.events.begin_write(step_id)))
+            self._rows.append((tool.name, forward_key(step_id), self._scope.events.begin_write(step_id)))
 
     def commit_sometimes(self) -> None:
         if self._rows and self._pipeline.rng.random() < 0.3:
@@ -38,9 +39,10 @@ class Transaction:
 
     def end(self, *, is_committed: bool) -> None:
         rows, self._rows = self._rows, []
-        for tool_name, end in rows:
+        for tool_name, key, end in rows:
             if is_committed:
                 self._pipeline.world.rows.add((self._worker.workflow_id, tool_name))
+                self._pipeline.world.committed_ms[key] = self._pipeline.schedule.now_ms
             end(is_committed)
 
 

@@ -56,6 +56,13 @@ class Limit(Enum):
         "If the job has succeeded by then, the first worker can return its own choice together with the other worker's "
         "results."
     )
+    REPLACED_CHOICE_KEPT = (
+        "If the first worker has begun a call before the other, a later retry gets its choice, and the other worker's "
+        "calls can stay instead."
+    )
+    LATE_CHILD = (
+        "That run still shows as undone while the child's call waits for an operator, but both have an incident."
+    )
     PAST_AN_OPERATOR = "An incident opens, and by default amends still refunds the payment"
     LEFT_BY_A_SAVEPOINT = (
         "If a rollback to a savepoint leaves an undo waiting, that undo may run after the agent's next calls. "
@@ -287,6 +294,8 @@ class Oracle:
                 was_replaced = all(worker.start_offset < each.start_offset for each in makers.values() if each)
                 if was_replaced and is_late and not has_sent:
                     limit = Limit.UNUSED_CHOICE
+                if self._has_choice_of_replaced_worker(worker, [each for each in makers.values() if each]):
+                    limit = Limit.REPLACED_CHOICE_KEPT
                 yield Finding(7, message, limit)
 
     def _check_reports(self) -> Iterator[Finding]:
@@ -317,10 +326,12 @@ class Oracle:
         diary = self._diary
         compensated = {run for run, shown in diary.shown_at_rest.items() if shown.phase is Phase.COMPENSATED}
         for run, effects in self._effects.items():
-            for effect in () if compensated.isdisjoint(self._list_lineage(run)) else effects:
-                if self._stood(effect, diary.rest_ms) and not self._was_run_replaced_before(effect):
+            shown_undone = compensated.intersection(self._list_lineage(run))
+            for effect in effects if shown_undone else ():
+                if self._stood(effect, diary.rest_ms) and not self._was_run_replaced_before(run, effect):
                     message = f"the console showed a workflow as COMPENSATED, while {effect} remained"
-                    yield Finding(1, message, self._find_limit_at(effect))
+                    is_of_late_child = all(self._reports_late_child(each, effect) for each in shown_undone)
+                    yield Finding(1, message, Limit.LATE_CHILD if is_of_late_child else self._find_limit_at(effect))
 
     # --- order, jobs and incidents ------------------------------------------------------------------------------------
 
@@ -369,7 +380,7 @@ class Oracle:
         for incident in self._diary.changed_by_compaction:
             yield Finding(1, f"compaction has hidden or reopened {incident.kind}: {incident.summary}")
         for incident in self._diary.open_at_rest if self._setup.demands_progress else ():
-            if self._is_about_skipped_call(incident):
+            if self._is_about_skipped_call(incident) or self._is_about_late_row(incident):
                 continue
             is_of_loser = incident.kind in ("failed_after_success", "effect_after_success", "duplicate_effect")
             has_raced = any(map(self._had_rival, self._list_workers(_run_of(incident))))
@@ -455,13 +466,17 @@ class Oracle:
         has_successor = any(id == run[0] and offset > run[1] for id, offset in self._diary.shown)
         return Phase.NONE if phase is Phase.SUCCEEDED and has_successor and self._may_be_revoked(run) else phase
 
-    def _was_run_replaced_before(self, effect: AppliedEffect) -> bool:
-        """Whether a run's id had begun a later run before this call, so that no status record shows the call's run."""
-        sent = self._sent(effect)
-        later = (
-            each for each in self._diary.workers if each.run and each.run[0] == sent.run[0] and each.run > sent.run
-        )
-        return any(each.began_ms <= sent.at_ms for each in later)
+    def _was_run_replaced_before(self, run: RunId, effect: AppliedEffect) -> bool:
+        """Whether a run's id had begun a later run before this call, so that no status record shows that run."""
+        later = (each for each in self._diary.workers if each.run and each.run[0] == run[0] and each.run > run)
+        return any(each.began_ms <= self._sent(effect).at_ms for each in later)
+
+    def _reports_late_child(self, ancestor: RunId, effect: AppliedEffect) -> bool:
+        """Whether a run was replaced before its child's call, and both that run and the call have an open incident."""
+        incidents = self._diary.open_at_rest
+        is_waiting = any(each.kind == "child_waits" and _run_of(each) == ancestor for each in incidents)
+        is_named = any(each.step_id == self._sent(effect).step_id for each in incidents)
+        return is_waiting and is_named and self._was_run_replaced_before(ancestor, effect)
 
     def _find_parent(self, run: RunId) -> Parent | None:
         return self._parents.get(run)
@@ -537,6 +552,13 @@ class Oracle:
             self._setup.tools[each.tool].kind.call is KEY and each.undone and each.undone[0].key == LAPSED
             for each in missing
         )
+
+    def _has_choice_of_replaced_worker(self, retry: Worker, makers: list[Worker]) -> bool:
+        """Whether a retry has the choice of a worker that began the first call after its successors had chosen."""
+        first = next((each for each in self._diary.announced.values() if each.run == retry.run), None)
+        if first is None or first.worker is retry or first.worker.choice != retry.choice:
+            return False
+        return all(first.worker.start_offset < each.start_offset and each.chose_ms < first.at_ms for each in makers)
 
     def _was_confirmed(self, worker: Worker) -> bool:
         return worker.ending is Ending.SUCCEEDED
@@ -622,7 +644,17 @@ class Oracle:
         """Whether a job has gone on without this call's result, so that its own records would call it failed."""
         workers = (each for each in self._list_workers(_run_of(incident)) if each.reported_success_ms)
         is_skipped = any(incident.tool_name in each.unsure - each.results.keys() for each in workers)
-        return incident.kind == "abandoned_call" and is_skipped
+        has_landed = any(each.tool == incident.tool_name for each in self._effects[_run_of(incident)])
+        return incident.kind == "abandoned_call" and is_skipped and has_landed
+
+    def _is_about_late_row(self, incident: Incident) -> bool:
+        """Whether an incident names a tool whose row was committed after its call's undo, and has therefore stayed."""
+        if incident.kind != "contradiction" or incident.step_id:
+            return False
+        effects = self._effects.get(_run_of(incident), ())
+        named = (each for each in effects if f"{each.tool} was undone before its transaction" in incident.detail)
+        undone = (each for each in named if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED))
+        return any(each.undone[0].at_ms < self._world.committed_ms.get(each.reference, 0) for each in undone)
 
     def _is_about_late_success(self, incident: Incident) -> bool:
         """Whether an incident doubts an undo that had worked before the call's agent came back with the result.

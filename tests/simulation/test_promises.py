@@ -14,6 +14,11 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    14800274382: "checker: a queued job started after its parent was undone and had run again, a stated limit",
+    14800274626: "checker: a retry got the choice of a replaced worker that had begun a call first, a stated limit",
+    14800279075: "the incident about a row that was committed after its undo held up the job's next run",
+    14800271686: "checker: a row was committed after `undo_to` had undone its call, so `contradiction` was right",
+    14700271311: "checker: a job had gone on without a call that then landed, so `abandoned_call` was right",
     14700278934: "checker: like 14700275823, where a probe had found the call",
     14700275823: "checker: like 13100279634, where the agent had asked to acquire the ended turn",
     14500278573: "checker: a call was undone beneath one that stayed for a third's closed window, a stated limit",

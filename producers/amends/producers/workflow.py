@@ -23,7 +23,7 @@ from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import EndFlow, Failed, OnExisting, OpenFlow, Outcome
 from amends.producers.flows.preflight import Preflight
 from amends.producers.flows.savepoints import NOT_UNDONE
-from amends.producers.flows.verdict import FailFlow
+from amends.producers.flows.verdict import FailFlow, ending_as
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
@@ -504,6 +504,10 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         Further calls are rejected, and the `with` block then ends with the outcome `Failed`. If the wait times out or
         the ledger is unreachable, the report's `complete` is False. In async code, use `fail_async`.
 
+        An undo cannot see the rows that a tool has written in an open transaction. In a job with `retry_within`, the
+        rollback then begins at the end of the `with` block, and the report is incomplete. In any other workflow, end
+        the transaction first.
+
         Args:
             reason: An explanation for operators, or the exception that caused the failure.
             within: How long to wait for the rollback.
@@ -686,7 +690,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if live is None or self._has_failed:
             return None
         calls = live.scope.events.call_log
-        if live.scope.terms.retry_within_ms and (tools := calls.open_writes.list_awaiting_commit()):
+        if live.scope.terms.retry_within_ms and (tools := calls.open_writes.list_awaiting_commit(only_certain=True)):
             logger.warning(_OPEN_TRANSACTION, self.id, ", ".join(tools))
         if calls.kept is not None:
             if self._session.leave_lease_ms is None:
@@ -717,7 +721,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             return session.end(cause)
         session.leave_lease_ms = session.pause_reason = None  # there is nothing to resume
         flow = session.end(cause)
-        return flow and _ending_as(Failed(f"GateRejected: {rejection.message}"[:500]), self._gate.after_rollback(flow))
+        return flow and ending_as(Failed(f"GateRejected: {rejection.message}"[:500]), self._gate.after_rollback(flow))
 
     def _warn_of_clean_exit(self, error: BaseException) -> None:
         """Warn if the block fails by an exception that the program's user will see as a success."""
@@ -747,8 +751,3 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             block.exit()
         if self._session.span is not None:
             self._session.span.detach()
-
-
-def _ending_as(outcome: Outcome, flow: EndFlow) -> EndFlow:
-    yield from flow
-    return outcome

@@ -202,7 +202,13 @@ def stays_after_undo(contract: Contract) -> bool:
     undo = contract.undo
     if undo is None or not (undo.commutes and undo.residue) or contract.verify is not None:
         return False
-    return not any(find_reads(contract, text).output for text in undo.arguments.values())
+    return not undo_reads_output(contract)
+
+
+def undo_reads_output(contract: Contract) -> bool:
+    """Whether an argument of the undo comes from the call's result."""
+    arguments = contract.undo.arguments.values() if contract.undo else ()
+    return any(find_reads(contract, text).output for text in arguments)
 
 
 def may_change_id(later: Contract, tool_name: str) -> bool:

@@ -162,6 +162,11 @@ def digest(data: bytes) -> str:
     return sha256(data).hexdigest()
 
 
+def instance_of(attempt: str) -> str:
+    """Return the scope that has made an attempt."""
+    return attempt.partition(_RETRY_OF)[0].rpartition("-")[0]
+
+
 def is_attempt_of(attempt: str, instance: str) -> bool:
     """Return whether the scope `instance` has made an attempt."""
     return attempt.startswith(instance) and not attempt[len(instance) :][:1].isalnum()

@@ -16,8 +16,8 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
 from amends.processors.model.state import NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step, replace
 from amends.processors.model.step_queries import call_status
-from amends.schemas.contract import stays_after_undo
-from amends.schemas.keys import is_attempt_of
+from amends.schemas.contract import Contract, stays_after_undo, undo_reads_output
+from amends.schemas.keys import instance_of, is_attempt_of
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import sets_value
@@ -31,16 +31,18 @@ def note_unanswered(workflow: Workflow, step_ids: Iterable[str]) -> None:
             continue
         if sets_value(contract, step.flow.touches if step.flow else ()):
             continue
-        if _has_cancelled(workflow, step, contract.undo.agent_tool):
+        if _has_cancelled(workflow, step, contract):
             continue
         if not (step.is_request or is_run_again(step.tool_name)) and _was_caught(workflow, step):
             workflow.put(replace(step, is_taken_for_failed=True))
 
 
-def _has_cancelled(workflow: Workflow, step: Step, agent_tool: str) -> bool:
-    """Whether the job has passed an id of the call to its own tool for undoing it."""
-    ids = _list_ids([step]).union(step.flow.makes or () if step.flow else ())
-    later = (each for each in workflow.steps[step.number :] if each.tool_name == agent_tool)
+def _has_cancelled(workflow: Workflow, step: Step, contract: Contract) -> bool:
+    """Whether the job has passed the call's new id, or the argument that its undo takes, to its own tool for that."""
+    assert contract.undo is not None
+    made = step.flow.makes if step.flow and undo_reads_output(contract) else None
+    ids = set(made or _list_ids([step]))
+    later = (each for each in workflow.steps[step.number :] if each.tool_name == contract.undo.agent_tool)
     return not ids.isdisjoint(_list_ids(each for each in later if call_status(each) is PRESENT))
 
 
@@ -51,8 +53,8 @@ def _was_caught(workflow: Workflow, step: Step) -> bool:
     if not step.resends and any(each.state is AttemptState.SUCCEEDED for each in step.attempts):
         return True  # an earlier try has got the result, and has rolled its record of it back
     regular = (each for it in workflow.steps[step.number :] if not it.is_on_error for each in it.attempts)
-    later = {each.name.rpartition("-")[0]: each.started_offset for each in regular}  # by try
-    return any(later.get(each.name.rpartition("-")[0], NOWHERE) > each.ended_offset for each in step.attempts)
+    later = {instance_of(each.name): each.started_offset for each in regular}  # by try
+    return any(later.get(instance_of(each.name), NOWHERE) > each.ended_offset for each in step.attempts)
 
 
 def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.caught_errors import is_batch
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, replace, truncate_text
+from amends.processors.model.state import CLOSED_UNDO, NO_EFFECT, replace, truncate_text
 from amends.processors.model.step_queries import has_undone_any
 from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
 from amends.schemas.contract import stays_after_undo
@@ -26,6 +26,15 @@ def note(workflow: Workflow, event: WorkflowEvent) -> None:
     if table in tables or ON_ERROR not in event.attributes:
         tables[table] = ON_ERROR in event.attributes
         workflow.put_header(replace(workflow.header, own_tables=tuple(tables.items())[:TABLES_MAX]))
+
+
+def report_late_commit(workflow: Workflow, step_id: str, offset: int, at_ms: int) -> None:
+    """Open the incident if a call was undone before its rows were committed, as after a deadline or `undo_to`."""
+    step = workflow.find(step_id)
+    if step is not None and step.undo is not None and step.undo.state in CLOSED_UNDO:
+        reason = f"{step.tool_name} was undone before its transaction was committed, so the undo could not see its "
+        reason += "rows. Correct any rows that it, or another undone call, has left"
+        workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)
 
 
 def report(workflow: Workflow, offset: int, at_ms: int) -> None:

@@ -79,9 +79,9 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
     if reported and lists_steps:
         steps, digits = _describe_steps(workflow, summaries.at_most(STEPS_MAX, reported))
         attributes[UNDONE_STEPS] = digits
-    incidents = workflow.list_open_incidents()
-    if header.own_tables:  # the job's next run would wait for an incident that is counted here
-        incidents = [(step, each) for step, each in incidents if step is not None or each.kind != own_tables.KIND]
+    all_incidents = workflow.list_open_incidents()
+    # A job's next run would wait for an incident that is counted here.
+    incidents = [each for step, each in all_incidents if step is not None or each.kind != own_tables.KIND]
     return WorkflowEcho(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,

@@ -59,7 +59,7 @@ from amends.schemas.attributes.chats import (
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
-from amends.schemas.attributes.jobs import CHOICE, OWN_TABLE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
+from amends.schemas.attributes.jobs import CHOICE, COMMITTED, OWN_TABLE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
 from amends.schemas.attributes.lookups import CHILD_SKIPS
 from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
 from amends.schemas.attributes.undos import REPLIES_WITHIN
@@ -230,6 +230,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.put_header(replace(workflow.header, has_choices=True))
         if OWN_TABLE in event.attributes:
             own_tables.note(workflow, event)
+        if COMMITTED in event.attributes:
+            own_tables.report_late_commit(workflow, event.attributes[COMMITTED], offset, at_ms)
         if UNSURE_CHILD in event.attributes:
             workflow.put_header(replace(workflow.header, unsure_child=truncate_text(event.attributes[UNSURE_CHILD])))
         if BUILT_ON in event.attributes:

@@ -681,7 +681,7 @@ class CallLog:
                 step = self._find_with_other_secret(call, wall_ms)
                 identity = identity if step is None else step.call_id
         if self.open_writes.dropped and step is not None:
-            self.open_writes.dropped.discard(step.step_id)
+            self.open_writes.note_repeat(step.step_id)
         if self._matched_early and step is not None and step.may_stand():
             self._doubt_early_matches(step)
         if call.tool_call_id is None:

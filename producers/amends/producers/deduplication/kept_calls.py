@@ -59,7 +59,8 @@ _CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that
 _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
 _STILL_GONE = (
     "an earlier try has made this call, and its verify handler does not find the effect, even after it was sent again "
-    "under its key. Someone may have cancelled it, or verify may not see the job's open transaction"
+    "under its key. Someone may have cancelled it, or verify may not see the job's open transaction. With "
+    "fail_on=(OutcomeUnknown,), such a job starts afresh"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
@@ -178,7 +179,8 @@ class KeptCalls:
         if (refused := self._refused_choice) is None:
             return False
         repeats = [step for step in self.made if step.call_digest == refused.started.call_digest]
-        return bool(repeats) and not repeats[-1].may_stand() and is_ended_by(error, refused)
+        # An earlier attempt may have got no answer. The rollback then finds out what became of it.
+        return bool(repeats) and not repeats[-1].present and is_ended_by(error, refused)
 
     def note_still_gone(self, step_id: str) -> Pending:
         """Return what this try gets, however often it asks, for a call whose effect a re-send has not brought back."""

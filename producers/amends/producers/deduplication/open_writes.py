@@ -5,6 +5,9 @@ the retry got the tool's recorded result, nothing would insert the row again. So
 `UNCOMMITTED`, and a later event says when its transaction has been committed. A mark without that event makes the
 call's result unfit for a replay, whether the transaction was rolled back or its process was killed.
 
+A tool that has only called a stored function may just have read. Its call is marked only if it has a key, so that the
+doubt costs no undo. If its transaction is rolled back without an error, the mark stays, but this try goes on as before.
+
 A tool that is cut off has no outcome to mark. If it has a key, the retry sends it again anyway. If it has only a probe,
 which may find its other half, its STARTED is marked inside a transaction. That mark counts only without an outcome.
 """
@@ -43,6 +46,7 @@ class OpenWrites:
         rolled_back: Those of them that this scope has seen rolled back, oldest first.
         dropped: The steps whose transaction this try or the last has seen rolled back, even if their tools did not
             write in it, and which no call has repeated. The job has probably lost its record of them.
+        repeated: The steps that were dropped until a call has repeated them. Their transaction may fail again.
         open: By step id, how many of its writes are in transactions that have not ended.
     """
 
@@ -50,7 +54,9 @@ class OpenWrites:
         self.lost: set[str] = set()
         self.rolled_back: dict[str, None] = {}
         self.dropped: set[str] = set()
+        self.repeated: set[str] = set()
         self.open = Counter[str]()
+        self._certain: set[str] = set()  # the steps whose tools are known to have written
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
         self._before: dict[str, str] = {}  # for those, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}  # the same, by resources and after-image
@@ -63,13 +69,21 @@ class OpenWrites:
         elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED and event.writer is Party.AGENT:
             self.dropped.clear()  # if this try was killed, nothing says which calls it has repeated
 
-    def list_awaiting_commit(self) -> list[str]:
-        """Return the tools whose calls have returned, and whose transactions are still open."""
-        return sorted({each.tool_name for each in self._marked.values()})
+    def note_repeat(self, step_id: str) -> None:
+        """Note that a call has matched a step."""
+        if step_id in self.dropped:
+            self.dropped.discard(step_id)
+            self.repeated.add(step_id)
 
-    def begin(self, step_id: str) -> None:
-        """Note that a running tool has written in a transaction."""
+    def list_awaiting_commit(self, *, only_certain: bool) -> list[str]:
+        """Return the tools whose calls have returned, and whose transactions are still open."""
+        return sorted({each.tool_name for id, each in self._marked.items() if id in self._certain or not only_certain})
+
+    def begin(self, step_id: str, *, is_certain: bool) -> None:
+        """Note that a running tool has written in a transaction, or may have."""
         self.open[step_id] += 1
+        if is_certain:
+            self._certain.add(step_id)
 
     def mark(self, outcome: StepEvent, started: StepEvent | None = None) -> StepEvent:
         """Return a call's outcome, with `UNCOMMITTED` if one of its writes is still open."""
@@ -105,7 +119,9 @@ class OpenWrites:
         if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
             return None
         if not is_committed:
-            return self._lose(self._marked.pop(step_id))
+            outcome = self._marked.pop(step_id)
+            has_only_read = step_id not in self._certain and sys.exception() is None
+            return None if has_only_read else self._lose(outcome)
         if step_id in self.open:
             return None
         outcome = self._marked.pop(step_id)

@@ -7,13 +7,19 @@ from collections.abc import Callable
 
 EndWrite = Callable[[bool], None]
 """Reports whether a write has been committed. It is called once."""
-BeginCall = Callable[[bool], EndWrite]
-"""Notes that a call has run in an open transaction, and whether its tool has written there."""
+BeginCall = Callable[[bool | None], EndWrite]
+"""Notes that a call has run in an open transaction, and whether its tool has written there, or None if it may have."""
 
 _WRITE = re.compile(
     r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin)\b|^\s*replace\b", re.IGNORECASE
 )
-_LITERAL = re.compile(r"'[^']*'")
+_LITERAL_OR_COMMENT = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_CALLED = re.compile(r"(?<![\w.])([a-z_][\w.]*+)\s*\(")
+_NEVER_WRITES = re.compile(
+    r"select|from|join|on|using|where|having|by|as|and|or|not|in|any|all|exists|when|then|else|values|over|filter|cast"
+    r"|count|sum|min|max|avg|coalesce|lower|upper|now|set_config|current_setting|(?:amends\.|pg_|txid_).*"
+)
+"""The keywords and the common built-in functions that are followed by a parenthesis."""
 _CONTROL = re.compile(
     r"\s*(?P<verb>begin|start|commit|end|rollback|abort|savepoint|release)\b"
     r"""(?:\s+(?:transaction|work|(?P<to>to)|savepoint)\b)*\s*["`]?(?P<name>[^\s"`;]*)""",
@@ -23,7 +29,13 @@ _CONTROL = re.compile(
 
 def is_write(sql: object) -> bool:
     """Return whether a statement may change rows."""
-    return _WRITE.search(_LITERAL.sub("", str(sql))) is not None
+    return _WRITE.search(_LITERAL_OR_COMMENT.sub(" ", str(sql))) is not None
+
+
+def calls_function(sql: str) -> bool:
+    """Return whether a statement may write through a stored function, as `select place_order(7)` does."""
+    query = _LITERAL_OR_COMMENT.sub(" ", sql).lower().replace('"', "")
+    return not all(map(_NEVER_WRITES.fullmatch, _CALLED.findall(query)))
 
 
 def is_end(sql: str) -> bool:

@@ -17,11 +17,18 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any
-from weakref import WeakKeyDictionary
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, ref
 
-from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, SqlTransaction, is_end, is_write
-from amends.producers.execution.orm_transactions import begin_own_write, is_in_transaction
+from amends.producers.deduplication.sql_transaction import (
+    BeginCall,
+    EndWrite,
+    SqlTransaction,
+    calls_function,
+    is_end,
+    is_write,
+)
+from amends.producers.execution.orm_transactions import begin_own_write, is_in_orm_transaction
 from amends.tools.calling.blocks import find_owner
 
 logger = logging.getLogger(__name__)
@@ -31,10 +38,16 @@ IsOpen = Callable[[Any], bool]
 
 _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
 
+
+class _Write(NamedTuple):
+    is_open: IsOpen
+    is_certain: bool  # otherwise the tool has called a function, which may only read
+
+
 _transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection
-_written: ContextVar[dict[Any, IsOpen] | None] = ContextVar("amends_written_connections", default=None)
+_written: ContextVar[dict[Any, _Write] | None] = ContextVar("amends_written_connections", default=None)
 """The connections on which the running tool has an open write."""
-_last_followed: ContextVar[SqlTransaction | None] = ContextVar("amends_last_transaction", default=None)
+_last_followed: ContextVar[ref[SqlTransaction] | None] = ContextVar("amends_last_transaction", default=None)
 
 
 def listen_to_drivers() -> None:
@@ -47,20 +60,26 @@ def listen_to_drivers() -> None:
                 logger.warning("amends cannot see the transactions of this version of %s: %s", name, error)
 
 
+def is_in_driver_transaction() -> bool:
+    """Return whether the caller or an earlier tool has written in a transaction that is still open."""
+    transaction = _find_last_followed()
+    return transaction is not None and transaction.is_followed
+
+
 @contextmanager
 def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
     """Surround a tool. If it writes through `orms`, they decide: in a test, their commit may never reach the driver."""
     listen_to_drivers()
-    around = _last_followed.get()
-    written: dict[Any, IsOpen] = {}
+    around = _find_last_followed()
+    written: dict[Any, _Write] = {}
     token = _written.set(written)
     try:
         yield
     finally:
         _written.reset(token)
-        for connection, is_open in list(written.items()):
-            if not orms and is_open(connection):
-                _follow(connection, begin(True))
+        for connection, write in list(written.items()):
+            if not orms and write.is_open(connection):
+                _follow(connection, begin(write.is_certain or None))
         if around is not None and around.is_followed and not written:
             around.add(begin(False))
 
@@ -68,7 +87,13 @@ def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
 def _follow(connection: Any, end: EndWrite) -> None:
     transaction = _transactions.setdefault(connection, SqlTransaction())
     transaction.add(end)
-    _last_followed.set(transaction)
+    _last_followed.set(ref(transaction))
+
+
+def _find_last_followed() -> SqlTransaction | None:
+    """Return the transaction that this thread or task has last written in, unless its connection has been dropped."""
+    reference = _last_followed.get()
+    return None if reference is None else reference()
 
 
 def _is_idle() -> bool:
@@ -90,11 +115,13 @@ def _note(connection: Any, sql: object, is_open: IsOpen) -> None:
     elif is_end(text) or not is_open(connection):
         written.pop(connection, None)
     elif is_write(text):
-        written[connection] = is_open
+        written[connection] = _Write(is_open, is_certain=True)
+    elif connection not in written and calls_function(text):
+        written[connection] = _Write(is_open, is_certain=False)
 
 
 def _note_outside_tool(connection: Any, text: str, is_open: IsOpen) -> None:
-    if is_in_transaction():  # an ORM follows its own transactions
+    if is_in_orm_transaction():  # an ORM follows its own transactions
         return
     if (end := begin_own_write(text, follows_any=connection not in _transactions)) is None:
         return
@@ -161,6 +188,7 @@ def _listen_to_psycopg(psycopg: Any) -> None:
 
     for connection, cursor in ((psycopg.Connection, psycopg.Cursor), (psycopg.AsyncConnection, psycopg.AsyncCursor)):
         _observe(connection, "_exec_command", is_open, find_command)  # the driver's own BEGIN, SAVEPOINT and COMMIT
+        _observe(connection, "close", is_open, lambda _: "rollback")
         _observe(cursor, "_convert_query", is_open)  # each kind of cursor calls this before it sends a statement
 
 
@@ -170,6 +198,7 @@ def _listen_to_asyncpg(asyncpg: Any) -> None:
 
     prepared = asyncpg.prepared_stmt.PreparedStatement
     _observe(asyncpg.Connection, "execute", is_open)
+    _observe(asyncpg.Connection, "close", is_open, lambda *_: "rollback")
     for name in ("copy_to_table", "copy_records_to_table"):
         _observe(asyncpg.Connection, name, is_open, lambda *_: "insert")
     for name in vars(prepared).keys() & {"executemany", "fetch", "fetchmany", "fetchrow", "fetchval"}:
@@ -185,6 +214,7 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
     def derive_cursor(base: type) -> type:
         derived = _derive(base, is_open, "execute", "executemany", "copy_expert")
         _observe(derived, "copy_from", is_open, lambda *_: "insert")
+        _observe(derived, "callproc", is_open, lambda *_: "select procedure()")
         return derived
 
     class Connection(psycopg2.extensions.connection):  # type: ignore[misc]
@@ -200,7 +230,8 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
 
     _take_name(Connection)
     _observe(Connection, "commit", is_open, find_commit)
-    _observe(Connection, "rollback", is_open, lambda _: "rollback")
+    for name in ("rollback", "close"):
+        _observe(Connection, name, is_open, lambda _: "rollback")
     original = psycopg2._connect  # `psycopg2.connect` looks this up, also where it was imported by name
     psycopg2._connect = connect
 

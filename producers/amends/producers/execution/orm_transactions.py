@@ -61,7 +61,7 @@ def begin_own_write(sql: object, *, follows_any: bool = False) -> EndWrite | Non
     return (lambda _: None) if end is None and follows_any and is_write(sql) else end
 
 
-def is_in_transaction() -> bool:
+def is_in_orm_transaction() -> bool:
     """Return whether the caller has an open `atomic` block or session, in which a tool could write."""
     return bool(_list_atomic_connections() or _list_open())
 
@@ -101,6 +101,10 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
     connection = context["connection"]
+    if str(sql).startswith("RELEASE SAVEPOINT") and _is_in_test_case(connection, depth=-1):
+        for entry in connection.run_on_commit:  # outside the test, the program's block would have committed here
+            if isinstance(entry[1], _OnCommit):
+                entry[1]()
     will_commit = not _is_in_test_case(connection) if connection.in_atomic_block else connection.autocommit
     if will_commit and (end := begin_own_write(sql)):
         _await_commit(connection, end)
@@ -135,6 +139,10 @@ class _OnCommit:
             self._end(True)
 
 
+def _count_callbacks(connection: Any) -> int:
+    return sum(not isinstance(entry[1], _OnCommit) for entry in connection.run_on_commit)
+
+
 @contextmanager
 def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> Iterator[None]:
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
@@ -142,10 +150,13 @@ def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> It
             used.add(connection)
         return execute(sql, *arguments)
 
+    callbacks = _count_callbacks(connection)
     try:
         with connection.execute_wrapper(note):
             yield
     finally:
+        if _count_callbacks(connection) > callbacks and not _is_in_test_case(connection):
+            used.add(connection)  # a rollback drops the tool's callback, as it would a row
         has_written = connection in used
         if not _is_in_test_case(connection, depth=-1 if has_written else 0):
             _await_commit(connection, begin(has_written))

@@ -56,7 +56,14 @@ from amends.producers.flows.savepoints import (
     undo_all_flow,
     undo_to_flow,
 )
-from amends.producers.flows.verdict import FailFlow, ResolveFlow, fail_and_wait_flow, resolve_flow
+from amends.producers.flows.verdict import (
+    FailFlow,
+    ResolveFlow,
+    ending_as,
+    fail_and_wait_flow,
+    postponed_fail_flow,
+    resolve_flow,
+)
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import Tracking
 from amends.producers.model.effects import StatusView
@@ -168,6 +175,7 @@ class Session:
         self.pause_reason: str | None = None
         self._pause_kind = PauseKind.RESUME
         self._failed: Failed | None = None  # set once `fail` has reported a failure
+        self._postponed_failure: FailFlow | None = None  # no undo could see the rows of the job's open transaction
         self._secrets_around: set[str] = set()
 
     @property
@@ -526,10 +534,14 @@ class Session:
         if scope is None or self.live is None:
             return None
         scope.is_left = True  # no further calls, even if the policy leaves the workflow running
-        if not self.live.observe:
-            return fail_and_wait_flow(scope.terms, error, reason, within_ms)
-        drive(observed_end_flow(scope.terms, RuntimeError(self._failed.error)), scope.perform)
-        return None
+        if self.live.observe:
+            drive(observed_end_flow(scope.terms, RuntimeError(self._failed.error)), scope.perform)
+            return None
+        flow = fail_and_wait_flow(scope.terms, error, reason, within_ms)
+        writes = scope.events.call_log.open_writes
+        has_open_writes = scope.terms.retry_within_ms and writes.list_awaiting_commit(only_certain=False)
+        self._postponed_failure = flow if has_open_writes else None
+        return postponed_fail_flow() if has_open_writes else flow
 
     def _acting(self) -> Scope | None:
         """Return the scope, which must be open and belong to this process, or None if nothing is recorded."""
@@ -555,6 +567,11 @@ class Session:
         if scope.inherited():
             self.outcome = LeftOpen("the scope belongs to the process that opened it")
             return None
+        if self._failed and self._postponed_failure:
+            if error is None or isinstance(error, Exception):
+                return ending_as(self._failed, self._postponed_failure)
+            self.live.runtime.run_outside_collection(functools.partial(scope.events.report_failure, self._failed.error))
+            self._flush_before_exit(error)
         if self._failed is not None or self.joining is not None:
             self.outcome = self._failed or LeftOpen("the scope only joined the workflow")
             self.live.runtime.run_outside_collection(self._withdraw_start)
@@ -675,7 +692,12 @@ class Session:
             self._left(reason)
 
         live.runtime.run_outside_collection(leave)
-        if isinstance(error, SystemExit | KeyboardInterrupt) and not live.observe:
+        if not live.observe:
+            self._flush_before_exit(error)
+
+    def _flush_before_exit(self, error: BaseException) -> None:
+        scope = self.scope
+        if isinstance(error, SystemExit | KeyboardInterrupt):
             scope.status.changed.wait(lambda: None if scope.events.count_pending_writes() else True, EXITING_WAITS_MS)
 
     def _left(self, reason: str) -> None:

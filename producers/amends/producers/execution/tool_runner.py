@@ -21,9 +21,8 @@ from amends.producers.deduplication.own_writes import OwnWrites
 from amends.producers.execution import clock
 from amends.producers.execution.call_site import read_call_site
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result
-from amends.producers.execution.orm_transactions import is_in_transaction
 from amends.producers.execution.scope import EVENT_EFFECTS, Scope
-from amends.producers.execution.tool_transactions import await_watching_writes, call_watching_writes
+from amends.producers.execution.tool_transactions import await_watching_writes, call_watching_writes, is_in_transaction
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model.effects import (
     CallFlow,
@@ -359,7 +358,8 @@ class CallExecution:
     def _invoke(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
         if self._scope.events.follows_transactions:
-            invoke = partial(call_watching_writes, partial(self._scope.events.begin_call, step.step_id), invoke)
+            begin = partial(self._scope.events.begin_call, self.call.contract, step.step_id)
+            invoke = partial(call_watching_writes, begin, invoke)
         with running(step), self.span or _UNTRACED:
             if self._timeout_ms is None:
                 self.result = _result_of(invoke, effect.key, step)
@@ -410,7 +410,8 @@ class CallExecution:
     async def _invoke_async(self, effect: Invoke, invoke: Callable[[str], Any]) -> Result:
         step = self._running(effect)
         if self._scope.events.follows_transactions:
-            invoke = partial(await_watching_writes, partial(self._scope.events.begin_call, step.step_id), invoke)
+            begin = partial(self._scope.events.begin_call, self.call.contract, step.step_id)
+            invoke = partial(await_watching_writes, begin, invoke)
         with running(step), self.span or _UNTRACED:
             try:
                 if self._timeout_ms is None:

@@ -11,7 +11,7 @@ from collections.abc import Generator
 from typing import Any
 
 from amends.producers.flows.intent import ScopeConfig, workflow_event
-from amends.producers.flows.lifecycle import SUPERSEDED, with_reply_time
+from amends.producers.flows.lifecycle import SUPERSEDED, EndFlow, Outcome, with_reply_time
 from amends.producers.flows.savepoints import require_running
 from amends.producers.model import error_messages
 from amends.producers.model.call_results import CallResult
@@ -121,3 +121,15 @@ def fail_and_wait_flow(config: ScopeConfig, error: Failure | None, reason: str, 
     if end.folded_to < offset:
         return Story("The failure is recorded, but no processor has confirmed a rollback yet.", complete=False)
     return build_workflow_story(end)
+
+
+def postponed_fail_flow() -> FailFlow:
+    """Return the report of a failure that is recorded only at the end of the `with` block."""
+    yield from ()
+    return Story("Nothing is undone yet, because the job's transaction is still open.", complete=False)
+
+
+def ending_as(outcome: Outcome, flow: Generator[Effect, Any, object]) -> EndFlow:
+    """Run a flow at the end of a `with` block, and return `outcome` whatever it returns."""
+    yield from flow
+    return outcome

@@ -379,7 +379,7 @@ def pending(subject: str, found: Pending) -> AmendsError:
             step=found.step_id,
         )
     if found.why:
-        todo = "The call was not made. Check the external service; to make the call anyway, give it a new call_id."
+        todo = "No new call was made. Check the external service; to make one anyway, give it a new call_id."
         return OutcomeUnknown(f"{subject}: {found.why}. {todo}", step=found.step_id)
     return OutcomeUnknown(
         f"{subject}: the same call was made earlier and its outcome is unknown. It was not made again, because the "

@@ -23,8 +23,8 @@ from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.execution.start_limit import StartLimit
-from amends.producers.execution.tool_transactions import listen_to_databases
-from amends.producers.flows.intent import heartbeat
+from amends.producers.execution.tool_transactions import listen_to_databases, watch_replay
+from amends.producers.flows.intent import heartbeat, workflow_event
 from amends.producers.flows.lifecycle import (
     Opening,
     with_reply_time,
@@ -63,9 +63,10 @@ from amends.schemas.attributes.calls import ABANDONED, KEPT, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import UndoTerms
+from amends.schemas.contract import Contract, UndoTerms
 from amends.schemas.facts import Failure, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import retried_step, salt_of
+from amends.schemas.rules.repeats import can_send_again
 
 logger = logging.getLogger(__name__)
 
@@ -155,6 +156,8 @@ class EventTracker:
                 call.contract.tool_name,
                 retried_step(admission.attempt),
             )
+        if type(admission) is Recorded and admission.step_id in self.call_log.open_writes.repeated:
+            watch_replay(partial(self.begin_call, call.contract, admission.step_id))
         if self.own_writes is not None:
             self.own_writes.note_call(call.contract)
         if (undo := call.contract.undo) is not None and undo.agent_tool:
@@ -344,11 +347,13 @@ class EventTracker:
             self.choice_names.add(name)
             return "" if self.call_log.kept is None else self.call_log.kept.recall_choice(name)
 
-    def begin_call(self, step_id: str, has_written: bool) -> EndWrite:
+    def begin_call(self, contract: Contract, step_id: str, has_written: bool | None) -> EndWrite:
         """See `BeginCall`."""
-        return self.begin_write(step_id) if has_written else partial(self.call_log.open_writes.end_around, step_id)
+        if has_written or (has_written is None and can_send_again(contract, age_ms=0)):
+            return self.begin_write(step_id, is_certain=bool(has_written))
+        return partial(self.call_log.open_writes.end_around, step_id)
 
-    def begin_write(self, step_id: str) -> EndWrite:
+    def begin_write(self, step_id: str, *, is_certain: bool = True) -> EndWrite:
         """Note that a running tool has written in a transaction, and return the function that reports its end."""
         writes = self.call_log.open_writes
 
@@ -356,7 +361,7 @@ class EventTracker:
             with self._lock:
                 event = writes.end(step_id, is_committed=is_committed)
             status = self._status.latest
-            is_lost = self.has_written_success and not is_committed
+            is_lost = is_certain and self.has_written_success and not is_committed
             if is_lost and status is not None and INTERRUPTION not in status.attributes:  # this opens an incident
                 beat = heartbeat(self._terms, status, self._terms.instance, clock.wall_ms())
                 event = replace(beat, status=WorkflowStatus.FAILED, reason=ROLLED_BACK_LATER)
@@ -364,7 +369,7 @@ class EventTracker:
                 self.queue_untracked(event)
 
         with self._lock:
-            writes.begin(step_id)
+            writes.begin(step_id, is_certain=is_certain)
         return end
 
     def _record_own_write(self, attributes: dict[str, str]) -> None:
@@ -509,6 +514,13 @@ class EventTracker:
         for beat in self._heartbeats.of_agent(clock.wall_ms()):
             if isinstance(beat, WorkflowEvent) and beat.lease_ms is not None:
                 self.queue(replace(beat, lease_ms=lease_ms, attributes=paused or {}))
+
+    def report_failure(self, reason: str) -> None:
+        """Queue the workflow's failure, for a scope that cannot wait for its rollback."""
+        if (status := self._status.latest) is not None:
+            terms = self._terms
+            failed = WorkflowStatus.FAILED
+            self.queue(workflow_event(terms, status, failed, clock.wall_ms(), instance=terms.instance, reason=reason))
 
     def report_interruption(self, cause: Failure) -> None:
         """Queue a final heartbeat that says why no more will follow. Never waits."""
