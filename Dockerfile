@@ -8,7 +8,7 @@
 # To pin the base image by digest, pass --build-arg PYTHON=python:…@sha256:….
 # To use your own package index, pass --secret id=pip.conf,src=FILE. If it has a private CA, also pass --secret
 # id=ca.crt,src=FILE and refer to /run/secrets/ca.crt in pip.conf. Neither file is stored in a layer.
-ARG PYTHON=python:3.11.14-slim-bookworm
+ARG PYTHON=python:3.15.1-slim-trixie
 
 FROM ${PYTHON} AS build
 ARG EXTRAS=processors,faust,compensators,mcp,console,web,otel,encryption,aws,postgres

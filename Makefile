@@ -84,7 +84,7 @@ coverage: $(STAMP)
 test-docker: $(STAMP)
 	$(BIN)/python -m tests.containers $(ARGS)
 
-# Node and npm come from a wheel, so the machine needs neither.
+# Node 26 and npm come from the machine.
 NPM := $(BIN)/python -m tests.support.typescript
 
 # Builds the npm package as dist/amends-VERSION.tgz.

@@ -22,7 +22,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -41,7 +41,6 @@ from bench.loads import Agent
 from bench.report import Figures, percentile
 from bench.scale.meters import socket_bytes
 
-T = TypeVar("T")
 GRACE_MS = 10_000
 """A child must start within half of this after its announcement."""
 FAMILIES_AT_ONCE = 200
@@ -76,7 +75,7 @@ class Console:
         return None
 
 
-def _await(look: Callable[[], T | None], failure: str) -> T:
+def _await[T](look: Callable[[], T | None], failure: str) -> T:
     until = time.monotonic() + WITHIN_S
     while not (found := look()):
         if time.monotonic() > until:

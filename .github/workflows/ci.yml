@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.x"] # the oldest supported release and the newest stable one
+        python: ["3.13", "3.x"] # the oldest supported release and the newest stable one
     steps:
       - uses: actions/checkout@v5
         with:
@@ -32,6 +32,9 @@ jobs:
           check-latest: true
           cache: pip
           cache-dependency-path: constraints.txt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make install
       - run: make check
       - run: make test

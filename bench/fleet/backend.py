@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
-from typing import TypeVar, cast
+from typing import cast
 from unittest.mock import patch
 
 from amends.compensators.core.effects import CallAnswer, CallUndo, Uncertain
@@ -21,8 +21,6 @@ from amends.testing._agents import _Connection
 from amends.testing._executor import CommandExecutor
 from bench.fleet.judge import Decision
 from bench.fleet.timeline import STUCK_AFTER_S, Timeline
-
-T = TypeVar("T")
 
 POLL_MS = 250
 HEARTBEAT_CHECK_MS = 2_000
@@ -107,7 +105,7 @@ class SandboxBackend(Backend):
             step_ms = min(step_ms, due_ms - self._sandbox.now_ms)
         return max(1, step_ms)
 
-    def _wait(self, look: Callable[[], T | None], within_ms: int) -> T | None:
+    def _wait[T](self, look: Callable[[], T | None], within_ms: int) -> T | None:
         until_ms = self._timeline.now_ms + within_ms
         while (found := look()) is None and self._timeline.now_ms < until_ms:
             if self._connection.is_closed:

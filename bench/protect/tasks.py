@@ -21,7 +21,7 @@ from bench.report import Figures
 SIDES = ("plain", "cancelling", "protected")
 ATTEMPTS = 2
 REQUEST = {"messages": "Book my trip to Rome."}
-Script = Generator[Turn, ToolMessage, None]
+Script = Generator[Turn, ToolMessage]
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from itertools import zip_longest
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.processors.engines.transactional.disk_storage import DiskStorage
 from amends.processors.model.config import PartitionConfig
@@ -31,7 +31,6 @@ from bench.alone import Entry
 from bench.tools import LANE, StepRefusedError, step
 from bench.workload.jobs import Job
 
-T = TypeVar("T")
 Records = list[tuple[bytes, bytes]]
 IN_FLIGHT = 8
 """Workflows that run at once. The processor gets one event of each in a batch, so it plans after every event."""
@@ -206,7 +205,7 @@ class InProcessProcessor:
                 raise SystemExit(f"the processor rejected an event: {record.headers}")
 
 
-def in_own_process(function: Callable[..., T], *arguments: Any) -> T:
+def in_own_process[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call `function` in a forked process, so that its heap and its collector settings affect nothing else."""
     with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
         return pool.submit(function, *arguments).result()

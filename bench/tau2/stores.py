@@ -33,7 +33,7 @@ class Table(dict[str, Any]):
         return super().__getitem__(key)
 
     def get(self, key: str, default: Any = None) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401 - dict.get would bypass the copying
+        return self[key] if key in self else default
 
     def __setitem__(self, key: str, value: Any) -> None:
         self._own.add(key)

@@ -65,7 +65,7 @@ for command in sys.argv[1:]:
 
 MYPY_CONFIG = """
 [mypy]
-python_version = 3.11
+python_version = 3.13
 strict = True
 plugins = pydantic.mypy
 [mypy-guide.*]

@@ -13,7 +13,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import psutil
 import redis
@@ -30,8 +29,6 @@ from amends.local.supervision.components import ManagedProcess
 DISK_BYTES = 1
 DIES_OF_ITS_DISK_S = 20.0
 FULL_BYTES = "1"
-
-Victim = TypeVar("Victim")
 
 
 @dataclass
@@ -261,7 +258,7 @@ def _quorum(cluster: KafkaCluster) -> int:
     return sum(broker.alive for broker in cluster.brokers)
 
 
-def _one(among: Sequence[Victim], fault: Fault) -> Victim:
+def _one[Victim](among: Sequence[Victim], fault: Fault) -> Victim:
     found = list(among)
     return found[int(fault.pick * len(found))]
 

@@ -11,9 +11,8 @@ import contextlib
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from enum import StrEnum
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-Answer = TypeVar("Answer")
 START_DEADLINE_S = 10.0
 
 
@@ -40,7 +39,7 @@ class Loop:
         self._servers.append(server)
         return server
 
-    def run(self, work: Coroutine[Any, Any, Answer]) -> Answer:
+    def run[Answer](self, work: Coroutine[Any, Any, Answer]) -> Answer:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(START_DEADLINE_S)
 
     def close(self) -> None:

@@ -6,7 +6,6 @@ import threading
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from confluent_kafka import Consumer, KafkaException
 from confluent_kafka import TopicPartition as ClientPartition
@@ -26,8 +25,6 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 CLOSED = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 GOING_ON = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED})
 FIRST = 0  # each run has new topics
-
-Fact = TypeVar("Fact")
 
 
 @dataclass

@@ -19,7 +19,7 @@ from amends.local.supervision.child_process import make_folder, remove_folder
 
 ROOT = Path(__file__).parents[2]
 STAND_INS = Path(__file__).parent / "stand_ins"
-DEBIAN = "debian:bookworm-slim"
+DEBIAN = "debian:trixie-slim"
 PULL_S = 600
 OURS = {"amends": "amends:test-docker", "examples": "amends-examples:test-docker"}
 """The test uses its own tags, so that it does not replace a developer's images."""
@@ -70,7 +70,7 @@ def _debian(docker: Docker) -> None:
         raise RuntimeError(f"{DEBIAN} could not be pulled, and building it needs root and debootstrap")
     folder = make_folder("debian")
     try:
-        ran(["debootstrap", "--variant=minbase", "bookworm", str(folder / "root")], os.environ)
+        ran(["debootstrap", "--variant=minbase", "trixie", str(folder / "root")], os.environ)
         for left in ("var/cache/apt/archives", "var/lib/apt/lists"):
             shutil.rmtree(folder / "root" / left)
             (folder / "root" / left / "partial").mkdir(parents=True)

@@ -9,7 +9,7 @@ import functools
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 from tests.containers.remover import Remover
@@ -174,9 +174,6 @@ class _ContainerServer:
             raise ServerUnavailable(f"{self.kind} did not start on port {self._box.port}:\n{self._box.log_tail()}")
 
 
-Boxed = TypeVar("Boxed", bound=_ContainerServer)
-
-
 class ContainerKafka(_ContainerServer, KafkaServer):
     """Apache Kafka in a container."""
 
@@ -225,7 +222,7 @@ def start_redis_container() -> RedisServer:
     return _started(ContainerRedis(image_of("redis")))
 
 
-def _started(server: Boxed) -> Boxed:
+def _started[Boxed: _ContainerServer](server: Boxed) -> Boxed:
     try:
         server.start()
     except BaseException:

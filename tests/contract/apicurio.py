@@ -14,8 +14,7 @@ from amends.local.servers.downloads import cache_folder, fill_once
 from amends.local.servers.java import find_java, run_maven
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 
-VERSION = "3.0.9"
-"""The newest that runs on Java 17."""
+VERSION = "3.3.3"
 
 PATH = "/apis/ccompat/v7"
 START_S = 180

@@ -62,6 +62,8 @@ SUITES = [*FRAMEWORKS, PLAIN_LOOP, GATEWAY]  # the last two need no environment 
 NAMES = [*SUITES, OLDEST]
 # This model provider of deepagents, which no test uses, would hold back a package that LangChain shares with it.
 EXCLUDED = {"langchain": ("langchain-google-genai",)}
+# CrewAI does not install on a later Python.
+PYTHONS = {"crewai": OLDEST_PYTHON}
 # A file named `test_NAME*.py` runs only in that suite, and so do these. Every other file runs in all suites.
 OWNERS = {"test_deepagents": "langchain", "test_environments": PLAIN_LOOP, "test_real_approvals": PLAIN_LOOP}
 EXTRAS = "processors,compensators,overlay,console"
@@ -99,6 +101,7 @@ def environment_for(name):
         EXTRAS,
         LOCKS / f"{name}.txt",
         EXCLUDED.get(name, ()),
+        PYTHONS.get(name, sys.executable),
     )
 
 
@@ -209,9 +212,7 @@ def main(arguments):
     split = arguments.index("--") if "--" in arguments else len(arguments)
     options = parse_options(arguments[:split])
     names = options.names or NAMES
-    is_oldest_python = sys.version.startswith(f"{OLDEST_PYTHON}.")
-    if not (options.names or options.lock) and (options.newest or not is_oldest_python):
-        print(f"{OLDEST}: left out, because it needs Python {OLDEST_PYTHON} and its own lock")
+    if options.newest and not options.names:
         names = SUITES
     if options.lock:
         pins = read_pins(CHECKOUT / "constraints.txt")

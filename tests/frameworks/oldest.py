@@ -9,7 +9,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
-from tests.support.environments import CHECKOUT, Environment
+from tests.support.environments import CHECKOUT, OLDEST_PYTHON, Environment
 
 OLDEST = "oldest"
 LOCKED_ON = "2026-07-01"
@@ -23,6 +23,7 @@ ENVIRONMENT = Environment(
     ],
     "langchain,up,postgres,aws,celery,otel,encryption",
     Path(__file__).resolve().parent / "locks" / f"{OLDEST}.txt",
+    python=OLDEST_PYTHON,
 )
 
 # The part of LangChain's suite that runs here. LangGraph 1.2 lacks the feature of the test that is left out.

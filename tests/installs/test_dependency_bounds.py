@@ -14,6 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 from tests.architecture.source_roots import ROOT
 from tests.frameworks.environments import FRAMEWORKS
+from tests.support.environments import OLDEST_PYTHON
 from tests.support.kafka_helpers import eventually
 
 # Any new release of a dependency can fail these tests. In CI, test_distribution.py installs the wheel with the pins.
@@ -68,8 +69,6 @@ def uv(*arguments, folder):
 
 def at_lower_bounds(lines):
     """Pin each requirement to its lower bound."""
-    if sys.version_info[:2] != (3, 11):
-        pytest.skip("the lowest releases have wheels for Python 3.11, but not for every later version")
     return [
         f"{found.name}=={bound.version}"
         for found in map(Requirement, lines)
@@ -80,8 +79,8 @@ def at_lower_bounds(lines):
 
 
 def install(folder, wheel, extras, pins):
-    """Return the bin directory of a new environment."""
-    uv("venv", "--python", sys.executable, "env", folder=folder)
+    """Return the bin directory of a new environment. The lowest releases have no wheels for a later Python."""
+    uv("venv", "--python", OLDEST_PYTHON if pins else sys.executable, "env", folder=folder)
     uv("pip", "install", "--python", "env", f"amends[{','.join(extras)}] @ {wheel.as_uri()}", *pins, folder=folder)
     print(uv("pip", "freeze", "--python", "env", folder=folder))  # shown with a failure
     return folder / "env" / "bin"

@@ -18,13 +18,6 @@ from amends.integrations.mcp_proxy.stdio import StdioRelay
 
 LOCK = Path(__file__).with_suffix(".txt")
 
-# It asks for Python 3.12, of which it uses only `typing.override`.
-_MAIN = """
-import typing, typing_extensions
-typing.override = typing_extensions.override
-import postgres_mcp
-postgres_mcp.main()
-"""
 _ids = itertools.count()
 
 
@@ -35,15 +28,11 @@ def install():
     folder = cache / "amends" / "environments" / name
     python = folder / "bin" / "python"
     if not (folder / "installed").exists():
-        pins = [line for line in LOCK.read_text().splitlines() if not line.startswith("#")]
-        [server] = [pin for pin in pins if pin.startswith("postgres-mcp==")]
-        pins.remove(server)
         uv = [sys.executable, "-m", "uv", "--quiet"]
         subprocess.run([*uv, "venv", "--clear", "--python", sys.executable, folder], check=True)
-        for wanted in (pins, ["--python-version=3.12", server]):
-            subprocess.run([*uv, "pip", "install", "--no-deps", "--python", python, *wanted], check=True)
+        subprocess.run([*uv, "pip", "install", "--no-deps", "--python", python, "--requirements", LOCK], check=True)
         (folder / "installed").touch()
-    return [str(python), "-c", _MAIN]
+    return [str(python), "-c", "import postgres_mcp; postgres_mcp.main()"]
 
 
 class Server:

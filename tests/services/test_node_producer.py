@@ -45,7 +45,7 @@ KEPT, CANCELLED = ("placed", 1, 0), ("cancelled", 1, 1)
 class Deployment:
     def __init__(self, cluster, parts, folder, shop_url):
         self.cluster, self.parts, self.shop_url = cluster, parts, shop_url
-        variables = {"SHOP_URL": shop_url, "NODE_NO_WARNINGS": "1"}  # Node 24 warns of a timer in KafkaJS
+        variables = {"SHOP_URL": shop_url, "NODE_NO_WARNINGS": "1"}  # Node warns of a timer in KafkaJS
         self.options = {"cwd": folder, "env": parts.environment | variables, "encoding": "utf-8"}
 
     def execute(self, *command):

@@ -114,7 +114,7 @@ class Counts(Protocol):
     def attempts_made(self) -> int: ...
 
 
-AgentFlow = Generator[Any, Any, None]
+AgentFlow = Generator[Any, Any]
 
 
 class Agent:

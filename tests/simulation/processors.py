@@ -41,7 +41,7 @@ class ProcessorProcess(Process):
         self.skew_ms = 0
         self.refused: Callable[[], None] = lambda: None
         self._sleeps = False
-        self._owning: Generator[str | int, None, None] | None = None
+        self._owning: Generator[str | int] | None = None
         self._go_on: Callable[[], None]
         pipeline.broker.listeners.setdefault(pipeline.topics.ledger, []).append(self._on_record)
 
@@ -79,7 +79,7 @@ class ProcessorProcess(Process):
         assert isinstance(machine, Partition)
         return machine
 
-    def _own(self) -> Generator[str | int, None, None]:
+    def _own(self) -> Generator[str | int]:
         """Process the partition.
 
         A string is a point at which a fault can hit, and a number is the longest sleep in ms.
@@ -139,7 +139,7 @@ class ProcessorProcess(Process):
 
         self._pipeline.schedule.after(self._pipeline.rng.choice((1, 50, 3_000)), append)
 
-    def _step(self, own: Generator[str | int, None, None]) -> None:
+    def _step(self, own: Generator[str | int]) -> None:
         pipeline = self._pipeline
         schedule = pipeline.schedule
         if own is not self._owning:  # left over from an earlier assignment
@@ -161,7 +161,7 @@ class ProcessorProcess(Process):
         if schedule.passes(self, atom):
             schedule.after(pipeline.rng.randint(0, 2) if pipeline.mix.slow else 0, self._go_on, self)
 
-    def _wake(self, own: Generator[str | int, None, None]) -> None:
+    def _wake(self, own: Generator[str | int]) -> None:
         if self._sleeps and own is self._owning:
             self._sleeps = False
             self._step(own)

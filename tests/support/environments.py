@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-OLDEST_PYTHON = "3.11"
+OLDEST_PYTHON = "3.13"
 
 
 def read_pins(path):
@@ -26,6 +26,7 @@ class Environment:
         extras: The extras of amends, separated by commas.
         lock: The file that pins every package.
         excluded: Dependencies that are neither locked nor installed.
+        python: The interpreter's path, or a version that uv finds on the PATH or downloads.
     """
 
     name: str
@@ -33,14 +34,16 @@ class Environment:
     extras: str
     lock: Path
     excluded: tuple[str, ...] = ()
+    python: str = sys.executable
 
     def install(self, *, newest=False):
         """Makes the environment or brings it up to date, and returns its interpreter."""
         cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         folder = cache / "amends" / "environments" / (f"{self.name}-newest" if newest else self.name)
         python = folder / "bin" / "python"
-        if newest or python.resolve() != Path(sys.executable).resolve():
-            _uv("venv", "--clear", "--python", sys.executable, folder)
+        is_current = python.resolve() == Path(self.python).resolve() or python.resolve().name == f"python{self.python}"
+        if newest or not (is_current and python.exists()):
+            _uv("venv", "--clear", "--python", self.python, folder)
         # The lock is a constraint, so that a dependency that it lacks is noticed below and not at some import.
         locked = [] if newest else ["--exact", f"--constraints={self.lock}", "--build-constraints=constraints.txt"]
         self._resolve("install", "--python", python, *locked, *self.requirements, f"--editable=.[{self.extras}]")

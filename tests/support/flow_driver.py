@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.producers.deduplication.call_log import CallLog
 from amends.producers.execution.drivers import drive
@@ -35,8 +35,6 @@ from amends.schemas.contract import CallTerms, Contract, Idempotency, UndoTerms
 from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 from amends.schemas.serialization.codec import encode
-
-R = TypeVar("R")
 
 WORKFLOW = "order-1"
 RUNNING = StatusView(workflow_offset=7, epoch=0, phase=Phase.RUNNING)
@@ -81,7 +79,7 @@ class FlowDriver:
     attempts: int = 0
     wall_ms: int = 1_000_000
 
-    def drive(self, flow: Generator[Effect, Any, R]) -> R:
+    def drive[R](self, flow: Generator[Effect, Any, R]) -> R:
         """Drive `flow` to its end."""
         return drive(flow, self.perform)
 

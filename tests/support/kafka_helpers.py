@@ -5,15 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from amends.kafka import GroupConsumer, KafkaSettings, Publisher, Record, create_topics
 from amends.local.servers.kafka import KafkaServer
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 120
-
-Found = TypeVar("Found")
 
 
 def settings_of(server: KafkaServer, topic_prefix: str, *, partitions: int = 4) -> KafkaSettings:
@@ -32,7 +29,9 @@ def with_topics(server: KafkaServer, topic_prefix: str, *, partitions: int = 4) 
     return settings
 
 
-def eventually(look: Callable[[], Found | None], deadline_s: float = DEADLINE_S, *, interval_s: float = 0.01) -> Found:
+def eventually[Found](
+    look: Callable[[], Found | None], deadline_s: float = DEADLINE_S, *, interval_s: float = 0.01
+) -> Found:
     """Return what `look` finds; it is asked until it finds something, and the test fails at the deadline."""
     give_up_at = time.monotonic() + deadline_s
     while time.monotonic() < give_up_at:

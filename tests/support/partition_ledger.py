@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from tests.support.memory_storage import MemoryStorage
 
@@ -32,7 +31,6 @@ from amends.schemas.facts import (
 )
 from amends.schemas.serialization.codec import Record, decode, encode
 
-R = TypeVar("R", bound=Record)
 LEASE_MS = 30_000
 
 
@@ -240,7 +238,7 @@ class Ledger:
         assert found is not None
         return found
 
-    def of(self, kind: type[R]) -> list[R]:
+    def of[R: Record](self, kind: type[R]) -> list[R]:
         return [record for record in self.sent if isinstance(record, kind)]
 
     def commanded(self) -> list[list[tuple[str, int, int]]]:

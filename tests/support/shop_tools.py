@@ -6,11 +6,9 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from amends.tools import KEY, Secret, compensable, current_step, reversible
-
-T = TypeVar("T")
 
 WORLD: list[str] = []
 """Effects, in the order they happened."""
@@ -83,7 +81,7 @@ def slow(seconds: float = 30) -> str:
 def unslow(*, idempotency_key: str = KEY) -> None: ...
 
 
-def wait_for(look: Callable[[], T], within_s: float = 10) -> T:
+def wait_for[T](look: Callable[[], T], within_s: float = 10) -> T:
     """Return what `look` returns once it is true, at the latest after `within_s`."""
     deadline = time.monotonic() + within_s
     while not (found := look()):

@@ -104,7 +104,7 @@ export class Link {
   /** Keep sending a call's outcome, which counts even after its task has ended. This does not keep a process alive. */
   async reportLater(call: object): Promise<void> {
     this.#unreported.add(call)
-    for (const since = stopwatch(); this.#unreported.has(call) && since() < REPORT_FOR_MS; ) {
+    for (const since = stopwatch(); this.#unreported.has(call) && since() < REPORT_FOR_MS;) {
       await new Promise((resolve) => setTimeout(resolve, 1000 + since() / 10).unref?.())
       await this.sendUnreported([call])
     }
@@ -127,7 +127,7 @@ export class Link {
 
   async #repeat<Reply>(path: string, body: object, transient: string[]) {
     let sinceFailing: (() => number) | undefined
-    for (let waitMs = 50; ; ) {
+    for (let waitMs = 50; ;) {
       try {
         return await this.post<Reply>(path, body)
       } catch (error) {

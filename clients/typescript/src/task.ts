@@ -358,7 +358,7 @@ export class OpenTask implements Task {
 
   /** Wait for the running tools, so that their outcomes are known. A task that has failed waits only for a lease. */
   async #awaitCalls(): Promise<void> {
-    for (let isOver = false; !isOver && this.#running.size; ) {
+    for (let isOver = false; !isOver && this.#running.size;) {
       let timer: ReturnType<typeof setTimeout> | undefined
       const lease = new Promise((resolve) => (timer = setTimeout(resolve, this.#opened.lease_ms)))
       await Promise.race([Promise.allSettled(this.#running), lease])

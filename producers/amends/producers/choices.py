@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.execution import clock
@@ -19,13 +19,10 @@ from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.signature import Shape, inspect_callable
 from amends.tools.errors import ContractError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 NAME_CHARACTERS_MAX = 200
 
 
-def once(name: str, choose: Callable[P, R], /, *arguments: P.args, **keywords: P.kwargs) -> R:
+def once[**P, R](name: str, choose: Callable[P, R], /, *arguments: P.args, **keywords: P.kwargs) -> R:
     """Return what `choose(*arguments, **keywords)` returns, or what it returned in an earlier try of the job.
 
     A choice is kept once the job has acted on it, by a call inside or after `choose` that was not refused. Until then,
@@ -51,7 +48,9 @@ def once(name: str, choose: Callable[P, R], /, *arguments: P.args, **keywords: P
         return _record(scope, name, choose, choose(*arguments, **keywords))
 
 
-async def once_async(name: str, choose: Callable[P, Awaitable[R]], /, *arguments: P.args, **keywords: P.kwargs) -> R:
+async def once_async[**P, R](
+    name: str, choose: Callable[P, Awaitable[R]], /, *arguments: P.args, **keywords: P.kwargs
+) -> R:
     """Async version of `once`."""
     scope = _find_job(name)
     if scope is None:
@@ -91,7 +90,7 @@ def _making(scope: Scope, name: str) -> Iterator[None]:
         choosing.reset(token)
 
 
-def _record(scope: Scope, name: str, choose: Callable[..., Any], value: R) -> R:
+def _record[R](scope: Scope, name: str, choose: Callable[..., Any], value: R) -> R:
     """Queue the choice. The job's next call waits until it is in the ledger."""
     scope.require_open()
     shape = _inspect(choose)

@@ -25,7 +25,7 @@ import logging
 import threading
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from amends.producers.execution import clock
 from amends.producers.execution.condition import SharedCondition
@@ -49,7 +49,6 @@ from amends.tools.runner import BoundCall, active_runner
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 OVERRUN_MS = 5_000
 """How long after its own budget a gate that has not answered counts as failed."""
@@ -140,12 +139,12 @@ class WorkflowGate:
                 effect = advance(flow, answer)
         return int(effect.value)
 
-    def guard(self, call: Call | None, flow: Generator[Effect, Any, T]) -> Generator[Effect, Any, T]:
+    def guard[T](self, call: Call | None, flow: Generator[Effect, Any, T]) -> Generator[Effect, Any, T]:
         """Run `flow` once the gates have passed. Raises `GateRejected`."""
         yield from self.await_pass(call)
         return (yield from flow)
 
-    def await_pass(self, call: Call | None) -> Generator[Effect, Any, None]:
+    def await_pass(self, call: Call | None) -> Generator[Effect, Any]:
         """Run the gates for `call`, or wait for those that are running. Raises `GateRejected`."""
         if (rejection := self.rejection()) is not None:
             raise rejection
@@ -161,14 +160,14 @@ class WorkflowGate:
             if self._scope.is_left or (status.phase is Phase.RUNNING and not self.is_open):
                 raise error_messages.left(terms.workflow_id, self._scope.latest_status)
 
-    def await_preliminary_pass(self) -> Generator[Effect, Any, None]:
+    def await_preliminary_pass(self) -> Generator[Effect, Any]:
         """Run the gate before the workflow's first undeclared activity. Its first call still runs the gate itself."""
         if self._failures is None and not self._has_run_undeclared:
             preliminary = WorkflowGate(self._gate, self._scope, self._runtime, None)
             preliminary._is_preliminary = True
             yield from preliminary.await_pass(None)
 
-    def _wait(self, call: Call | None) -> Generator[Effect, Any, None]:
+    def _wait(self, call: Call | None) -> Generator[Effect, Any]:
         if self._parent is not None:
             yield from self._parent._wait(call)
         if self._gate is None or self._failures is not None or not (self._parent is None or self._parent.is_open):
@@ -181,7 +180,7 @@ class WorkflowGate:
     def _is_over(self) -> bool | None:
         return self._failures is not None or self._scope.is_left or None
 
-    def after_rollback(self, flow: Generator[Effect, Any, T]) -> Generator[Effect, Any, T]:
+    def after_rollback[T](self, flow: Generator[Effect, Any, T]) -> Generator[Effect, Any, T]:
         """Run a flow that fails a rejected workflow once the rollback has begun, so that it writes no second cause."""
         status = self._scope.latest_status
         if status is not None and status.phase is Phase.RUNNING and self.rejection() is not None:

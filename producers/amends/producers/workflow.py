@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from types import TracebackType
-from typing import Any, Literal, ParamSpec, Self, TypeVar, cast
+from typing import Any, Literal, Self, cast
 
 from amends.producers.execution.binding import bind, bind_async_generator, bind_generator
 from amends.producers.execution.call_site import find_opener
@@ -48,9 +48,6 @@ _OPEN_TRANSACTION = (
     "job %r ends before the transaction in which %s has written. If that is rolled back, the job still counts as "
     "finished, and no retry restores its rows. Open and commit the transaction inside the workflow."
 )
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class workflow:  # noqa: N801 - lowercase because it is used like a function: `with workflow(...)`
@@ -226,7 +223,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         self._has_failed = False
 
     @classmethod
-    def run(cls, id: str | Callable[..., str], **options: Any) -> Callable[[Callable[P, R]], Callable[P, R]]:
+    def run[**P, R](cls, id: str | Callable[..., str], **options: Any) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that runs each call of a function, synchronous or `async`, as a workflow.
 
         With `remember_for`, the function's result is recorded in the ledger, if it has at most 64 KiB and is plain data
@@ -584,7 +581,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         """
         self._session.decide_on(step_id, keep=False)
 
-    def bind(self, function: Callable[P, R]) -> Callable[P, R]:
+    def bind[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Wrap `function` so that it runs in this workflow from any thread.
 
         Your own threads and thread pools need this. Asyncio tasks and `asyncio.to_thread` inherit the workflow without
@@ -699,7 +696,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                 return retry_diverged(self.id, calls.kept.divergence)
         return diverged(self.id) if calls.replay.misleading else None
 
-    def _keep_result(self, value: R, rebuild: Callable[[bytes], object] | None) -> R:
+    def _keep_result[R](self, value: R, rebuild: Callable[[bytes], object] | None) -> R:
         """Have a job's result recorded with its success, and return it. Raises RetryRequested."""
         raise_if_retry(value)
         if rebuild is not None and (live := self._session.live) is not None:

@@ -28,7 +28,7 @@ def _build_arguments(origin: dict[str, Any], extra: str) -> list[str]:
     url = origin.get("url", "")
     if vcs := origin.get("vcs_info"):
         url = re.sub(r"://(?!git@)[^/]*@", "://", url)  # a user name can be a token
-        # pip 23.2, which comes with Python 3.11, rejects a repository's URL that has no host.
+        # Some releases of pip reject a repository's URL that has no host.
         url = re.sub(r"^file:///", "file://localhost/", url)
         folder = f"#subdirectory={origin['subdirectory']}" if "subdirectory" in origin else ""
         return [f"amends[{extra}] @ {vcs['vcs']}+{url}@{vcs['commit_id']}{folder}"]

@@ -10,10 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, ParamSpec, TypeVar, cast
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any, cast
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,13 +19,13 @@ class Mode:
 
     is_async: bool
 
-    async def either(
+    async def either[**P, T](
         self, plain: Callable[P, T], awaited: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Call the one of two equivalent functions that suits the caller."""
         return await awaited(*args, **kwargs) if self.is_async else plain(*args, **kwargs)
 
-    async def blocking(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def blocking[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a function that blocks. For an asynchronous caller, it runs in a thread."""
         return await asyncio.to_thread(function, *args, **kwargs) if self.is_async else function(*args, **kwargs)
 
@@ -61,7 +58,7 @@ SYNC = Mode(is_async=False)
 ASYNC = Mode(is_async=True)
 
 
-def complete(body: Coroutine[Any, Any, T]) -> T:
+def complete[T](body: Coroutine[Any, Any, T]) -> T:
     """Run a body that was given `SYNC`, and return its result."""
     try:
         body.send(None)

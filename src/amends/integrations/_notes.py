@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.integrations.agents.conversation.differences import NOTE_MARK
 
-T = TypeVar("T")
 _NOTE = object()
 
 
@@ -18,7 +17,7 @@ def insert_note(items: Sequence[Any], note: object, is_result: Callable[[Any], o
     return [*items[:at], note, *items[at:]]
 
 
-def without_notes(messages: Iterable[T]) -> list[T]:
+def without_notes[T](messages: Iterable[T]) -> list[T]:
     """Return a conversation without what amends has written for its model, to show it to a user.
 
     It takes the messages of any supported framework, as objects or dicts, and does not change them. Keep the notes in

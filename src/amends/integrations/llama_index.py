@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, ClassVar, TypeVar, Unpack
+from typing import Any, ClassVar, Unpack
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
@@ -64,7 +64,6 @@ __all__ = ["protect"]
 
 logger = logging.getLogger(__name__)
 
-_AgentT = TypeVar("_AgentT", bound=BaseWorkflowAgent | AgentWorkflow)
 _KINDS = (BaseWorkflowAgent, AgentWorkflow)
 # The key of the ids of the conversation and the task in the store of a Context.
 _IDS = "amends_task"
@@ -99,7 +98,7 @@ _invocation: ContextVar[_PausableRunCall | None] = ContextVar("amends_llama_inde
 _call_id: ContextVar[str | None] = ContextVar("amends_llama_index_call_id", default=None)
 
 
-def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
+def protect[AgentT: BaseWorkflowAgent | AgentWorkflow](agent: AgentT, **options: Unpack[Options]) -> AgentT:
     """Make every `agent.run()` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, (BaseWorkflowAgent, AgentWorkflow)):
         raise TypeError(f"protect() needs a LlamaIndex agent or an AgentWorkflow, not {type(agent).__name__}.")

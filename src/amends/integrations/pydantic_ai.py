@@ -31,7 +31,7 @@ import traceback
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, NoReturn, TypeVar, Unpack, cast
+from typing import Any, NoReturn, Unpack, cast
 
 from pydantic_core import to_jsonable_python
 
@@ -76,9 +76,6 @@ with needs_extra("pydantic-ai"):
 
 __all__ = ["protect"]
 
-_Deps = TypeVar("_Deps")
-_Output = TypeVar("_Output")
-_Part = TypeVar("_Part")
 
 # The key in each model response's metadata that names its workflow. Pydantic AI does not send metadata to the model.
 _METADATA_KEY = "amends"
@@ -105,14 +102,14 @@ FRAGILE_NAMES = (
 )
 
 
-class _TypedAgent(Agent[_Deps, _Output]):
+class _TypedAgent[Deps, Output](Agent[Deps, Output]):
     """What a type checker sees of a protected agent, so that it can replace an `Agent`. It is really a wrapper."""
 
     protection: Protection
     last_run: Run | None
 
 
-def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) -> _TypedAgent[_Deps, _Output]:
+def protect[Deps, Output](agent: AbstractAgent[Deps, Output], **options: Unpack[Options]) -> _TypedAgent[Deps, Output]:
     """Return an agent with the same methods as `agent`, whose runs are workflows.
 
     Its `last_run` holds the workflow id, the outcome and the rollback report of its latest run.
@@ -134,7 +131,7 @@ def protect(agent: AbstractAgent[_Deps, _Output], **options: Unpack[Options]) ->
         sub_agents=sub_agents,
     )
     _watch_inner_agents()
-    return cast("_TypedAgent[_Deps, _Output]", _ProtectedAgent(agent, protection))
+    return cast("_TypedAgent[Deps, Output]", _ProtectedAgent(agent, protection))
 
 
 def _describe(agent: AbstractAgent[Any, Any]) -> AgentTools:
@@ -228,10 +225,10 @@ class _PydanticAIAdapter(Adapter):
         return parse_result(value) if isinstance(value, str) else value
 
 
-class _ProtectedAgent(WrapperAgent[_Deps, _Output]):
+class _ProtectedAgent[Deps, Output](WrapperAgent[Deps, Output]):
     """Every way to run an agent goes through `iter`."""
 
-    def __init__(self, agent: AbstractAgent[_Deps, _Output], protection: Protection, *, is_child: bool = False) -> None:
+    def __init__(self, agent: AbstractAgent[Deps, Output], protection: Protection, *, is_child: bool = False) -> None:
         super().__init__(agent)
         self.protection = protection
         self._is_child = is_child
@@ -456,7 +453,7 @@ async def _retry(run: Run, agent_run: Any, task: str) -> None:
         agent_run.enqueue(_RETRY_NOTE)
 
 
-def _list_parts(messages: Sequence[ModelMessage], kind: type[_Part]) -> list[_Part]:
+def _list_parts[Part](messages: Sequence[ModelMessage], kind: type[Part]) -> list[Part]:
     return [part for message in messages for part in message.parts if isinstance(part, kind)]
 
 

@@ -26,7 +26,7 @@ import uuid
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
@@ -69,7 +69,6 @@ with needs_extra("strands"):
 
 __all__ = ["protect"]
 
-_AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in `agent.state`, which a session manager saves.
 _TASK = "amends_task"
 # The name of the interrupt for an operator's approval. Its id also has the tool-call id.
@@ -99,7 +98,7 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
+def protect[AgentT: Agent](agent: AgentT, **options: Unpack[Options]) -> AgentT:
     """Make every invocation of `agent` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, Agent):
         raise TypeError(f"protect() needs a strands.Agent, not {type(agent).__name__}.")

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from amends.processors.model.messages import OutputRecord
 from amends.producers.extension import HostedRuntime, HostedWorkflow, SharedCondition, ToolBody, WorkflowHandle
@@ -25,8 +25,6 @@ from amends.testing._processor import Processor
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import LedgerUnavailable
 from amends.tools.lanes import find_needed_lane
-
-T = TypeVar("T")
 
 _DOWN = "the sandbox's ledger is down"
 
@@ -103,12 +101,12 @@ class _TimedCondition(SharedCondition):
     def announce(self) -> None:
         self._inner.announce()
 
-    def wait(self, look: Callable[[], T | None], within_ms: int) -> T | None:
+    def wait[T](self, look: Callable[[], T | None], within_ms: int) -> T | None:
         with self._waiting(look, within_ms) as is_over:
             self._inner.wait(is_over, within_ms)
         return look()
 
-    async def wait_async(self, look: Callable[[], T | None], within_ms: int) -> T | None:
+    async def wait_async[T](self, look: Callable[[], T | None], within_ms: int) -> T | None:
         with self._waiting(look, within_ms) as is_over:
             await self._inner.wait_async(is_over, within_ms)
         return look()

@@ -13,7 +13,7 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from types import MethodType
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import Any, Concatenate, Protocol, Unpack, cast, overload
 
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import with_fixed_attempts
@@ -45,18 +45,12 @@ from amends.tools.overrides.checks import parse_checks
 
 logger = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-S = TypeVar("S")
-F = TypeVar("F", bound=AnyCallable)
-ProbeHandler = TypeVar("ProbeHandler", bound=Callable[..., ProbeAnswer | Awaitable[ProbeAnswer]])
-PreflightHandler = TypeVar("PreflightHandler", bound=Callable[..., str | Awaitable[str | None] | None])
-VerifyHandler = TypeVar("VerifyHandler", bound=Callable[..., VerifyAnswer | Awaitable[VerifyAnswer]])
+type AnyProbe = Callable[..., ProbeAnswer | Awaitable[ProbeAnswer]]
+type AnyPreflight = Callable[..., str | Awaitable[str | None] | None]
+type AnyVerify = Callable[..., VerifyAnswer | Awaitable[VerifyAnswer]]
 
 
-class DeclaredTool(Protocol[P, R_co]):
+class DeclaredTool[**P, R](Protocol):
     """A decorated tool function. Call it like the original, and use its methods to declare its handlers."""
 
     __name__: str
@@ -67,30 +61,30 @@ class DeclaredTool(Protocol[P, R_co]):
         """The declaration of this tool."""
         ...
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
-    def __get__(self, instance: None, owner: type | None = None) -> DeclaredTool[P, R_co]: ...
+    def __get__(self, instance: None, owner: type | None = None) -> DeclaredTool[P, R]: ...
     @overload
-    def __get__(
-        self: DeclaredTool[Concatenate[S, Q], R_co], instance: S, owner: type | None = None
-    ) -> Callable[Q, R_co]: ...
+    def __get__[S, **Q](
+        self: DeclaredTool[Concatenate[S, Q], R], instance: S, owner: type | None = None
+    ) -> Callable[Q, R]: ...
 
-    def undo(self, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
+    def undo[F: AnyCallable](self, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
         """Declare the handler that undoes the call. `arguments` maps its parameters to JMESPath expressions."""
         ...
 
     @overload
-    def probe(self, handler: ProbeHandler, /) -> ProbeHandler: ...
+    def probe[F: AnyProbe](self, handler: F, /) -> F: ...
     @overload
-    def probe(self, /, **options: Unpack[ProbeOptions]) -> Callable[[ProbeHandler], ProbeHandler]:
+    def probe[F: AnyProbe](self, /, **options: Unpack[ProbeOptions]) -> Callable[[F], F]:
         """Declare the handler that finds out whether the call took effect. It receives the `Step`."""
         ...
 
     @overload
-    def verify(self, handler: VerifyHandler, /) -> VerifyHandler: ...
+    def verify[F: AnyVerify](self, handler: F, /) -> F: ...
     @overload
-    def verify(self, /, *, guards: bool) -> Callable[[VerifyHandler], VerifyHandler]:
+    def verify[F: AnyVerify](self, /, *, guards: bool) -> Callable[[F], F]:
         """Declare the handler that checks whether the undo took effect. It can take any of the undo's arguments.
 
         With `guards`, it also runs before the undo and in a dry check, and can answer `InUse` to prevent the undo.
@@ -100,9 +94,9 @@ class DeclaredTool(Protocol[P, R_co]):
         ...
 
     @overload
-    def capture(self, handler: F, /) -> F: ...
+    def capture[F: AnyCallable](self, handler: F, /) -> F: ...
     @overload
-    def capture(self, /, **options: Unpack[CaptureOptions]) -> Callable[[F], F]:
+    def capture[F: AnyCallable](self, /, **options: Unpack[CaptureOptions]) -> Callable[[F], F]:
         """Declare the handler that reads the value the call is about to overwrite (the before-image).
 
         It can take any of the call's arguments. It runs before the STARTED event is written, and its result is stored
@@ -110,7 +104,7 @@ class DeclaredTool(Protocol[P, R_co]):
         """
         ...
 
-    def preflight(self, handler: PreflightHandler, /) -> PreflightHandler:
+    def preflight[F: AnyPreflight](self, handler: F, /) -> F:
         """Declare a check that runs before each new call and returns None, or a reason to reject the call.
 
         It can take any of the call's arguments and runs before anything is written. If it returns a reason, the call
@@ -119,9 +113,9 @@ class DeclaredTool(Protocol[P, R_co]):
         ...
 
     @overload
-    def restore(self, handler: F, /) -> F: ...
+    def restore[F: AnyCallable](self, handler: F, /) -> F: ...
     @overload
-    def restore(self, /, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
+    def restore[F: AnyCallable](self, /, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
         """Declare an undo that restores the before-image, provided that the value is still what the call wrote.
 
         This is `.undo` with `restores="compare"` and `idempotency="natural"`.
@@ -137,37 +131,39 @@ class DeclaredTool(Protocol[P, R_co]):
         after: Sequence[str] = (),
         tool_call_id: str | None = None,
         approval_within: Duration | None = None,
-    ) -> Callable[P, R_co]:
+    ) -> Callable[P, R]:
         """Return the tool with per-call options applied. See `options`, which also accepts bound methods."""
         ...
 
 
-def reversible(name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def reversible[**P, R](name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     """Declare a tool whose effect can be undone without a trace, such as a reservation."""
     return _decorator(Effect.REVERSIBLE, name, options)
 
 
-def compensable(name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def compensable[**P, R](name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     """Declare a tool whose effect can be offset by another call but leaves a trace, such as a refunded charge."""
     return _decorator(Effect.COMPENSABLE, name, options)
 
 
-def irreversible(name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def irreversible[**P, R](name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     """Declare a tool whose effect cannot be undone. If its workflow is rolled back, an incident is opened."""
     return _decorator(Effect.IRREVERSIBLE, name, options)
 
 
-def read_only(name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def read_only[**P, R](name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     """Declare a tool with no side effects. It can be called outside a workflow, and its calls are not recorded."""
     return _decorator(Effect.NONE, name, options)
 
 
-def unclassified(name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def unclassified[**P, R](name: str, **options: Unpack[ToolOptions]) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     """Declare a tool whose effect is not classified yet. Its calls are recorded, and a rollback opens an incident."""
     return _decorator(Effect.UNCLASSIFIED, name, options)
 
 
-def _decorator(effect: Effect, name: str, options: ToolOptions) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
+def _decorator[**P, R](
+    effect: Effect, name: str, options: ToolOptions
+) -> Callable[[Callable[P, R]], DeclaredTool[P, R]]:
     if not isinstance(name, str):
         raise ContractError(
             f"{source_location(name)}: give the tool a name that stays when the function is renamed, such as "
@@ -258,7 +254,7 @@ def _handler(tool: Tool, role: Role, function: AnyCallable, options: UndoOptions
     )
 
 
-def _undo(tool: Tool, *misplaced: object, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
+def _undo[F: AnyCallable](tool: Tool, *misplaced: object, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
     if misplaced:
         raise ContractError(
             f"{source_location(misplaced[0])}: declare the undo of {tool.name} with parentheses and "
@@ -285,7 +281,7 @@ def _restore(tool: Tool, function: AnyCallable | None = None, /, **options: Unpa
 
 
 def _capture(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack[CaptureOptions]) -> Any:
-    def declare(function: F) -> F:
+    def declare[F: AnyCallable](function: F) -> F:
         handler = _handler(tool, Role.CAPTURE, function)
         writes = parse_writes(tool.name, handler.shape, options)
         handler = dataclasses.replace(handler, overwrites=options.get("overwrites", True))
@@ -299,7 +295,7 @@ def _capture(tool: Tool, function: AnyCallable | None = None, /, **options: Unpa
 
 
 def _probe(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack[ProbeOptions]) -> Any:
-    def declare(function: F) -> F:
+    def declare[F: AnyCallable](function: F) -> F:
         handler = _handler(tool, Role.PROBE, function)
         tool.add_probe(handler, *build_probe_terms(tool.name, handler.shape, options))
         tool.terms = with_fixed_attempts(tool.terms, Role.PROBE, options)
@@ -308,7 +304,9 @@ def _probe(tool: Tool, function: AnyCallable | None = None, /, **options: Unpack
     return declare if function is None else declare(function)
 
 
-def _verify(tool: Tool, function: F | None = None, /, *, guards: bool = False, **options: object) -> Any:
+def _verify[F: AnyCallable](
+    tool: Tool, function: F | None = None, /, *, guards: bool = False, **options: object
+) -> Any:
     if options:
         raise ContractError(
             f"{tool.location}: the verify handler of {tool.name} takes no options but `guards`, because it uses the "
@@ -320,7 +318,7 @@ def _verify(tool: Tool, function: F | None = None, /, *, guards: bool = False, *
     return function
 
 
-def _preflight(tool: Tool, function: F) -> F:
+def _preflight[F: AnyCallable](tool: Tool, function: F) -> F:
     tool.add_preflight(_handler(tool, Role.PREFLIGHT, function))
     return function
 
@@ -357,7 +355,7 @@ def _call_options(
     return CallOptions(timeout_ms, call_id, repeatable, tuple(after), tool_call_id, within_ms)
 
 
-def options(
+def options[**P, R](
     call: Callable[P, R],
     *,
     timeout: Duration | None = None,

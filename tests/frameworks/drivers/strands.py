@@ -40,9 +40,9 @@ class ScriptedModel(Model):
             yield {"contentBlockDelta": {"delta": {"text": turn}}}
             yield {"contentBlockStop": {}}
         else:
-            for call in turn:
-                yield {"contentBlockStart": {"start": {"toolUse": {"name": call.tool, "toolUseId": call.id}}}}
-                yield {"contentBlockDelta": {"delta": {"toolUse": {"input": json.dumps(call.arguments)}}}}
+            for each in turn:
+                yield {"contentBlockStart": {"start": {"toolUse": {"name": each.tool, "toolUseId": each.id}}}}
+                yield {"contentBlockDelta": {"delta": {"toolUse": {"input": json.dumps(each.arguments)}}}}
                 yield {"contentBlockStop": {}}
         yield {"messageStop": {"stopReason": self.stop_reason if isinstance(turn, str) else "tool_use"}}
 

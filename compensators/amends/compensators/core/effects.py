@@ -8,7 +8,7 @@ effect's docstring names its result.
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, field
 
@@ -330,8 +330,7 @@ class Report(Struct, frozen=True):
     ends: tuple[tuple[str, str], ...] = ()
 
 
-T = TypeVar("T")
-Steps = Generator[Effect, Any, T]
+type Steps[T] = Generator[Effect, Any, T]
 """A generator of effects. When it returns, every event that it had to write has been written."""
 
 WRITE_AGAIN_MS = 500

@@ -7,7 +7,7 @@ import dataclasses
 import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, structs
 from pydantic import SecretStr
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 SETTING = "AMENDS_COMPENSATOR__DECRYPTION_KEYS_FILE"
 _NEXT_KEY = re.compile(r"(?=-----BEGIN )")
-
-AnswerT = TypeVar("AnswerT", bound=Struct)
 
 
 class NotDecrypted(Exception):  # noqa: N818 - named after the condition
@@ -87,7 +85,7 @@ def _private_key(pem: str, number: int) -> X25519PrivateKey:
     return key
 
 
-def redact_answer(answer: AnswerT, secrets: Collection[str]) -> AnswerT:
+def redact_answer[AnswerT: Struct](answer: AnswerT, secrets: Collection[str]) -> AnswerT:
     """Redact `secrets` from the texts of a handler's result, and drop its return value.
 
     The return value is only informational, and could contain the secrets in any encoding.

@@ -13,10 +13,7 @@ import socket
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any
 
 _started: ContextVar[list[Future[Any]] | None] = ContextVar("amends_handler_threads", default=None)
 
@@ -24,7 +21,7 @@ _started: ContextVar[list[Future[Any]] | None] = ContextVar("amends_handler_thre
 class TrackingExecutor(ThreadPoolExecutor):
     """A default executor that records which handler submitted each job."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future = super().submit(fn, *args, **kwargs)
         started = _started.get()
         # DNS lookups have no side effects

@@ -31,7 +31,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
 from hashlib import sha1
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.json import encode as encode_json
@@ -60,7 +60,6 @@ __all__ = ["RedisRegistry", "RegistryUnusable", "connect", "connect_cluster"]
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 TTL_MS = 8 * 86_400_000
 """Longer than a lane retains a command (seven days), so an entry cannot expire before its command does."""
@@ -208,7 +207,7 @@ class RedisRegistry:
         """Run a script and return its reply, or None if Redis is unreachable."""
         return self._begin(script, keys, arguments, lambda reply: reply)
 
-    def _begin(
+    def _begin[T](
         self,
         script: str,
         keys: Sequence[str],
@@ -240,7 +239,7 @@ class RedisRegistry:
         if self._waiting and not self._is_sending():
             self._sender = asyncio.create_task(self._send_all(), name="amends-registry")
 
-    def _completed_future(self, answer: T) -> asyncio.Future[T]:
+    def _completed_future[T](self, answer: T) -> asyncio.Future[T]:
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         future.set_result(answer)
         return future

@@ -76,8 +76,8 @@ class StopKind(StrEnum):
     INTERRUPTION = "interruption"
 
 
-# Aliases for the hot path. Each event looks up about a hundred enum members, and on CPython 3.11 a lookup through the
-# enum class costs ten times as much as a global.
+# Aliases for the hot path. Each event looks up about a hundred enum members, and a lookup through the enum class is
+# slower than a global.
 ATTEMPT_OPEN: Final = AttemptState.OPEN
 ATTEMPT_UNKNOWN: Final = AttemptState.UNKNOWN
 ATTEMPT_SUCCEEDED: Final = AttemptState.SUCCEEDED

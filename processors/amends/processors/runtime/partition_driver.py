@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from amends.kafka.records import EndObserved
 from amends.kafka.settings import KafkaSettings
@@ -29,9 +29,6 @@ class DrivenPartition(Protocol):
 
     @property
     def owned(self) -> OwnedPartition: ...
-
-
-DrivenT = TypeVar("DrivenT", bound=DrivenPartition)
 
 
 class PartitionDriver:
@@ -149,7 +146,7 @@ class PartitionDriver:
         self._emitter.close()
 
 
-def partitions_with_due_timers(held: Iterable[DrivenT], at_ms: int) -> list[DrivenT]:
+def partitions_with_due_timers[DrivenT: DrivenPartition](held: Iterable[DrivenT], at_ms: int) -> list[DrivenT]:
     """Return the partitions whose timers should be checked now."""
     return [each for each in held if each.look_again_at_ms <= at_ms and each.owned.due(at_ms)]
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 from itertools import starmap
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import astuple, replace
@@ -110,7 +110,6 @@ _LIVE = b"[1,"
 _ENCODER = json.Encoder()
 _decode = json.Decoder().decode
 
-_S = TypeVar("_S", bound=Struct)
 _INCIDENTS = Header.__struct_fields__.index("incidents")
 _SHARDS = Header.__struct_fields__.index("shards")
 _AMOUNT = Step.__struct_fields__.index("amount")
@@ -255,7 +254,7 @@ def _encode(row: object) -> bytes:
     return memoryview(_ENCODER.encode(row)).tobytes()
 
 
-def _row_writer(kind: type[_S], first_new: str) -> Callable[[_S], tuple[Any, ...]]:
+def _row_writer[S: Struct](kind: type[S], first_new: str) -> Callable[[S], tuple[Any, ...]]:
     """Return a function that gives a record's row, without its last fields if they are new and have their default.
 
     The new fields begin with `first_new`. Release 0.2.0 cannot read a row with more fields than it knows.
@@ -263,7 +262,7 @@ def _row_writer(kind: type[_S], first_new: str) -> Callable[[_S], tuple[Any, ...
     known = kind.__struct_fields__.index(first_new)
     unset = kind.__struct_defaults__[known - len(kind.__struct_fields__) :]
 
-    def write(record: _S) -> tuple[Any, ...]:
+    def write(record: S) -> tuple[Any, ...]:
         row = astuple(record)
         if row[known:] == unset:
             return row[:known]
@@ -275,7 +274,7 @@ def _row_writer(kind: type[_S], first_new: str) -> Callable[[_S], tuple[Any, ...
     return write
 
 
-def _row_reader(kind: type[_S], **converters: Callable[[Any], object]) -> Callable[[list[Any]], _S]:
+def _row_reader[S: Struct](kind: type[S], **converters: Callable[[Any], object]) -> Callable[[list[Any]], S]:
     """Return a function that builds a record from its row, with a converter for each field that JSON cannot express.
 
     Values are not checked against the annotations, because one mistyped value must not make a partition unreadable.
@@ -284,7 +283,7 @@ def _row_reader(kind: type[_S], **converters: Callable[[Any], object]) -> Callab
     defaults = dict(zip(reversed(names), reversed(kind.__struct_defaults__), strict=False))
     by_position = [(names.index(name), convert, defaults[name] is None) for name, convert in converters.items()]
 
-    def read(row: list[Any]) -> _S:
+    def read(row: list[Any]) -> S:
         length = len(row)
         for position, convert, is_optional in by_position:
             if position < length and not (is_optional and row[position] is None):

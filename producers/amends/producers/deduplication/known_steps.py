@@ -26,7 +26,7 @@ from amends.schemas.facts import StepStatus
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
-# Every call compares these several times, and before Python 3.12 reading an enum's attribute is slow.
+# Every call compares these several times, and a global is quicker to read than an enum's attribute.
 STARTED = StepStatus.STARTED
 SUCCEEDED = StepStatus.SUCCEEDED
 

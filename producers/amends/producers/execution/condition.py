@@ -7,9 +7,6 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class SharedCondition:
@@ -23,7 +20,7 @@ class SharedCondition:
         for wake in self._wakers.copy():
             wake()
 
-    def wait(self, look: Callable[[], T | None], within_ms: int) -> T | None:
+    def wait[T](self, look: Callable[[], T | None], within_ms: int) -> T | None:
         """Block until `look` returns a value other than None, and return it. Return None after `within_ms`."""
         deadline = time.monotonic() + within_ms / 1000
         unchanged = threading.Lock()  # released by each change; an `Event` would cost five times as much
@@ -41,7 +38,7 @@ class SharedCondition:
         finally:
             self._wakers.discard(wake)
 
-    async def wait_async(self, look: Callable[[], T | None], within_ms: int) -> T | None:
+    async def wait_async[T](self, look: Callable[[], T | None], within_ms: int) -> T | None:
         """Async version of `wait`."""
         if (found := look()) is not None:
             return found

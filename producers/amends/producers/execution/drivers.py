@@ -6,14 +6,12 @@ import asyncio
 import contextvars
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from amends.producers.model.effects import Effect, Raised, Result, Returned
 
-R = TypeVar("R")
 
-
-async def in_own_thread(function: Callable[[], R]) -> R:
+async def in_own_thread[R](function: Callable[[], R]) -> R:
     """Like `asyncio.to_thread`, for waits that would fill the application's executor while amends is down."""
     context = contextvars.copy_context()
     executor = ThreadPoolExecutor(1, "amends-wait")
@@ -23,7 +21,7 @@ async def in_own_thread(function: Callable[[], R]) -> R:
         executor.shutdown(wait=False)
 
 
-def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:
+def drive[R](flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:
     """Run `flow` to completion in this thread. Anything that `perform` raises, even an interrupt, is thrown into it."""
     answer: Any = None
     error: BaseException | None = None
@@ -40,7 +38,7 @@ def drive(flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> 
         return stop.value  # type: ignore[no-any-return]
 
 
-async def drive_async(
+async def drive_async[R](
     flow: Generator[Effect, Any, R],
     perform: Callable[[Effect], Awaitable[Any]],
     at_once: Callable[[Effect], Any],
@@ -83,7 +81,7 @@ class End:
         self.value = value
 
 
-def advance(flow: Generator[Effect, Any, R], answer: Any, error: BaseException | None = None) -> Effect | End:
+def advance[R](flow: Generator[Effect, Any, R], answer: Any, error: BaseException | None = None) -> Effect | End:
     """Send `answer` or throw `error` into `flow`, and return its next effect or its end."""
     try:
         return flow.send(answer) if error is None else flow.throw(error)

@@ -11,7 +11,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
 from amends.producers.deduplication.kept_choices import choosing
@@ -55,7 +55,6 @@ logger = logging.getLogger(__name__)
 
 _ONLY_IN_AGENTS = "refusal_text applies only to the calls of a protected agent's model. Use refused_when"
 
-T = TypeVar("T")
 
 _UNTRACED = contextlib.nullcontext()
 
@@ -522,7 +521,7 @@ async def read_image(effect: ReadImage) -> Result:
         return Raised(error)
 
 
-def _result_of(body: Callable[[T], Any], argument: T, step: RunningStep | None = None) -> Result:
+def _result_of[T](body: Callable[[T], Any], argument: T, step: RunningStep | None = None) -> Result:
     try:
         value = body(argument)
         return Returned(value, None if step is None else step.said_accepted)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.producers.execution import clock
 from amends.producers.execution.drivers import drive, drive_async
@@ -42,8 +42,7 @@ from amends.schemas.rules.data_flow import call_digest
 from amends.tools.errors import AlreadyRunning, GateRejected
 from amends.tools.runner import Runner
 
-T = TypeVar("T")
-Flow = Generator[Effect, Any, T]
+type Flow[T] = Generator[Effect, Any, T]
 
 
 class WorkflowHandle:
@@ -166,11 +165,11 @@ class WorkflowHandle:
 
     # --- flows ------------------------------------------------------------------------------------------------------
 
-    def run(self, flow: Flow[T]) -> T:
+    def run[T](self, flow: Flow[T]) -> T:
         """Perform the effects that `flow` yields in this thread, and return its result."""
         return drive(flow, self._scope.perform)
 
-    def run_async(self, flow: Flow[T]) -> Awaitable[T]:
+    def run_async[T](self, flow: Flow[T]) -> Awaitable[T]:
         """Async version of `run`."""
         return drive_async(flow, self._scope.perform_async, self._scope.at_once_or_later)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from amends.producers.execution.condition import SharedCondition
 from amends.producers.execution.heartbeat import serve
@@ -18,7 +18,6 @@ from amends.schemas.contract import Contract
 if TYPE_CHECKING:
     from amends.producers.settings import ProducerSettings
 
-C = TypeVar("C", bound=SharedCondition)
 ToolBody = Callable[[str], Any]
 """Runs a tool with an idempotency key. For an async tool, it returns an awaitable."""
 
@@ -38,7 +37,7 @@ class HostedWorkflow(WorkflowHandle):
         """Whether the block has ended and has no background work left."""
         return self._scope.is_closed and self._scope.idle()
 
-    def wrap_waits(self, wrap: Callable[[SharedCondition], C]) -> C:
+    def wrap_waits[C: SharedCondition](self, wrap: Callable[[SharedCondition], C]) -> C:
         """Replace the condition on which the workflow waits for the processor and the ledger. Return the new one."""
         wrapped = self._scope.status.changed = wrap(self._scope.status.changed)
         return wrapped

@@ -117,7 +117,7 @@ def await_processor(
 
 def fenced(
     started: StepEvent, asked: Instant, lease_ms: int, workflow_id: str, subject: str, *, is_job: bool
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     """Make the final check of the epoch, the owner and the lease, immediately before the tool runs.
 
     Raises:

@@ -304,7 +304,7 @@ def _ask_again(
     return status, write
 
 
-def _require_same_run(config: ScopeConfig, status: StatusView, wall_ms: int) -> Generator[Effect, Any, None]:
+def _require_same_run(config: ScopeConfig, status: StatusView, wall_ms: int) -> Generator[Effect, Any]:
     """Raise if the run to resume has succeeded since its status was read, or was evicted so that a new one began."""
     if status.own:
         yield QueueEvent(workflow_event(config, status, WorkflowStatus.FAILED, wall_ms, reason="nothing to resume"))
@@ -463,7 +463,7 @@ def with_reply_time(config: ScopeConfig, end: WorkflowEvent, within_ms: int) -> 
     return replace(end, attributes={**end.attributes, REPLIES_WITHIN: str(within_ms)})
 
 
-def await_rollback_flow(config: ScopeConfig, outcome: Failed | Turned) -> Generator[Effect, Any, None]:
+def await_rollback_flow(config: ScopeConfig, outcome: Failed | Turned) -> Generator[Effect, Any]:
     """Wait up to `confirm_within_ms` for the rollback of a workflow that has not succeeded.
 
     Otherwise its caller might at once repeat a call that an undo is about to revert, or read that the work is done.
@@ -498,7 +498,7 @@ def leave_flow(
 
 def _set_lease(
     config: ScopeConfig, status: StatusView, lease_ms: int, paused: Mapping[str, str] | None, sites: str = ""
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     now: Instant = yield ReadClock()
     event = workflow_event(
         config, status, WorkflowStatus.HEARTBEAT, now.wall_ms, lease_ms=lease_ms, instance=config.instance

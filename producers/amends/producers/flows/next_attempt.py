@@ -70,7 +70,7 @@ LEASES_MAX = 3
 _WORTH_WAITING = (Attempt.RUNNING, Attempt.ROLLING_BACK)
 
 
-def require_wanted_flow(config: ScopeConfig, parent: ParentReference) -> Generator[Effect, Any, None]:
+def require_wanted_flow(config: ScopeConfig, parent: ParentReference) -> Generator[Effect, Any]:
     """Raise `AlreadyEnded` if the work that queued a job is undone. Otherwise each try would act, and be undone."""
     status = yield from _find_status(parent.workflow_id)
     if status is not None and status.workflow_offset != parent.workflow_offset:
@@ -217,7 +217,7 @@ def _ends_wait(config: ScopeConfig, has_waited: bool, status: StatusView) -> boo
     return is_free or judge_attempt(status) not in _WORTH_WAITING
 
 
-def _continue_run(config: ScopeConfig, status: StatusView, offset: int) -> Generator[Effect, Any, None]:
+def _continue_run(config: ScopeConfig, status: StatusView, offset: int) -> Generator[Effect, Any]:
     """Replace the length of the pause with this agent's lease, and learn the calls of the earlier tries."""
     now: Instant = yield ReadClock()
     yield QueueEvent(heartbeat(config, status, config.instance, now.wall_ms))
@@ -247,7 +247,7 @@ def _build_next_start(config: ScopeConfig, refused: WorkflowEvent, offset: int, 
 
 def _require_final(
     config: ScopeConfig, id: str | None, run: int, parent: ParentReference | None
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     """Raise if the success of a child of `id` may yet be undone with an ancestor, other than this scope's `parent`.
 
     For a queued job, that parent counts too: another of its calls may have queued the same id, and be undone alone.

@@ -26,7 +26,7 @@ Preflight = Callable[[Contract, Mapping[str, Any]], str | Awaitable[str | None] 
 
 def run_preflight(
     call: Call, admitted: Admitted, checks: tuple[Preflight, ...], subject: str
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     """Run all preflight checks for a call, starting with the tool's own.
 
     Raises:

@@ -50,9 +50,9 @@ from amends.tools.errors import LedgerUnavailable
 
 SAVEPOINT_CHARACTERS_MAX = 200
 
-SavepointFlow = Generator[Effect, Any, None]
+SavepointFlow = Generator[Effect, Any]
 UndoFlow = Generator[Effect, Any, Story]
-AskFlow = Generator[Effect, Any, None]
+AskFlow = Generator[Effect, Any]
 
 
 def check_name(name: str) -> None:

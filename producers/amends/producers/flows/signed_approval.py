@@ -31,7 +31,7 @@ MISSTATED = "a request for this approval showed the operator another tool, other
 
 def confirm_approval(
     started: StepEvent, contract: Contract, admitted: Admitted, subject: str
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     """Return if the ledger holds the approval of the call that `started` describes. Otherwise withdraw the attempt.
 
     Raises:

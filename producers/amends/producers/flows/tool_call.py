@@ -330,7 +330,7 @@ def _await_strict_fence(
 
 def _write_outcome(
     started: StepEvent, call: Call, result: Result, config: ScopeConfig, asked: Instant
-) -> Generator[Effect, Any, None]:
+) -> Generator[Effect, Any]:
     """Write the call's outcome, reducing it if it is too large and queueing it if it is not acknowledged."""
     wall_ms = asked.wall_ms
     try:

@@ -78,8 +78,8 @@ def resolve_flow(config: ScopeConfig, within_ms: int, *, at_once: bool = False) 
     if not set(asked).isdisjoint(found):  # a repeat of such a call can now be answered, or made again
         history = yield ReadHistory(min(unknown.values()), status.folded_to)
         yield LoadHistory(tuple(entry for entry in history if _is_finding(entry[1], asked, config.instance)))
-    results = yield ListResults(status, asked)
-    return results
+    probed: tuple[CallResult, ...] = yield ListResults(status, asked)
+    return probed
 
 
 def _is_finding(event: object, asked: tuple[str, ...], instance: str) -> bool:
@@ -89,7 +89,7 @@ def _is_finding(event: object, asked: tuple[str, ...], instance: str) -> bool:
     return isinstance(event, Resolution | Timeout)
 
 
-def probe_flow(config: ScopeConfig, step_id: str, within_ms: int, *, at_once: bool) -> Generator[Effect, Any, None]:
+def probe_flow(config: ScopeConfig, step_id: str, within_ms: int, *, at_once: bool) -> Generator[Effect, Any]:
     """Run `resolve_flow` for one step, whether or not the scope keeps a list of its calls."""
     flow = resolve_flow(config, within_ms, at_once=at_once)
     answer = None

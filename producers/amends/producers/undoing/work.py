@@ -8,7 +8,7 @@ With `keep_later`, `later_calls` decides whether it does.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
 from amends.producers.model.error_messages import TURNED_PHASES
@@ -30,8 +30,7 @@ from amends.schemas.rules.pauses import PauseKind
 from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, Access, name_thread
 from amends.schemas.rules.undo_requests import CHANGED, FINAL, CallState, DryCheck, Entry, Offer, read_offer, shorten
 
-T = TypeVar("T")
-Flow = Generator[Any, Any, T]
+type Flow[T] = Generator[Any, Any, T]
 
 _OPEN = (Phase.RUNNING, Phase.FINISHING)
 _SETTLED = (CallState.UNDONE, CallState.STAYS)

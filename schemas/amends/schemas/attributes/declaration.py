@@ -5,13 +5,11 @@ from __future__ import annotations
 import json
 import pkgutil
 from importlib import import_module
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
 from amends.schemas import attributes
-
-T = TypeVar("T")
 
 # The types of values, all of which are strings on the wire.
 FLAG = "flag"  # only its presence counts
@@ -62,7 +60,7 @@ def list_attributes() -> list[Attribute]:
     return list(_declared)
 
 
-class Json(Generic[T]):
+class Json[T]:
     """The codec of a structured value. `decode` raises a ValueError if the text has another shape."""
 
     def __init__(self, shape: type[T]) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import typing
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.schemas.commands import (
     DeadLetter,
@@ -71,12 +71,7 @@ _SINGLE_OBJECT = b"\xc3\x01"
 _HEADER_BYTES = 10
 
 
-A = TypeVar("A")
-R = TypeVar("R")
-T = TypeVar("T", bound=Record)
-
-
-def _once(function: Callable[[A], R]) -> Callable[[A], R]:
+def _once[A, R](function: Callable[[A], R]) -> Callable[[A], R]:
     """`functools.cache` with the signature preserved, because type checkers do not treat classes as hashable."""
     return cache(function)
 
@@ -193,14 +188,13 @@ def decode(data: bytes | None, stored: HasHeaders | None = None) -> Record:
     else:
         read, record = _framed(data, stored)
         at = FRAME_BYTES
-    value: Record
     try:
         value, end = read(data, at)
     except Exception as error:  # the input is untrusted, so any exception means that it is unreadable
         raise UnreadableRecord(f"not a {record.__name__} this version can read: {error}") from error
     if end != len(data):
         raise UnreadableRecord(f"a {record.__name__} of {end} bytes in a value of {len(data)}")
-    return value
+    return value  # type: ignore[no-any-return]  # the readers are generated, and a cast would cost a call
 
 
 def _framed(data: bytes, stored: HasHeaders | None) -> tuple[Reader, type]:
@@ -249,7 +243,7 @@ def _reader_of(number: int, schema: Mapping[str, Any]) -> tuple[Reader, type]:
         raise UnreadableRecord(f"schema id {number} is not a valid Avro schema: {error}") from error
 
 
-def decode_as(record: type[T], data: bytes | None, stored: HasHeaders | None = None) -> T:
+def decode_as[T: Record](record: type[T], data: bytes | None, stored: HasHeaders | None = None) -> T:
     """Like `decode`, but require a record of the type `record`.
 
     Raises:

@@ -8,7 +8,7 @@ import json
 import re
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, NamedTuple, TypeGuard, TypeVar
+from typing import Any, NamedTuple, TypeGuard
 
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
 from amends.schemas.attributes.decisions import KIND, SIGNATURE
@@ -28,7 +28,6 @@ from amends.schemas.serialization.registry_framing import HasHeaders
 SHOWN_CHARACTERS_MAX = 200
 
 OperatorEvent = Resolution | WorkflowEvent
-Event = TypeVar("Event", bound=OperatorEvent)
 
 _EVIDENCE = frozenset({Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN})
 _FORMAT = re.compile(r"v1\.([0-9a-f]{16})\.([0-9]{1,15})\.([A-Za-z0-9+/]{86}==)")
@@ -119,7 +118,7 @@ def _default(field: dataclasses.Field[Any]) -> object:
     return field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
 
 
-def with_signature(event: Event, signature: Signature) -> Event:
+def with_signature[Event: OperatorEvent](event: Event, signature: Signature) -> Event:
     """Return the event with its `SIGNATURE` attribute set."""
     text = f"v1.{signature.key_id}.{signature.signed_at_ms}.{base64.b64encode(signature.value).decode()}"
     return dataclasses.replace(event, attributes={**event.attributes, SIGNATURE: text})

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from difflib import get_close_matches
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
@@ -29,10 +29,8 @@ __all__ = ["FILE_VARIABLE", "PREFIX", "SECTIONS", "SHARED", "from_environment", 
 
 log = logging.getLogger(__name__)
 
-Model = TypeVar("Model", bound=BaseModel)
 
-
-def load_settings(
+def load_settings[Model: BaseModel](
     model: type[Model],
     section: str,
     env: Mapping[str, str] | None = None,

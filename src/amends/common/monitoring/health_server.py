@@ -32,7 +32,7 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Self
+from typing import Any, Self
 
 from amends.common.errors import SettingsWrong
 
@@ -115,9 +115,9 @@ def _listen(host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> Thre
         with contextlib.suppress(socket.gaierror):  # The name may have only an IPv6 address.
             return ThreadingHTTPServer((host, port), handler)
     name = host.removeprefix("[").removesuffix("]")
-    address = socket.getaddrinfo(name, None, socket.AF_INET6, socket.SOCK_STREAM)[0][4]
+    address: Any = socket.getaddrinfo(name, port, socket.AF_INET6, socket.SOCK_STREAM)[0][4]
     try:
-        return _IPv6Server((address[0], port, *address[2:]), handler)
+        return _IPv6Server(address, handler)
     except OSError as error:
         if address[0] != "::" or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             raise

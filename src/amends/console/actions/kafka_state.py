@@ -11,7 +11,6 @@ from amends.console.operations.read_topics import apply_records, decode_ledger_e
 from amends.console.views.read_model import (
     DeadLetterRow,
     LatestByKey,
-    Row,
     WorkflowFilter,
     dead_letter_row,
     with_current_incidents,
@@ -119,7 +118,9 @@ class KafkaState:
                 if kept is not None and (not kept or kept[-1].offset < record.offset):
                     kept.append(record)
 
-    def _table(self, table: LatestByKey[Row], topic: str, key: str | None = None) -> LatestByKey[Row]:
+    def _table[Row: (WorkflowEcho, Incident)](
+        self, table: LatestByKey[Row], topic: str, key: str | None = None
+    ) -> LatestByKey[Row]:
         """Bring a table up to date: the partition of `key`, or all of it."""
         with self._lock:
             every = (TopicPartition(topic, number) for number in range(self._partitions_of(topic)))

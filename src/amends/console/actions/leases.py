@@ -16,7 +16,6 @@ import threading
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from amends.console.decisions.incidents import Refused
 from amends.console.store.database import Database, StoreError, Transaction
@@ -24,7 +23,6 @@ from amends.console.store.database.signed_json import SignedJson
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 LEASE_MS = 10_000
 
@@ -66,7 +64,7 @@ class LeasedActions:
         self._table = table
         self._members_table = members_table
 
-    def _decode(self, text: str, shape: type[T], *row: object) -> T:
+    def _decode[T](self, text: str, shape: type[T], *row: object) -> T:
         if (value := self._json.decode(text, shape, *row)) is None:
             raise UnknownBulk(
                 "this bulk action was stored by a console with another signing key, or has been altered in the "

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from fastapi import Response
 
@@ -22,8 +22,7 @@ from amends.console.views.money import Money
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 
-Row = TypeVar("Row")
-Columns = Mapping[str, Callable[[Row], Cell]]
+type Columns[Row] = Mapping[str, Callable[[Row], Cell]]
 
 ROWS_MAX = 20_000
 CURRENCIES_MAX = 200
@@ -112,7 +111,7 @@ def dead_letters_csv(store: Store, query: DeadLetterQuery, order: Order) -> Resp
     return _respond("dead-letters", rows, _DEAD_LETTERS, "", [()] * len(rows))
 
 
-def _read_all(store: Store, read: Callable[[int], Page[Row]]) -> Sequence[Row]:
+def _read_all[Row](store: Store, read: Callable[[int], Page[Row]]) -> Sequence[Row]:
     """Return a whole list. A file cannot say that rows are missing, so raise an error instead of returning a part."""
     if store.progress.is_followed and store.freshness().as_of_ms is None:
         raise StoreError("the console has not read the whole ledger yet, so the file would be incomplete")
@@ -124,7 +123,7 @@ def _read_all(store: Store, read: Callable[[int], Page[Row]]) -> Sequence[Row]:
     return page.rows
 
 
-def _respond(
+def _respond[Row](
     name: str, rows: Sequence[Row], columns: Columns[Row], prefix: str, amounts: Sequence[Iterable[Money]]
 ) -> Response:
     """Give each currency its own column, so that a spreadsheet never adds up or compares different ones."""

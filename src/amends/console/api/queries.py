@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import fields
-from typing import Annotated, Any, TypeVar, get_type_hints
+from typing import Annotated, Any, get_type_hints
 
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
@@ -17,8 +17,6 @@ from amends.console.views.lists.order import AMOUNT
 WAIT_S = 10
 
 Number = Annotated[int, Field(ge=0, lt=2**63)]
-T = TypeVar("T")
-Parameters = TypeVar("Parameters", bound=BaseModel)
 
 
 class Read(BaseModel):
@@ -33,7 +31,7 @@ class Read(BaseModel):
         caught_up = not self.wait or (services.store.freshness().error == "" and services.store.catch_up(WAIT_S))
         return State.describe(services.store.freshness(), now_ms(), caught_up=caught_up)
 
-    def to_filter(self, kind: type[T], **converted: object) -> T:
+    def to_filter[T](self, kind: type[T], **converted: object) -> T:
         """Build the dataclass `kind` from the parameters that have the names of its fields."""
         names = [field.name for field in fields(kind)]  # type: ignore[arg-type]  # T is a dataclass
         return kind(**{name: getattr(self, name) for name in names if name not in converted}, **converted)
@@ -44,7 +42,9 @@ class Paged(Read):
     after: str | None = Field(default=None, description="The `next` value of the previous page.")
 
 
-def with_filter(kind: type[Any], /, **descriptions: str) -> Callable[[type[Parameters]], type[Parameters]]:
+def with_filter[Parameters: BaseModel](
+    kind: type[Any], /, **descriptions: str
+) -> Callable[[type[Parameters]], type[Parameters]]:
     """Return a class decorator that adds a query parameter for each field of the dataclass `kind`.
 
     A parameter has its field's type and default, and `Read.to_filter` turns the values back into the dataclass.
@@ -77,6 +77,6 @@ def current_state(services: Services) -> State:
     return Read().state(services)
 
 
-def to_page(page: rows.Page[T], state: State, items: Iterable[T] | None = None) -> Page[Any]:
+def to_page[T](page: rows.Page[T], state: State, items: Iterable[T] | None = None) -> Page[Any]:
     """Convert a page of the store. `items` replaces its rows."""
     return Page(items=list(page.rows if items is None else items), next=page.next, total=page.total, state=state)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 from pydantic import Field
@@ -22,8 +22,6 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import record_key
 
 router = APIRouter(route_class=ApiRoute, tags=["workflows"])
-
-AnyEvent = TypeVar("AnyEvent", bound=Event)
 
 
 @with_filter(
@@ -142,7 +140,7 @@ def list_records(console: Console, query: Annotated[EventParameters, Query()]) -
     return _first_page(map(LedgerRecord.from_record, records), query, state)
 
 
-def _first_page(events: Iterable[AnyEvent], query: EventParameters, state: State) -> Page[Any]:
+def _first_page[AnyEvent: Event](events: Iterable[AnyEvent], query: EventParameters, state: State) -> Page[Any]:
     items: list[AnyEvent] = []
     for event in events:
         if len(items) == query.limit:

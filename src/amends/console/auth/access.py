@@ -23,7 +23,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from typing import ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
 from starlette.requests import Request
@@ -41,8 +40,6 @@ from amends.schemas.inputs.hosts import is_loopback
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Audit = Callable[[Activity, str, int, str, object], None]
 
 PROXY_SECRET_HEADER = "x-amends-proxy-secret"  # noqa: S105 - the name of a header
@@ -60,7 +57,7 @@ def peer_address(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-async def use_database(method: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+async def use_database[**P, T](method: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
     """Call a blocking method of `Access` from the event loop. Raises `AccessDenied` if the database fails."""
     try:
         return await asyncio.to_thread(method, *arguments, **options)

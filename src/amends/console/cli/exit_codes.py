@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
-
-Row = TypeVar("Row")
 
 OK = 0
 FAILED = 1  # the command failed: Kafka is unreachable, topics are missing, or an extra is not installed
@@ -25,7 +22,7 @@ class Stop(Exception):  # noqa: N818 - not always an error
         self.code = code
 
 
-def require_single_match(found: Mapping[str, Row], wanted: str, what: str, *, none: str) -> Row:
+def require_single_match[Row](found: Mapping[str, Row], wanted: str, what: str, *, none: str) -> Row:
     """Return the single row in `found`, which holds the rows that match `wanted`, keyed by id.
 
     Raises:

@@ -13,7 +13,7 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 import typer
 from rich.console import Console
@@ -23,8 +23,6 @@ from rich.text import Text
 from amends.console.views.lists.csv_file import Cell, format_csv
 from amends.console.views.times import format_timestamp as format_timestamp
 from amends.schemas.text import escape_line, escape_lines, is_displayable, shell_command
-
-Row = TypeVar("Row")
 
 _WIDTH_WITHOUT_TERMINAL = 180
 
@@ -73,7 +71,7 @@ def show_note(message: str) -> None:
     typer.echo(escape_line(message), err=True)
 
 
-def limit_rows(rows: list[Row], limit: int) -> list[Row]:
+def limit_rows[Row](rows: list[Row], limit: int) -> list[Row]:
     """Return the first `limit` rows, and say on standard error how many that leaves out."""
     if len(rows) > limit:
         show_note(f"{len(rows) - limit} more not shown; raise --limit")

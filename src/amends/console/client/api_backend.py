@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, replace
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from amends.console.cli.exit_codes import NOT_FOUND, USAGE, Stop
@@ -57,9 +57,6 @@ from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
 from amends.schemas.facts import Fact
 from amends.schemas.rules.amounts import money_attributes
-
-T = TypeVar("T")
-Answer = TypeVar("Answer", bound=Reply[Any] | Page[Any])
 
 
 class ApiActions:
@@ -107,7 +104,9 @@ class ApiBackend(Backend):
         self._has_waited = False
         self.console_url = api.url
 
-    def _get(self, model: type[Answer], path: str, query: Mapping[str, object]) -> Answer:
+    def _get[Answer: Reply[Any] | Page[Any]](
+        self, model: type[Answer], path: str, query: Mapping[str, object]
+    ) -> Answer:
         answer = self._api.get(model, path, {**query, "wait": None if self._has_waited else True})
         self._has_waited = True
         state = answer.state
@@ -117,11 +116,11 @@ class ApiBackend(Backend):
             show_note(f"amends: the console's data is {age}: {state.error or 'it is still catching up with Kafka'}")
         return answer
 
-    def _one(self, kind: type[T], path: str, **query: object) -> T:
+    def _one[T](self, kind: type[T], path: str, **query: object) -> T:
         answer: Reply[T] = self._get(Reply[kind], path, query)  # type: ignore[valid-type]
         return answer.data
 
-    def _pages(self, kind: type[T], path: str, limit: int | None, query: Mapping[str, object]) -> Iterator[Page[T]]:
+    def _pages[T](self, kind: type[T], path: str, limit: int | None, query: Mapping[str, object]) -> Iterator[Page[T]]:
         after = None
         while limit is None or limit > 0:
             size = min(limit or PAGE_MAX, PAGE_MAX)
@@ -131,7 +130,7 @@ class ApiBackend(Backend):
                 return
             limit = None if limit is None else limit - len(page.items)
 
-    def _list(self, kind: type[T], path: str, limit: int | None, /, **query: object) -> Listing[T]:
+    def _list[T](self, kind: type[T], path: str, limit: int | None, /, **query: object) -> Listing[T]:
         pages = list(self._pages(kind, path, limit, query))
         rows = [row for page in pages for row in page.items]
         return Listing(rows, pages[-1].total if pages[-1].next else len(rows))
@@ -162,7 +161,7 @@ class ApiBackend(Backend):
         return self._one(list[str], f"/names/{kind}")
 
     def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[WorkflowEcho]:
-        query = asdict(wanted) | {"limit": min(limit or STATUSES_MAX, STATUSES_MAX)}
+        query: dict[str, Any] = asdict(wanted) | {"limit": min(limit or STATUSES_MAX, STATUSES_MAX)}
         query["interrupted"] = wanted.interrupted or None  # older consoles reject the name
         query["phase"] = sorted(query.pop("phases"))
         page = self._get(Page[WorkflowEcho], "/workflows/statuses", query)

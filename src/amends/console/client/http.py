@@ -7,7 +7,6 @@ import ssl
 import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import TypeVar
 from urllib.parse import urlencode
 
 from pydantic import BaseModel, SecretStr, ValidationError
@@ -24,8 +23,6 @@ _EXIT_CODES = {404: NOT_FOUND, 409: NEEDS_ATTENTION, 413: USAGE, 414: USAGE, 422
 _CLOSED = (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError)
 _ALWAYS_READ_BYTES = 8_192  # the lowest size limit that a console can have
 _MAYBE_WRITTEN = "The action may have been written: check with `amends audit` before you repeat it"
-
-Model = TypeVar("Model", bound=BaseModel)
 
 
 class ApiConnection:
@@ -45,14 +42,14 @@ class ApiConnection:
         self._alternative = alternative
         self._token = token
 
-    def get(self, model: type[Model], path: str, query: Mapping[str, object]) -> Model:
+    def get[Model: BaseModel](self, model: type[Model], path: str, query: Mapping[str, object]) -> Model:
         given = {name: value for name, value in query.items() if value is not None}
         return self._parse(model, self._send(f"{path}?{urlencode(given, doseq=True)}", None, False, self._waits))
 
     def download(self, path: str) -> bytes:
         return self._send(path, None, False, self._waits)
 
-    def post(self, model: type[Model], path: str, body: BaseModel, *, writes: bool) -> Model:
+    def post[Model: BaseModel](self, model: type[Model], path: str, body: BaseModel, *, writes: bool) -> Model:
         given = body.model_dump(exclude_defaults=True)  # an older console rejects the keys that it does not know
         return self._parse(model, self._send(path, json.dumps(given).encode(), writes, self._waits))
 
@@ -100,7 +97,7 @@ class ApiConnection:
             )
         return self._stop(error.message, FAILED if error.error == "no_route" else _EXIT_CODES.get(status, FAILED))
 
-    def _parse(self, model: type[Model], content: bytes) -> Model:
+    def _parse[Model: BaseModel](self, model: type[Model], content: bytes) -> Model:
         try:
             return model.model_validate_json(content)
         except ValidationError:

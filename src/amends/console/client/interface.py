@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import typer
 
@@ -29,11 +29,9 @@ from amends.schemas.rules.incident_decisions import KINDS
 LEDGER = "ledger"
 """The name that selects the ledger's own dead-letter topic in place of a lane."""
 
-Row = TypeVar("Row")
-
 
 @dataclass(frozen=True, slots=True)
-class Listing(Generic[Row]):
+class Listing[Row]:
     """The first rows of a list. `total` counts all rows, or is None if there are more that were not counted."""
 
     rows: list[Row]
@@ -191,7 +189,7 @@ class Backend(ABC):
     @abstractmethod
     def close(self) -> None: ...
 
-    def check(self, listing: Listing[Row]) -> None:
+    def check[Row](self, listing: Listing[Row]) -> None:
         """Do what `--check` asks for. An empty list from out-of-date data does not count as all clear."""
         if listing.rows:
             raise typer.Exit(NEEDS_ATTENTION)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, Generic, Self, TypeVar, get_args
+from typing import Any, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, ValidatorFunctionWrapHandler, field_validator
 
@@ -19,8 +19,6 @@ PREFIX = "/api/v1"
 PAGE_MAX = 1_000
 BATCH_MAX = 100
 STATUSES_MAX = 100_000
-
-T = TypeVar("T")
 
 
 class Response(BaseModel):
@@ -54,14 +52,14 @@ class State(Response):
         )
 
 
-class Reply(Response, Generic[T]):
+class Reply[T](Response):
     """One result."""
 
     data: T
     state: State
 
 
-class Page(Response, Generic[T]):
+class Page[T](Response):
     """One page of a list."""
 
     items: list[T]
@@ -97,7 +95,7 @@ class NameKind(StrEnum):
     LANE = "lane"
 
 
-class _Wrapped(Response, Generic[T]):
+class _Wrapped[T](Response):
     """Parses a dataclass, with its bytes in base64."""
 
     data: T

@@ -68,7 +68,7 @@ class SinkConsumer:
         """When the loop last made progress."""
         self.problem = JOINING
         """The Kafka problem that has blocked the loop since then, or ""."""
-        self._work: Generator[None, None, None] | None = None  # advanced once between two polls of the group
+        self._work: Generator[None] | None = None  # advanced once between two polls of the group
 
     def run(self) -> None:
         """Send pages until stopped. A request that is in progress is finished first.
@@ -115,7 +115,7 @@ class SinkConsumer:
         self._work = None
         self.problem = JOINING
 
-    def _stand_by(self) -> Generator[None, None, None]:
+    def _stand_by(self) -> Generator[None]:
         log.info("%s: standing by, because another notifier sends the pages", self.sender.sink)
         while True:
             self.polled_at_ms = monotonic_ms()
@@ -123,7 +123,7 @@ class SinkConsumer:
             self._stop.wait(POLL_MS / 1000)
             yield
 
-    def _lead(self) -> Generator[None, None, None]:
+    def _lead(self) -> Generator[None]:
         """Rebuild the backlog and then send pages. Yields after each batch, and directly before each request."""
         topics = self._kafka.topics
         sender = self.sender
@@ -157,7 +157,7 @@ class SinkConsumer:
                     self.polled_at_ms = monotonic_ms()
                     self.problem = ""
 
-    def _expire_pages(self) -> Generator[None, None, None]:
+    def _expire_pages(self) -> Generator[None]:
         """Delete this sink's resolved pages that are older than the ledger's retention.
 
         The notifier may not read the ledger's actual retention, so a page also waits until the processors have deleted

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from amends.console.notifier.page import Impact
 from amends.console.views.causes import CHILD_DECISIONS, WAITING_PARENTS, Cause, find_awaited_child, find_cause
@@ -33,8 +32,6 @@ from amends.schemas.attributes.incidents import ACKNOWLEDGED_BY, BREAKER_WAITING
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.operator_actions import is_unattributed_record
-
-Key = TypeVar("Key")
 
 SPANS_MAX = 100
 """Later spans are dropped. They lie within an incident that is still open, whose own span will cover them."""
@@ -181,7 +178,7 @@ class IncidentIndex:
         _set_member(self._open, self.find_cause(incident), name, is_member=is_open and child not in self._undecided)
 
 
-def _set_member(groups: dict[Key, dict[str, None]], key: Key, name: str, *, is_member: bool) -> None:
+def _set_member[Key](groups: dict[Key, dict[str, None]], key: Key, name: str, *, is_member: bool) -> None:
     """Add a name to a group or remove it. No group is left empty."""
     if is_member:
         groups.setdefault(key, {})[name] = None

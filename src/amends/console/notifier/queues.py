@@ -6,12 +6,9 @@ import heapq
 import itertools
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
-from typing import Generic, TypeVar
-
-Name = TypeVar("Name", bound=Hashable)
 
 
-class RoundRobinQueues(Generic[Name]):
+class RoundRobinQueues[Name: Hashable]:
     """FIFO queues of names, served round-robin. Each name is in at most one queue."""
 
     def __init__(self) -> None:
@@ -46,7 +43,7 @@ class RoundRobinQueues(Generic[Name]):
                 del self._lines[line]
 
 
-class Timers(Generic[Name]):
+class Timers[Name: Hashable]:
     """At most one timer for each name."""
 
     def __init__(self) -> None:

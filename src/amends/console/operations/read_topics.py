@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from amends.console.cli.output import show_note
 from amends.console.operations.cluster import connect, existing_topics
-from amends.console.views.read_model import LatestByKey, Row
+from amends.console.views.read_model import LatestByKey
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.access.topic_prefixes import explain_unknown_prefix
@@ -85,13 +85,13 @@ def read_incidents(settings: KafkaSettings) -> list[Incident]:
     return _current_rows(Incident, read_topics(settings, [settings.topics.incidents]))
 
 
-def _current_rows(kind: type[Row], records: Iterable[Record]) -> list[Row]:
+def _current_rows[Row: (WorkflowEcho, Incident)](kind: type[Row], records: Iterable[Record]) -> list[Row]:
     table = LatestByKey(kind)
     apply_records(table, records)
     return table.rows()
 
 
-def apply_records(table: LatestByKey[Row], records: Iterable[Record]) -> None:
+def apply_records[Row: (WorkflowEcho, Incident)](table: LatestByKey[Row], records: Iterable[Record]) -> None:
     """Apply records to a table, and say on standard error if some had to be left out."""
     known = len(table.unreadable)
     for record in records:

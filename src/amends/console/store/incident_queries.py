@@ -27,7 +27,7 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.console.store.audit.entries import ACTIVITY_PARTITION, parse_amounts
 from amends.console.store.audit.older_entries import OLDER_NOTE_NAMES_OPERATOR
@@ -58,8 +58,6 @@ from amends.schemas.commands import DeadLetter, Incident, IncidentState
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
 from amends.schemas.serialization.codec import decode_as
-
-T = TypeVar("T")
 
 DECISIONS_MAX = CURRENCIES_MAX = 200
 _SORT_KEYS = {"workflow": SortKey("m.workflow_id", str), "tool": SortKey("m.tool", str)}
@@ -196,7 +194,7 @@ def list_incidents(
     return _read_page(db, matches, where, order, after, limit, partial(read_incident_row, db), total)
 
 
-def _read_page(
+def _read_page[T](
     db: Reader,
     matches: str,
     where: Where,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,7 +19,6 @@ from amends.console.store.filters import InvalidCursorError
 from amends.console.store.rows import Page
 from amends.console.views.lists.order import AMOUNT, Order
 
-T = TypeVar("T")
 NO_LIMIT = 2**63 - 1
 _LAST_CHARACTER = "\U0010ffff"
 
@@ -67,7 +66,7 @@ def choose_sort_key(order: Order, columns: Mapping[str, SortKey], amounts: str =
     return SortKey(f"coalesce(CAST(({total}) AS DOUBLE PRECISION), {last})", float, (order.currency,))
 
 
-def read_sorted_page(
+def read_sorted_page[T](
     db: Reader,
     source: tuple[str, Sequence[object]],
     columns: Mapping[str, type],
@@ -112,7 +111,7 @@ def prefix_range(prefix: str) -> tuple[str, str]:
     return prefix, prefix + _LAST_CHARACTER * 2
 
 
-def build_page(
+def build_page[T](
     rows: Sequence[Any], limit: int | None, convert: Callable[[Any], T], cursor: Callable[[Any], str], total: int | None
 ) -> Page[T]:
     """Build a page from the result of a query with the limit `rows_wanted(limit)`."""

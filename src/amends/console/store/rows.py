@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from amends.console.views.causes import Cause
 from amends.console.views.changed_values import Comparison
@@ -15,13 +14,12 @@ from amends.console.views.timeline import ChildRow
 from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.undo_checks import UndoCheck
 
-T = TypeVar("T")
 _NOT_IN_JSON = {"exclude": True}
 """Marks a field that only the pages use. Pydantic omits it from the API, and `as_json` from the CLI's output."""
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page of a list, by default newest first. Pass `next` as `after` to get the following page."""
 
     rows: tuple[T, ...]

@@ -30,7 +30,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from amends.console.decisions.model import Activity
 from amends.console.store import incident_queries, overview_queries, workflow_queries
@@ -98,8 +98,6 @@ from amends.schemas.topics import Topics
 
 logger = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 BATCH_MAX = 5_000
 BATCH_BYTES_MAX = 16_000_000
@@ -307,7 +305,7 @@ class Store:
 
     # --- how current it is --------------------------------------------------------------------------------------------
 
-    def _read(self, query: Callable[Concatenate[Reader, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _read[**P, T](self, query: Callable[Concatenate[Reader, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a query on one consistent state of the database."""
         with self.database.reading() as db:
             return query(db, *args, **kwargs)

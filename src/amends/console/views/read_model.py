@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from amends.console.views.incident_versions import combine_partition_records, is_stale_tombstone, newer_incident_record
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
@@ -52,11 +52,8 @@ class Unreadable:
     why: str
 
 
-Row = TypeVar("Row", WorkflowEcho, Incident)
-
-
 @dataclass(slots=True)
-class LatestByKey(Generic[Row]):
+class LatestByKey[Row: (WorkflowEcho, Incident)]:
     """The current row for each key of a compacted topic."""
 
     kind: type[Row]

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from fastapi import Request
 from fastapi.responses import RedirectResponse
@@ -17,7 +16,6 @@ from amends.console.store.database.expiring_values import ExpiringValues
 from amends.console.web.links import with_query
 from amends.console.web.rendering import now_ms
 
-T = TypeVar("T")
 KEPT_MS = 3_600_000
 
 
@@ -30,7 +28,7 @@ class Notice:
     text: str
 
 
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """The recent results of one kind, by random key. They are in the database, so any replica can show them."""
 
     def __init__(self, database: Database, kind: str, shape: type[T]) -> None:

@@ -25,7 +25,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
 from itertools import takewhile
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 from weakref import WeakKeyDictionary, WeakSet
 
 from amends.integrations import _in_place
@@ -85,7 +85,6 @@ __all__ = ["protect"]
 
 logger = logging.getLogger(__name__)
 
-_AgentT = TypeVar("_AgentT", bound=Agent)
 # The key of the task's id in a session's state, and in the properties of an approval request.
 _TASK = "amends_task"
 _PAUSED = "amends_paused"
@@ -110,7 +109,7 @@ _NAMED_SESSIONS: WeakSet[Any] = WeakSet()
 _IN_AGENT_TOOL: ContextVar[bool] = ContextVar("amends_agent_framework_agent_tool", default=False)
 
 
-def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
+def protect[AgentT: Agent](agent: AgentT, **options: Unpack[Options]) -> AgentT:
     """Make every `agent.run()` a workflow that records its tool calls. Changes `agent` and returns it."""
     if not isinstance(agent, Agent):
         raise TypeError(f"protect() needs an agent_framework.Agent, not {type(agent).__name__}.")

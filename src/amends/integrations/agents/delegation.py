@@ -11,12 +11,9 @@ import inspect
 from collections.abc import Iterator
 from contextlib import suppress
 from types import CodeType, FunctionType, MethodType
-from typing import TypeVar
 
 from amends.schemas.contract import Effect
 from amends.tools.definition.tool import Tool
-
-T = TypeVar("T")
 
 _DEPTH_MAX = 3
 _FRAMEWORKS = frozenset(
@@ -31,7 +28,7 @@ def find_delegates(function: object, agent_type: type) -> list[object]:
     return list(dict.fromkeys(_search(function, agent_type, home, _DEPTH_MAX, set())))
 
 
-def find_agents(function: object, kind: type[T]) -> list[T]:
+def find_agents[T](function: object, kind: type[T]) -> list[T]:
     """Return a framework's agents that `function` names, whether or not they are protected."""
     home = getattr(getattr(function, "func", function), "__module__", None)
     found = _search(function, kind, home, _DEPTH_MAX, set())

@@ -3,7 +3,7 @@
 # ruff: noqa: N818 - the names describe the condition
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.producers import Story
 from amends.producers.extension.model import NotDone
@@ -14,8 +14,6 @@ REPEATED_ID = (
     "the `workflow_id` function of protect() returned {!r} for a new task, but an earlier task had that id and {}. "
     "Each task needs its own id: include the function's second argument, or a random value where that is None."
 )
-
-E = TypeVar("E", bound=AmendsError)
 
 
 class RolledBack(WorkflowTurned):
@@ -63,7 +61,7 @@ class EarlierTaskOpen(AmendsError):
     _is_answered = False  # the request is the duplicate of a task that has finished
 
 
-def with_advice(error: E, what_to_do: str, *, retry_safe: bool = False) -> E:
+def with_advice[E: AmendsError](error: E, what_to_do: str, *, retry_safe: bool = False) -> E:
     """Return an error with advice that replaces that of its class."""
     vars(error).update(what_to_do=what_to_do, retry_safe=retry_safe)
     return error

@@ -178,7 +178,7 @@ class Protection:
     ) -> Run:
         """Resume a paused task only to end it. Without a `failure`, it must have been kept open."""
         check_id(workflow_id)
-        options = {**self._settings.of_workflow, "parent": None, "detached": True}
+        options: dict[str, Any] = {**self._settings.of_workflow, "parent": None, "detached": True}
         settings = replace(
             self._settings,
             keeps_finished=False,

@@ -16,11 +16,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Iterable
 from contextlib import AbstractContextManager, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from amends.tools.errors import AmendsError
 
-T = TypeVar("T")
 _END: Any = object()
 OnLeaving = Callable[[], Awaitable[bool] | None]
 
@@ -37,15 +36,15 @@ class Streamed(Protocol):
     async def end_async(self, error: BaseException | None = None) -> None: ...
 
 
-def stream(
+def stream[T](
     run: Streamed,
     open: Callable[[], Iterable[T]],
     is_final: Callable[[T], bool] | None,
     is_answered: Callable[[], bool] = lambda: False,
-) -> Generator[T, None, None]:
+) -> Generator[T]:
     """Yield the items of `open()` as one run."""
 
-    def items() -> Generator[T, None, None]:
+    def items() -> Generator[T]:
         yield from open()
 
     run.start()
@@ -78,13 +77,13 @@ def stream(
     yield from held
 
 
-async def stream_async(
+async def stream_async[T](
     run: Streamed,
     open: Callable[[], AsyncIterable[T]],
     is_final: Callable[[T], bool] | None,
     on_leaving: OnLeaving | None = None,
     list_notices: Callable[[], Iterable[T]] = tuple,
-) -> AsyncGenerator[T, None]:
+) -> AsyncGenerator[T]:
     """Async version of `stream`. The notices come before the final item or the exception, where readers stop."""
     try:
         await run.start_async()

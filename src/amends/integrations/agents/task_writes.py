@@ -15,7 +15,7 @@ import threading
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.toolbox import declares_effects
@@ -282,9 +282,6 @@ class Finding(NamedTuple):
     verdict: Verdict
 
 
-_Kind = TypeVar("_Kind", bound=ListedWrite)
-
-
 class TaskWrites:
     """The list. The calls of other tasks come first, and the task's own follow in their order. Thread-safe."""
 
@@ -304,7 +301,7 @@ class TaskWrites:
         with self._lock:
             self._writes = [*new, *(each for each in self._writes if each not in old)]
 
-    def list_of(self, kind: type[_Kind]) -> list[_Kind]:
+    def list_of[Kind: ListedWrite](self, kind: type[Kind]) -> list[Kind]:
         return [each for each in tuple(self._writes) if isinstance(each, kind)]
 
     def is_met(self, write: LostWrite) -> bool:

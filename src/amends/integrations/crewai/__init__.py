@@ -22,7 +22,7 @@ import functools
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, NoReturn, TypeVar, Unpack, cast
+from typing import Any, NoReturn, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options, Protection, Run
@@ -44,7 +44,6 @@ with suppress(ModuleNotFoundError):  # CrewAI's own MCP client, if any, must be 
 
 __all__ = ["protect"]
 
-_Target = TypeVar("_Target", bound=Crew | Agent)
 # CrewAI adds these tools when a task starts.
 _DELEGATION_TOOLS = ("delegate_work_to_coworker", "ask_question_to_coworker")
 # The private names that the adapter uses, and the public ones whose loss would raise no error.
@@ -63,7 +62,7 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
+def protect[Target: Crew | Agent](agent: Target, **options: Unpack[Options]) -> Target:
     """Return a copy of a crew, or of an agent that is kicked off alone, whose kickoffs are workflows.
 
     The copy's `last_run` holds the workflow id, the outcome and the rollback report of its latest kickoff.
@@ -80,7 +79,7 @@ def protect(agent: _Target, **options: Unpack[Options]) -> _Target:
     protection = Protection(
         CrewAIAdapter(), own.functions, options, unblocked=extended, schemas=own.schemas, inner=inner
     )
-    return cast("_Target", _attach(agent.model_copy(), protection))
+    return cast("Target", _attach(agent.model_copy(), protection))
 
 
 def _members(target: Any) -> list[Any]:

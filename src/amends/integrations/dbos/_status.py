@@ -11,7 +11,6 @@ import contextvars
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import ParamSpec, TypeVar
 
 import sqlalchemy
 from dbos import DBOS, DBOSClient, WorkflowStatus
@@ -24,9 +23,6 @@ from amends.integrations.durable.reruns import await_rollback
 from amends.integrations.durable.shared_work import build_undone_error, join
 from amends.schemas.rules.shared_work import OUTSIDE
 from amends.tools.errors import WorkflowTurned
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _SKEW_MS = 1_000  # between the clocks of the application and the database
 # Its value is the workflow's id, because a fork inherits the attributes.
@@ -182,7 +178,7 @@ class Workflows:
         return found[0] if found else None
 
 
-def _outside_workflow(query: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def _outside_workflow[**P, T](query: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a query that DBOS would otherwise record as a step of the current workflow."""
     return contextvars.Context().run(query, *args, **kwargs)
 

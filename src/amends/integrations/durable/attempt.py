@@ -52,7 +52,7 @@ from amends.tools.runner import Runner
 RECENT_MS = 60_000
 """The processor evicts no workflow that is younger than this, whatever its grace period."""
 
-Flow = Generator[Effect, Any, None]
+Flow = Generator[Effect, Any]
 
 
 class Attempt:

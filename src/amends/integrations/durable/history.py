@@ -30,7 +30,7 @@ def read_flow(from_offset: int, to_offset: int) -> HistoryFlow:
         history = yield ReadHistory(from_offset, to_offset)
     except HistoryGone:
         history = yield ReadHistory(OLDEST, to_offset)
-    return history
+    return tuple(history)
 
 
 def _groups(event: StepEvent) -> list[str]:

@@ -46,7 +46,7 @@ class ActivityCalls(ActivityInterceptor):
         self._has_all = not skips_history or not handle.is_resumed
         self._loaded: set[str] = set()
 
-    def load_flow(self, group: str | None) -> Generator[Effect, Any, None]:
+    def load_flow(self, group: str | None) -> Generator[Effect, Any]:
         """Load the events that other scopes wrote before this one began: those of one call group, or else all."""
         if self._has_all or group in self._loaded:
             return

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
 from amends.integrations.durable.model import Callers, Execution, State
 from amends.integrations.durable.reports import Reporter
@@ -36,7 +36,6 @@ from amends.tools.definition.durations import Duration, duration_ms
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 Ask = Callable[[str], Execution | Awaitable[Execution | None] | None]
 FindCallers = Callable[[str], Callers | Awaitable[Callers]]
 
@@ -245,7 +244,7 @@ class Watcher:
         self.stop()
 
 
-async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
+async def _in_thread[T](function: Callable[..., T], *arguments: object) -> T:
     """Run a blocking function without taking a thread of the default executor, which a worker's activities need."""
     executor = ThreadPoolExecutor(1, thread_name_prefix="amends-watcher")
     try:
@@ -254,7 +253,7 @@ async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
         executor.shutdown(wait=False)
 
 
-async def _call(function: Callable[[str], T | Awaitable[T]], workflow_id: str) -> T:
+async def _call[T](function: Callable[[str], T | Awaitable[T]], workflow_id: str) -> T:
     # A coroutine that is created in a thread would never be awaited if the watcher were cancelled meanwhile.
     is_async = inspect.iscoroutinefunction(function)
     answer = function(workflow_id) if is_async else await _in_thread(function, workflow_id)

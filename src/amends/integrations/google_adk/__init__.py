@@ -32,7 +32,7 @@ import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 from weakref import WeakKeyDictionary
 
 from amends.integrations import _in_place
@@ -73,7 +73,6 @@ with needs_extra("google-adk"):
 
 __all__ = ["protect"]
 
-_TargetT = TypeVar("_TargetT", bound=Runner | App)
 _PLUGIN = "amends"
 _NOTE = "amends_note"
 # What ADK returns in place of calling a tool that needs a confirmation or credentials.
@@ -104,7 +103,7 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(runner: _TargetT, **options: Unpack[Options]) -> _TargetT:
+def protect[TargetT: Runner | App](runner: TargetT, **options: Unpack[Options]) -> TargetT:
     """Make every invocation a workflow that records its tool calls. Changes `runner` and returns it.
 
     Args:

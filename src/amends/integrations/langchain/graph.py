@@ -267,7 +267,7 @@ class ProtectedGraph(Pregel[Any, Any, Any, Any]):
         events: Any = super().astream_events(input, config, **options)
         return events if options.get("version") == "v3" else self._holding_the_end(events)
 
-    async def _holding_the_end(self, events: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
+    async def _holding_the_end(self, events: AsyncGenerator[Any]) -> AsyncIterator[Any]:
         """Hold back the final answer's events, which callbacks deliver while `astream` is still running."""
         lookahead = Lookahead(self._layout.direct_tools)
         calls_started = 0

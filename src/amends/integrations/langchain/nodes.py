@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from langchain_core.runnables import RunnableSequence, RunnableWithFallbacks
 from langchain_core.runnables.base import RunnableBindingBase
@@ -19,8 +19,6 @@ from amends.integrations.agents.delegation import find_agents, find_delegates
 from amends.integrations.agents.subagents.tools import AgentTools
 from amends.integrations.langchain.progress import NodePath
 from amends.integrations.langchain.tool_hook import function_of, hooked_node, is_hooked
-
-Graph = TypeVar("Graph", bound=Pregel[Any, Any, Any, Any])
 
 _LIMITS = frozenset({"ModelCallLimitMiddleware", "ToolCallLimitMiddleware"})
 
@@ -45,7 +43,7 @@ class GraphCopier:
         self._path: NodePath = ()
         self._functions: list[object] = []  # of the nodes
 
-    def copy_graph(self, graph: Graph) -> Graph:
+    def copy_graph[Graph: Pregel[Any, Any, Any, Any]](self, graph: Graph) -> Graph:
         # `Pregel.copy` would drop attributes that `compile` sets afterwards, such as the output mapper.
         copied = copy.copy(graph)
         branches = getattr(getattr(graph, "builder", None), "branches", {})

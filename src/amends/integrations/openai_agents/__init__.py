@@ -20,7 +20,7 @@ docs/reference/frameworks.md has the usage and the limits. These are the details
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options
@@ -33,7 +33,6 @@ with needs_extra("openai-agents"):
 
 __all__ = ["protect"]
 
-_AgentT = TypeVar("_AgentT", bound=Agent[Any])
 
 FRAGILE_NAMES = (
     "agents:Agent.get_all_tools",
@@ -66,7 +65,7 @@ FRAGILE_NAMES = (
 )
 
 
-def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
+def protect[AgentT: Agent[Any]](agent: AgentT, **options: Unpack[Options]) -> AgentT:
     """Return a copy of `agent` whose runs are workflows. Run it with `Runner`, like any agent.
 
     The agents that it hands off to share its workflow, and those that it calls as tools run as child workflows.
@@ -79,4 +78,4 @@ def protect(agent: _AgentT, **options: Unpack[Options]) -> _AgentT:
     require_names("openai-agents", *FRAGILE_NAMES)
     protected = Guard(agent, options).root
     install_runner()
-    return cast("_AgentT", protected)
+    return cast("AgentT", protected)

@@ -100,7 +100,7 @@ async def read_patiently(mode: Mode, get: Callable[[], Any]) -> Any:
     return response
 
 
-def await_probe_flow(config: ScopeConfig, step_id: str, settle_ms: int | None) -> Generator[Effect, Any, None]:
+def await_probe_flow(config: ScopeConfig, step_id: str, settle_ms: int | None) -> Generator[Effect, Any]:
     """Return the flow that has an unknown outcome probed, and waits a limited time beyond its visibility delay.
 
     Without `settle_ms`, the probe runs at once, and can only show that the step took effect.

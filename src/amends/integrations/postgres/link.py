@@ -12,17 +12,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations.postgres.transactions import Transaction
 
-T = TypeVar("T")
 Action = Callable[[], Any]
 SendAfter = Callable[[list[str]], Any]
 """Sends some statements and then the caller's query, in one round trip."""
-Flow = Generator[Action, Any, T]
+type Flow[T] = Generator[Action, Any, T]
 
 
 @dataclass(slots=True)
@@ -100,25 +99,25 @@ class Link(ABC):
             for writer in self.state.transaction.writers if detail else ():
                 writer.handle.add_secrets([str(detail)])
 
-    def run(self, flow: Flow[T]) -> T:
+    def run[T](self, flow: Flow[T]) -> T:
         """Perform the actions of a flow, and return its result."""
         with self.state.lock:
             return self.run_locked(flow)
 
-    async def run_async(self, flow: Flow[T]) -> T:
+    async def run_async[T](self, flow: Flow[T]) -> T:
         """Async version of `run`."""
         async with self.state.lock:
             return await self.run_locked_async(flow)
 
-    def run_locked(self, flow: Flow[T]) -> T:
+    def run_locked[T](self, flow: Flow[T]) -> T:
         """Like `run`, for a caller that holds the lock."""
         return complete(self._perform(SYNC, flow))
 
-    async def run_locked_async(self, flow: Flow[T]) -> T:
+    async def run_locked_async[T](self, flow: Flow[T]) -> T:
         """Async version of `run_locked`."""
         return await self._perform(ASYNC, flow)
 
-    async def _perform(self, mode: Mode, flow: Flow[T]) -> T:
+    async def _perform[T](self, mode: Mode, flow: Flow[T]) -> T:
         outer = _in_flow.get()
         _in_flow.set((*outer, self.state))
         try:

@@ -204,7 +204,7 @@ def _plan_tag(link: Link, text: str = "") -> Flow[tuple[list[str], str]]:
     return commands, setting
 
 
-def _await_start(handle: WorkflowHandle) -> Generator[Effect, Any, None]:
+def _await_start(handle: WorkflowHandle) -> Generator[Effect, Any]:
     """Wait for the processor and the gate now, so that no row is locked meanwhile."""
     yield AwaitStatus()
     if (gate := handle.gate_flow()) is not None:

@@ -62,7 +62,7 @@ class Enter:
 
 
 Request = AskStatus | Enter | ReadHistory
-AdmissionFlow = Generator[Request, Any, None]
+AdmissionFlow = Generator[Request, Any]
 
 
 def admission_flow(base_id: str, ticket: Ticket | None, now_ms: int) -> AdmissionFlow:

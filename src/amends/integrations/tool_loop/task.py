@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from amends.integrations.agents import NotProtected, Run
 from amends.integrations.tool_loop.calls import Dispatcher
 from amends.integrations.tool_loop.results import ToolResult
 from amends.integrations.tool_loop.state import State
-
-T = TypeVar("T")
 
 _UNFINISHED = "the loop ended without a call of finish()"
 
@@ -79,7 +77,7 @@ class Task:
         self._count_response(counts=bool(results))
         return results
 
-    def finish(self, result: T) -> T:
+    def finish[T](self, result: T) -> T:
         """Report the model's final answer, and return it. The task is judged when the block ends.
 
         If more tools are called afterwards, the task needs another `finish`.

@@ -13,9 +13,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 SLEEP_MIN_S = 0.001
 SLEEP_MAX_S = 0.005
@@ -23,13 +21,13 @@ SLEEP_MAX_S = 0.005
 _BLOCKING = frozenset({"list_topics", "offsets_for_times", "get_watermark_offsets", "committed", "seek", "close"})
 
 
-def cooperative(client: T) -> T:
+def cooperative[T](client: T) -> T:
     """Return `client`, wrapped so that it does not block other greenlets if threads are patched."""
     offload = _native_thread_pool()
     return client if offload is None else cast("T", _GreenClient(client, offload))
 
 
-def result_of(future: Future[T], timeout_s: float) -> T:
+def result_of[T](future: Future[T], timeout_s: float) -> T:
     """Return the result of a future that librdkafka's own thread completes. That thread cannot wake a greenlet."""
     if _native_thread_pool() is None:
         return future.result(timeout_s)

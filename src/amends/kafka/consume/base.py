@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaError, KafkaException, Message
 from confluent_kafka import TopicPartition as ClientPartition
@@ -52,7 +52,6 @@ CHECK_EVERY_S = 5.0
 SHORT_FETCH_WAIT_MS = 10
 """The fetch wait for readers that seek or look for a partition's end, since both wait for the fetch in progress."""
 
-Answer = TypeVar("Answer")
 
 TRANSIENT_ERRORS = frozenset({
     KafkaError._ALL_BROKERS_DOWN, KafkaError._TRANSPORT, KafkaError._RESOLVE, KafkaError._TIMED_OUT,
@@ -262,7 +261,7 @@ class BaseConsumer:
 
         return self._request_offsets(request, times_ms, deadline_ms)
 
-    def _request_offsets(
+    def _request_offsets[Answer](
         self, request: Callable[[float], Answer], partitions: Iterable[TopicPartition], deadline_ms: int
     ) -> Answer:
         """Retry `request` with fresh metadata, because the client also caches that a partition or leader is unknown."""
@@ -345,7 +344,7 @@ def _raise_unless_transient(error: KafkaError, message: Message, group: str) -> 
     logger.warning("consumer: %s", error.str())
 
 
-def request_with_retries(
+def request_with_retries[Answer](
     request: Callable[[float], Answer], what: str, deadline_ms: int, refreshes: Sequence[Callable[[float], object]] = ()
 ) -> Answer:
     """Call `request` with the seconds remaining, and retry until the deadline while a leader or a topic is unknown.

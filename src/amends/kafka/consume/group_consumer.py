@@ -17,7 +17,6 @@ from amends.kafka.consume.base import (
     OWNERSHIP_ERRORS,
     REQUEST_MS,
     TAIL,
-    Answer,
     BaseConsumer,
     lost_members,
     request_with_retries,
@@ -160,7 +159,7 @@ class GroupConsumer(BaseConsumer):
         """Return the metadata for `Checkpointer.commit`, which lets the broker reject a replaced member."""
         return self._owned_consumer().consumer_group_metadata()
 
-    def _request_offsets(
+    def _request_offsets[Answer](
         self, request: Callable[[float], Answer], partitions: Iterable[TopicPartition], deadline_ms: int
     ) -> Answer:
         """Retry without asking for metadata, which a member refreshes by itself.

@@ -49,7 +49,7 @@ class OffsetReader(PartitionReader):
 
     def read_ranges(
         self, tp: TopicPartition, ranges: Iterable[tuple[int, int]], *, idle_max_ms: int = REQUEST_MS
-    ) -> Generator[Record, None, None]:
+    ) -> Generator[Record]:
         """Yield the records in these inclusive offset ranges, which must be in ascending order and not overlap.
 
         Raises:

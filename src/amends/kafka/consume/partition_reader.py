@@ -10,7 +10,7 @@ from typing import ClassVar
 from confluent_kafka import TopicPartition as ClientPartition
 
 from amends.kafka.client.options import consumer_options
-from amends.kafka.consume.base import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, Answer, BaseConsumer
+from amends.kafka.consume.base import HEAD, REQUEST_MS, SHORT_FETCH_WAIT_MS, TAIL, BaseConsumer
 from amends.kafka.errors import ReadTimedOut
 from amends.kafka.records import Record, TopicPartition, by_partition
 from amends.kafka.settings import KafkaSettings
@@ -99,7 +99,7 @@ class PartitionReader(PartitionConsumer):
     def __init__(self, settings: KafkaSettings, *, fetch_wait_ms: int = SHORT_FETCH_WAIT_MS) -> None:
         super().__init__(settings, fetch_wait_ms=fetch_wait_ms)
 
-    def _request_offsets(
+    def _request_offsets[Answer](
         self, request: Callable[[float], Answer], partitions: Iterable[TopicPartition], deadline_ms: int
     ) -> Answer:
         """Replace an idle client after a timeout, because it may have lost its brokers or a topic permanently."""

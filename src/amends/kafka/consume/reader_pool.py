@@ -5,15 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.settings import KafkaSettings
 
 IDLE_MAX_S = 60.0
 """An idle reader is not polled, so after longer than this its token may have expired."""
-
-Reader = TypeVar("Reader", bound=PartitionReader)
 
 
 class ReaderPool:
@@ -25,7 +22,7 @@ class ReaderPool:
         self._is_closed = False
 
     @contextmanager
-    def borrow(self, kind: type[Reader]) -> Iterator[Reader]:
+    def borrow[Reader: PartitionReader](self, kind: type[Reader]) -> Iterator[Reader]:
         """Lend a reader to this thread. One that has raised is not used again."""
         idle, since = self._idle.pop(kind, (None, 0.0))
         if isinstance(idle, kind) and time.monotonic() - since < IDLE_MAX_S:

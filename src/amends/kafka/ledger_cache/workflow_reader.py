@@ -17,7 +17,7 @@ from typing import NamedTuple
 from amends.kafka.consume.base import HEAD, REQUEST_MS, TAIL
 from amends.kafka.consume.offset_reader import OffsetReader
 from amends.kafka.consume.partition_reader import PartitionReader
-from amends.kafka.consume.reader_pool import Reader, ReaderPool
+from amends.kafka.consume.reader_pool import ReaderPool
 from amends.kafka.errors import KafkaFault, RecordGone, WriteError
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Ack, Record, TopicPartition
@@ -139,7 +139,7 @@ class WorkflowReader:
             found = self._read_around(reader, tp, key, first, last, skips) if is_covered else None
         return self._scan(tp, key, first, last) if found is None else found
 
-    def _borrow(self, kind: type[Reader]) -> AbstractContextManager[Reader]:
+    def _borrow[Reader: PartitionReader](self, kind: type[Reader]) -> AbstractContextManager[Reader]:
         return closing(kind(self._settings)) if self._readers is None else self._readers.borrow(kind)
 
     def _recall(self, workflow_id: str, last: int) -> Answer | None:

@@ -7,7 +7,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from typing import TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka import TopicPartition as ClientPartition
@@ -18,8 +17,6 @@ from amends.kafka.client.options import logger, transaction_options
 from amends.kafka.errors import AccessRefused, CheckpointAborted, CheckpointFenced
 from amends.kafka.records import TopicPartition, Writable
 from amends.kafka.settings import KafkaSettings
-
-Result = TypeVar("Result")
 
 RETRY_PAUSE_MS = 20
 LINGER_MS = 100
@@ -163,7 +160,7 @@ class Checkpointer:
             self._fenced = True  # so this transaction is never committed
             raise CheckpointFenced(f"{self.transactional_id}: send_offsets_to_transaction never returned") from None
 
-    def _retry(self, call: Callable[[], Result]) -> Result:
+    def _retry[Result](self, call: Callable[[], Result]) -> Result:
         """Repeat a call until the timeout while its error is retriable."""
         give_up_at = time.monotonic() + self._timeout_ms / 1000
         logged = False

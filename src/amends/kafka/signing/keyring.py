@@ -42,7 +42,6 @@ from amends.schemas.inputs.settings_file import FILE_VARIABLE
 from amends.schemas.keys import partition_for
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.signing.decisions import (
-    Event,
     OperatorEvent,
     Signature,
     read_decision,
@@ -164,7 +163,7 @@ class Keyring:
         assert self._private_key is not None
         return None if key.operator else (key.key_id, self._private_key.sign(message))
 
-    def sign(self, event: Event, key: bytes, partition: int | None = None) -> Event:
+    def sign[Event: OperatorEvent](self, event: Event, key: bytes, partition: int | None = None) -> Event:
         """Return the event, signed for one write to the ledger within five minutes.
 
         Args:

@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from amends.common.config.dev_server import CONSOLE_FILE
 from amends.common.config.loader import load_settings, names_installation
@@ -38,8 +37,6 @@ SERVERS = (
 )
 KEPT = ("AMENDS_KAFKA__TOPIC_PREFIX", "AMENDS_GATEWAY__PORT")
 APP = "AMENDS_COMPENSATOR__CONNECTIONS__APP__"
-
-T = TypeVar("T")
 
 
 def run(
@@ -111,7 +108,7 @@ def run(
     return None
 
 
-def _retry(step: Callable[[], T], give_up_at: float, signals: StopSignals) -> T:
+def _retry[T](step: Callable[[], T], give_up_at: float, signals: StopSignals) -> T:
     """Repeat a step of the start that timed out. On a busy machine, a new broker can outlast any request's timeout."""
     while True:
         try:

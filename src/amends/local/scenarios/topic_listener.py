@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Set
-from typing import TypeVar
 
 from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
 from amends.kafka.records import Record, TopicPartition
@@ -16,8 +15,6 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 POLL_MS = 50
 START_S = 30.0
 FIRST = 0  # the run has its own topics, so all of their records belong to it
-
-Answer = TypeVar("Answer")
 
 
 class TopicListener:
@@ -48,7 +45,7 @@ class TopicListener:
         if self._thread.is_alive():
             self._thread.join(10)
 
-    def ask(self, question: Callable[[Narrator], Answer]) -> Answer:
+    def ask[Answer](self, question: Callable[[Narrator], Answer]) -> Answer:
         """Call `question` with the narrator while holding the lock, and return its result."""
         with self._lock:
             return question(self._narrator)

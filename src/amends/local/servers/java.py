@@ -20,7 +20,7 @@ JAVA_VERSION_MIN = 17
 TOOL_TIMEOUT_S = 900
 JDK = Download(
     "Java and Maven",
-    ("openjdk==21.0.10", "maven==3.9.16"),
+    ("openjdk==25.0.2", "maven==3.9.16"),
     f"install Java {JAVA_VERSION_MIN} and Maven, or use an existing broker with --kafka HOST:PORT",
 )
 

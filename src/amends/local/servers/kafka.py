@@ -35,7 +35,7 @@ class _Plan:
 class KafkaServer:
     """A broker that this process started, or an existing one that the user gave.
 
-    `kind` is, for example, "apache-kafka 4.1.1" or "given". For a given broker, `kill` and `restart` raise
+    `kind` is, for example, "apache-kafka 4.4.0" or "given". For a given broker, `kill` and `restart` raise
     ServerUnavailable and `stop` does nothing. `bootstrap_servers` does not change on `restart`.
     """
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 from amends.local.errors import ServerUnavailable
 from amends.local.servers.readiness import wait_for
@@ -16,10 +16,8 @@ STARTS_MAX = 3
 PORT_RELEASE_MS = 2_000
 """How long to wait for a port or a folder, because the servers of a killed process take a moment to end."""
 
-Server = TypeVar("Server")
 
-
-def start_in_folder(
+def start_in_folder[Server](
     name: str,
     start: Callable[[int, Path], Server],
     find_damage: Callable[[Path], str | None],
@@ -113,7 +111,7 @@ def _require_port(name: str, port: int) -> None:
         )
 
 
-def _start_temporary(name: str, start: Callable[[int, Path], Server], port: int | None) -> Server:
+def _start_temporary[Server](name: str, start: Callable[[int, Path], Server], port: int | None) -> Server:
     # Another process may take a free port before the server binds it, so each try uses new ones.
     for tries_left in reversed(range(STARTS_MAX)):
         folder = make_folder(name.lower())

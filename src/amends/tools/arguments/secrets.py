@@ -50,10 +50,7 @@ class Secret:
     """Marks an argument as secret: `password: Annotated[str, Secret]`. The ledger records a digest of it."""
 
 
-F = typing.TypeVar("F", bound=AnyCallable)
-
-
-def secret(*names: str) -> Callable[[F], F]:
+def secret[F: AnyCallable](*names: str) -> Callable[[F], F]:
     """Mark the named arguments as secret. Put this decorator below the tool's decorator.
 
     The ledger records a digest of each secret. A secret that the undo needs is also recorded in encrypted form.

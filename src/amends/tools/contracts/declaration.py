@@ -21,7 +21,7 @@ from amends.tools.contracts.request_contract import (
     RequestContract,
     parse_request_contract,
 )
-from amends.tools.decorators import HANDLER_DECORATORS, F, PreflightHandler, ProbeHandler, VerifyHandler
+from amends.tools.decorators import HANDLER_DECORATORS, AnyPreflight, AnyProbe, AnyVerify
 from amends.tools.definition.agent_rules import parse_agent_rules
 from amends.tools.definition.declared import remember_contract
 from amends.tools.definition.handlers import Handler, Role
@@ -73,46 +73,46 @@ class ToolContract:
         """The declaration under its own name or pattern, as a compensator loads it."""
         return self._tool
 
-    def undo(self, *misplaced: object, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
+    def undo[F: AnyCallable](self, *misplaced: object, **options: Unpack[UndoOptions]) -> Callable[[F], F]:
         """Declare the handler that undoes the call. `arguments` maps its parameters to JMESPath expressions."""
         HANDLER_DECORATORS["undo"](self._tool, *misplaced)  # rejects a use without parentheses
         return cast("Callable[[F], F]", self._declare("undo", None, options))
 
     @overload
-    def probe(self, handler: ProbeHandler, /) -> ProbeHandler: ...
+    def probe[F: AnyProbe](self, handler: F, /) -> F: ...
     @overload
-    def probe(self, /, **options: Unpack[ProbeOptions]) -> Callable[[ProbeHandler], ProbeHandler]: ...
+    def probe[F: AnyProbe](self, /, **options: Unpack[ProbeOptions]) -> Callable[[F], F]: ...
     def probe(self, handler: AnyCallable | None = None, /, **options: Any) -> Any:
         """Declare the handler that finds out whether the call took effect. It receives the `Step`."""
         return self._declare("probe", handler, options)
 
     @overload
-    def verify(self, handler: VerifyHandler, /) -> VerifyHandler: ...
+    def verify[F: AnyVerify](self, handler: F, /) -> F: ...
     @overload
-    def verify(self, /, *, guards: bool) -> Callable[[VerifyHandler], VerifyHandler]: ...
+    def verify[F: AnyVerify](self, /, *, guards: bool) -> Callable[[F], F]: ...
     def verify(self, handler: AnyCallable | None = None, /, **options: Any) -> Any:
         """Declare the handler that checks whether the undo took effect. It can take any of the undo's arguments."""
         return self._declare("verify", handler, options)
 
     @overload
-    def capture(self, handler: F, /) -> F: ...
+    def capture[F: AnyCallable](self, handler: F, /) -> F: ...
     @overload
-    def capture(self, /, **options: Unpack[CaptureOptions]) -> Callable[[F], F]: ...
+    def capture[F: AnyCallable](self, /, **options: Unpack[CaptureOptions]) -> Callable[[F], F]: ...
     def capture(self, handler: AnyCallable | None = None, /, **options: Any) -> Any:
         """Declare the handler that reads the value the call is about to overwrite. It can take the call's arguments."""
         return self._declare("capture", handler, options)
 
     @overload
-    def restore(self, handler: F, /) -> F: ...
+    def restore[F: AnyCallable](self, handler: F, /) -> F: ...
     @overload
-    def restore(self, /, **options: Unpack[UndoOptions]) -> Callable[[F], F]: ...
+    def restore[F: AnyCallable](self, /, **options: Unpack[UndoOptions]) -> Callable[[F], F]: ...
     def restore(self, handler: AnyCallable | None = None, /, **options: Any) -> Any:
         """Declare an undo that restores the before-image, provided that the value is still what the call wrote."""
         return self._declare("restore", handler, options)
 
-    def preflight(self, handler: PreflightHandler, /) -> PreflightHandler:
+    def preflight[F: AnyPreflight](self, handler: F, /) -> F:
         """Declare a check that runs before each new call and returns None, or a reason to reject the call."""
-        return cast("PreflightHandler", self._declare("preflight", handler, {}))
+        return cast("F", self._declare("preflight", handler, {}))
 
     def _declare(
         self, decorator: str, function: AnyCallable | None, options: Mapping[str, Any], named_at: str = ""

@@ -20,7 +20,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from amends.schemas.attributes.contracts import DECLARED, ENCRYPTED, NO_RESEND, REQUESTS, WHOLE_STEP
 from amends.schemas.contract import (
@@ -95,8 +95,6 @@ _FIELDS = {
 }
 """The fields that an option sets, unless the field has the option's name, with or without `_ms`."""
 
-Terms = TypeVar("Terms", Contract, CallTerms, UndoTerms, ProbeTerms)
-
 
 def contract_from(
     name: str, description: object, *, over: Contract | None = None, shape: Shape | None = None, source: str = "tools"
@@ -167,7 +165,9 @@ def _options(where: str, spec: Mapping[str, Any], names: tuple[str, ...]) -> Any
     return {name: tuple(cast("Any", value)) if isinstance(value, list) else value for name, value in options.items()}
 
 
-def _overridden(base: Terms, spec: Terms, options: Mapping[str, Any]) -> Terms:
+def _overridden[Terms: (Contract, CallTerms, UndoTerms, ProbeTerms)](
+    base: Terms, spec: Terms, options: Mapping[str, Any]
+) -> Terms:
     """Return `base` with the fields that `options` set copied from `spec`."""
     fields = (field for name in options for field in _FIELDS.get(name, (name, f"{name}_ms")))
     return replace(base, **{field: getattr(spec, field) for field in fields if hasattr(spec, field)})

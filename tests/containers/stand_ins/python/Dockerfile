@@ -1,5 +1,5 @@
-# A substitute for python:3.…-slim-bookworm if no image registry is reachable: Debian's Python, with pip and venv.
-FROM debian:bookworm-slim
+# A substitute for python:3.…-slim-trixie if no image registry is reachable: Debian's Python, with pip and venv.
+FROM debian:trixie-slim
 RUN --mount=type=cache,target=/var/cache/apt --mount=type=cache,target=/var/lib/apt/lists \
     apt-get update -qq \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \

@@ -6,12 +6,11 @@ import contextlib
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Generic, NewType, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Annotated, NewType, TypedDict
 from urllib.parse import quote, urlencode
 
 import pytest
 from pydantic import BaseModel, SecretStr
-from typing_extensions import TypeAliasType
 
 from amends.producers import workflow
 from amends.producers.testing import memory_runtime
@@ -22,9 +21,8 @@ from amends.tools.arguments.secrets import is_secret, redact_secrets, secret_str
 if TYPE_CHECKING:
     from decimal import Decimal
 
-T = TypeVar("T")
 PASSWORD = 'hunter2/ "ä\\\n'
-Password = TypeAliasType("Password", Annotated[str, Secret])
+type Password = Annotated[str, Secret]
 Token = NewType("Token", SecretStr)
 
 
@@ -39,7 +37,7 @@ class Account:
     balance: Decimal | None = None
 
 
-class Box(BaseModel, Generic[T], extra="allow"):
+class Box[T](BaseModel, extra="allow"):
     content: T
 
 

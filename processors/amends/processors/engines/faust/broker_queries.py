@@ -7,7 +7,6 @@ import functools
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from amends.kafka.admin.groups import find_static_member, require_membership
 from amends.kafka.consume.group_consumer import committed_offsets
@@ -26,8 +25,6 @@ from amends.schemas.topics import FAUST
 logger = logging.getLogger(__name__)
 
 REQUEST_MS = 1_000
-
-Answer = TypeVar("Answer")
 
 
 class BrokerQueries:
@@ -144,5 +141,5 @@ class BrokerQueries:
             self._reader = PartitionReader(self._kafka)
         return self._reader
 
-    async def _run_in(self, pool: ThreadPoolExecutor, query: Callable[[], Answer]) -> Answer:
+    async def _run_in[Answer](self, pool: ThreadPoolExecutor, query: Callable[[], Answer]) -> Answer:
         return await asyncio.get_running_loop().run_in_executor(pool, query)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from amends.console.decisions.model import ActionRequest
 from amends.console.decisions.planning.context import Context
@@ -37,8 +36,6 @@ from amends.schemas.rules import operator_actions
 from amends.schemas.rules.incident_decisions import waits_for_another
 from amends.schemas.rules.lookups import SKIPS_MAX, find_skips, format_child_skips, format_skips
 from amends.schemas.text import format_count
-
-_Event = TypeVar("_Event", WorkflowEvent, Resolution)
 
 
 def find_run(workflow_id: str, context: Context) -> RollbackTarget:
@@ -87,7 +84,7 @@ def plan_rollback(request: ActionRequest, context: Context) -> Plan:
     )
 
 
-def with_skips(request: _Event, context: Context) -> _Event:
+def with_skips[Event: (WorkflowEvent, Resolution)](request: Event, context: Context) -> Event:
     """Add the offset ranges that the processor need not read to replay the run, if all its records are known."""
     offsets, complete_to = context.state.offsets(request.workflow_id)
     if request.workflow_offset not in offsets:

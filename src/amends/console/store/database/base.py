@@ -18,11 +18,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import cache
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.console.store.database.schema import INTEGER_MAX, SCHEMA, TABLES
-
-T = TypeVar("T")
 
 
 class StoreError(Exception):
@@ -130,7 +128,7 @@ def replacing(key: str, columns: str) -> str:
     return f"ON CONFLICT ({key}) DO UPDATE SET {changes}"
 
 
-def from_row(kind: type[T], row: Any, **converted: object) -> T:
+def from_row[T](kind: type[T], row: Any, **converted: object) -> T:
     """Build a record from the columns that are named like its fields. `converted` adds or replaces fields."""
     return kind(**{name: getattr(row, name) for name in row._fields if name in kind.__match_args__} | converted)  # type: ignore[attr-defined]
 

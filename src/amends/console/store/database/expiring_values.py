@@ -7,12 +7,9 @@ are in the database, in a table that a rebuild keeps.
 from __future__ import annotations
 
 import hashlib
-from typing import Generic, TypeVar
 
 from amends.console.store.database.base import Database, Reader, Transaction, replacing
 from amends.console.store.database.signed_json import SignedJson
-
-T = TypeVar("T")
 
 NEVER = 2**62
 
@@ -31,7 +28,7 @@ DELETE FROM shared_values WHERE kind = ?1 AND owner = ?2 AND digest NOT IN (
 )"""
 
 
-class ExpiringValues(Generic[T]):
+class ExpiringValues[T]:
     """The values of one kind, by key. Only a key's digest is stored, so a key may be a secret. Raises StoreError.
 
     Args:

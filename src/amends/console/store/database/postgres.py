@@ -120,7 +120,7 @@ class PostgresDatabase(Database):
     is_shared = True
 
     def __init__(self, url: str, topic_prefix: str) -> None:
-        self._options = _DEFAULTS | _parse_url(url) | {"client_encoding": "UTF8"}
+        self._options: dict[str, Any] = _DEFAULTS | _parse_url(url) | {"client_encoding": "UTF8"}
         self._schema = _name_schema(topic_prefix)
         self._idle: list[psycopg.Connection[Any]] = []
         self._slots = threading.BoundedSemaphore(CONNECTIONS_MAX)

@@ -9,11 +9,8 @@ from __future__ import annotations
 import hmac
 import json
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import msgspec
-
-T = TypeVar("T")
 
 
 def to_json(value: object) -> str:
@@ -34,7 +31,7 @@ class SignedJson:
         text = to_json(value)
         return f"{self._sign(text, row)} {text}"
 
-    def decode(self, stored: str, shape: type[T], *row: object) -> T | None:
+    def decode[T](self, stored: str, shape: type[T], *row: object) -> T | None:
         """Return the value, or None unless `encode` wrote it for this row with this secret."""
         signature, _, text = stored.partition(" ")
         if not hmac.compare_digest(signature.encode(), self._sign(text, row).encode()):

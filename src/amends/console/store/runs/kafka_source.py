@@ -9,14 +9,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from amends.kafka.consume.offset_reader import OffsetReader
 from amends.kafka.errors import KafkaFault
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 
-T = TypeVar("T")
 READERS = 4
 REQUEST_MS = 5_000
 
@@ -55,7 +53,7 @@ class KafkaSource:
     def _topic_partition(self, partition: int) -> TopicPartition:
         return TopicPartition(self._settings.topics.ledger, partition)
 
-    def _call(self, request: Callable[[OffsetReader], T]) -> T:
+    def _call[T](self, request: Callable[[OffsetReader], T]) -> T:
         with self._lock:
             if self._is_closed:
                 raise KafkaFault("the console is stopping")
@@ -68,7 +66,7 @@ class KafkaSource:
             with self._lock:
                 self._queued[number] -= 1
 
-    def _answer(self, number: int, request: Callable[[OffsetReader], T]) -> T:
+    def _answer[T](self, number: int, request: Callable[[OffsetReader], T]) -> T:
         if outage := self._find_outage():
             raise KafkaFault(outage)
         if number not in self._readers:

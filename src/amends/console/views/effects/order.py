@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from math import inf
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from amends.console.views.effects.claims import (
     ANY_RECORD,
@@ -36,7 +36,6 @@ from amends.console.views.effects.claims import (
 )
 from amends.console.views.effects.footprint import Call, Reversal
 
-K = TypeVar("K")
 LATER_MAX = 5
 A_RESOURCE = "a resource of "  # Old data is read by these words, so keep them.
 
@@ -46,7 +45,7 @@ class SharedResource(NamedTuple):
     tool: str = ""  # the tool that named it, unless it is a table or a row
 
 
-class _LaterUse(NamedTuple, Generic[K]):
+class _LaterUse[K](NamedTuple):
     at_ms: int
     workflow: K
 
@@ -153,7 +152,7 @@ def _find_components(after: Sequence[set[int]]) -> Iterator[list[int]]:
                 yield component
 
 
-class LaterUses(Generic[K]):
+class LaterUses[K]:
     """Finds the workflows that stay in effect, and that used what some others had written or created."""
 
     def __init__(self, workflows: Sequence[Sequence[Call]]) -> None:

@@ -10,9 +10,6 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Generic, TypeVar
-
-Row = TypeVar("Row")
 
 WHOLE_MAX = 20
 """A list of up to this many rows is not folded."""
@@ -23,7 +20,7 @@ _RANGE = re.compile(r"([a-z]+)\.([0-9]{1,9})-([0-9]{1,9})")
 
 
 @dataclass(frozen=True, slots=True)
-class Run(Generic[Row]):
+class Run[Row]:
     """Consecutive rows with their numbers, which are all shown or all folded."""
 
     name: str  # of the list
@@ -45,7 +42,7 @@ def format_range(name: str, *numbers: int) -> str:
     return f"{name}.{min(numbers)}-{max(numbers)}"
 
 
-def fold_rows(name: str, rows: Sequence[tuple[int, Row]], focus: Iterable[int], show: str) -> list[Run[Row]]:
+def fold_rows[Row](name: str, rows: Sequence[tuple[int, Row]], focus: Iterable[int], show: str) -> list[Run[Row]]:
     """Split numbered rows into runs that are shown and runs that are folded.
 
     Args:

@@ -242,5 +242,5 @@ def _identify(call: ToolCall | None) -> str:
     return "" if call is None else digest([call.name, dict(call.arguments)])
 
 
-def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, object, None]:
+def _await_processed(offset: int, within_ms: int) -> Generator[AwaitProcessed, object]:
     yield AwaitProcessed(offset, within_ms)

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
@@ -47,8 +47,6 @@ from amends.producers.extension import WorkflowHandle
 from amends.tools.errors import AmendsError
 
 logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Run:
@@ -337,13 +335,13 @@ class Run:
         self._scope.__exit__(None, None, None)
         await self.end_async(error)
 
-    def stream(
+    def stream[T](
         self,
         open: Callable[[], Iterable[T]],
         *,
         is_final: Callable[[T], bool] | None = None,
         is_answered: Callable[[], bool] = lambda: False,
-    ) -> Generator[T, None, None]:
+    ) -> Generator[T]:
         """Yield the items of `open()`, starting the run at the first step.
 
         At an item that `is_final`, the rest is read and the run ends before anything more is yielded. Closing the
@@ -359,14 +357,14 @@ class Run:
 
         return streams.stream(self, open, is_final, ask)
 
-    def stream_async(
+    def stream_async[T](
         self,
         open: Callable[[], AsyncIterable[T]],
         *,
         is_final: Callable[[T], bool] | None = None,
         on_leaving: streams.OnLeaving | None = None,
         wrap_notice: Callable[[str], T] | None = None,
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         """Async version of `stream`.
 
         Args:
@@ -495,7 +493,7 @@ class Run:
         """Report that the application or a guardrail rejects the run, which is then undone even with `chat="keep"`."""
         self._reports.objection = reason or "the application rejected it"
 
-    def finish(self, result: T, *, unanswered: str = "") -> T:
+    def finish[T](self, result: T, *, unanswered: str = "") -> T:
         """Report the framework's final result, and return it.
 
         Args:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 from amends.integrations.agents.protection import Protection
 from amends.integrations.agents.subagents.tools import AgentTools
 
-Agent = TypeVar("Agent")
 
-
-def find_inner(
+def find_inner[Agent](
     called: Iterable[tuple[str | None, Agent]],
     inspect: Callable[[Agent], Protection | tuple[AgentTools, Iterable[tuple[str | None, Agent]]]],
 ) -> tuple[list[AgentTools], list[Protection]]:

@@ -336,7 +336,9 @@ def _read(call: Mapping[str, Any], writes: list[_Write]) -> tuple[list[Item], li
     missing = _NO_ITEM if current_sender.get() is not None or call["aws"]["account"] else _NO_ITEM[1:]
     tables = {each.table for each in writes if each.kind == "Put"}  # only the schema shows the key of a put
     described = {table: api.find("describe_table", *missing, TableName=table) for table in tables}
-    schemas = {table: [] if found is None else found["Table"]["KeySchema"] for table, found in described.items()}
+    schemas: dict[str, list[Any]] = {
+        table: [] if found is None else found["Table"]["KeySchema"] for table, found in described.items()
+    }
     keys: list[Item] = []
     items: list[Item | None] = []
     for write in writes:

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from amends.tools import Step
-
-T = TypeVar("T")
 
 DELAY_S = 15.0
 REMOVAL_DELAY_S = 3.0
@@ -23,7 +21,7 @@ def note_time(**image: Any) -> dict[str, Any]:
     return {**image, "at": time.time()}
 
 
-def read_settled(step: Step, read: Callable[[], T], is_complete: Callable[[T], bool] = bool) -> T:
+def read_settled[T](step: Step, read: Callable[[], T], is_complete: Callable[[T], bool] = bool) -> T:
     """Repeat `read` until it shows what the call created, or until the call is too old for a delay to explain that."""
     deadline = time.monotonic() + min(DELAY_S, step.captured["at"] + DELAY_S - time.time())
     while not is_complete(found := read()) and time.monotonic() < deadline:
@@ -31,7 +29,7 @@ def read_settled(step: Step, read: Callable[[], T], is_complete: Callable[[T], b
     return found
 
 
-def read_confirmed(read: Callable[[], T]) -> T:
+def read_confirmed[T](read: Callable[[], T]) -> T:
     """Repeat `read` for a short time while it finds something, because that may just have been removed."""
     deadline = time.monotonic() + REMOVAL_DELAY_S
     while (found := read()) and time.monotonic() < deadline:

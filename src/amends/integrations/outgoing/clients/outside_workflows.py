@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from amends.tools.calling.blocks import find_owner
 from amends.tools.calling.dispatch import mode
@@ -17,10 +16,8 @@ from amends.tools.errors import OutsideWorkflow, Rejected
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-def plan_only_in_workflow(name: str, plan: Callable[[], T | None]) -> T | None:
+def plan_only_in_workflow[T](name: str, plan: Callable[[], T | None]) -> T | None:
     """Return what `plan` returns, which is None for a write that is no step. Outside a workflow, return None."""
     if find_owner() is not None:
         return plan()
