@@ -1,8 +1,9 @@
 """The transactions of a job with `retry_within` stay between its tries, and are undone together."""
 
 from asyncio import CancelledError
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 
+import pg8000
 import psycopg
 import pytest
 from psycopg.sql import SQL
@@ -10,7 +11,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 from tests.postgres.clients import DRIVERS, ENGINES, connect
 from tests.postgres.databases import column, commit
-from tests.services.transaction_cases import CASES, play
+from tests.services.transaction_cases import CASES, DbApi, play
 
 from amends.integrations import answering, intercept
 from amends.integrations.tool_loop import protect
@@ -217,6 +218,15 @@ def plain_sandbox():
 def test_a_tools_write_is_replayed_only_if_it_was_committed(database, maybe_intercepted, case):
     with psycopg.connect(database.url, autocommit=True) as connection:
         assert play(case, Psycopg(connection), contracts=["postgres"]) == CASES[case]
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_pg8000(database, case):
+    database.run("create table accounts (name text)")
+    address = psycopg.conninfo.conninfo_to_dict(database.url)
+    address |= {"database": address.pop("dbname"), "port": int(address["port"])}
+    with closing(pg8000.connect(**address)) as connection:
+        assert play(case, DbApi(connection)) == CASES[case]
 
 
 @pytest.mark.parametrize("name", DRIVERS + ENGINES)

@@ -206,14 +206,14 @@ def test_a_job_warns_once_of_a_driver_whose_transactions_are_not_seen():
 import sys, types
 from amends.producers import workflow
 from amends.testing import Sandbox
-sys.modules["pymysql"] = types.ModuleType("pymysql")
+sys.modules["pyodbc"] = types.ModuleType("pyodbc")
 with Sandbox():
     for name in ("first", "second"):
         with workflow(name, retry_within="30m"):
             pass
 """
     log = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr
-    assert log.count("amends cannot see the transactions of pymysql") == 1
+    assert log.count("amends cannot see the transactions of pyodbc") == 1
 
 
 def test_a_later_transaction_of_the_same_connection_may_be_another_jobs():

@@ -4,13 +4,56 @@ A database has `transaction`, `savepoint`, `store`, `look` and `take_rows`. Each
 the service's statement and the number of requests that it must leave.
 """
 
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, OutcomeUnknown, Present, Rejected, StillThere, Undone, compensable, current_step
+
+
+class DbApi:
+    """A connection of a plain driver, whose transactions begin by themselves."""
+
+    def __init__(self, connection):
+        self.connection = connection
+
+    def run(self, *statement, **options):
+        with closing(self.connection.cursor(**options)) as cursor:
+            cursor.execute(*statement)
+            return cursor.fetchall() if cursor.description else None
+
+    @contextmanager
+    def transaction(self):
+        try:
+            yield
+        except BaseException:
+            self.connection.rollback()
+            raise
+        self.connection.commit()
+
+    @contextmanager
+    def savepoint(self):
+        self.run("savepoint here")
+        try:
+            yield
+        except Exception:
+            self.run("rollback to savepoint here")
+            raise
+        self.run("release savepoint here")
+
+    def store(self, name):
+        self.run("insert into accounts values (%s)", (name,))
+
+    def look(self):
+        self.run("select name from accounts")
+
+    def take_rows(self):
+        with self.transaction():
+            rows = self.run("select name from accounts")
+            self.run("delete from accounts")
+        return sorted(name for (name,) in rows)
 
 
 class Service:

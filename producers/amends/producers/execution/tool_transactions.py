@@ -8,12 +8,13 @@ from collections.abc import Callable
 from typing import Any
 
 from amends.producers.deduplication.sql_transaction import BeginCall
-from amends.producers.execution.driver_transactions import is_in_driver_transaction, listen_to_drivers, watch_drivers
+from amends.producers.execution.driver_hooks import listen_to_drivers
+from amends.producers.execution.driver_transactions import is_in_driver_transaction, watch_drivers
 from amends.producers.execution.orm_transactions import is_in_orm_transaction, listen_to_orms, watch_orms
 
 logger = logging.getLogger(__name__)
 
-_UNWATCHED_DRIVERS = {"pymysql", "MySQLdb", "mysql.connector", "mariadb", "oracledb", "pyodbc", "pymssql", "pg8000"}
+_UNWATCHED_DRIVERS = {"asyncmy", "mariadb", "mysql.connector.aio", "oracledb", "pymssql", "pyodbc"}
 _warned: set[str] = set()
 
 
@@ -44,17 +45,20 @@ def is_in_transaction() -> bool:
 
 def call_watching_writes(begin: BeginCall, tool: Callable[[str], Any], key: str) -> Any:
     """Run a tool, and call `begin` for each transaction that is still open after it."""
+    listen_to_drivers()
     with watch_orms(begin) as orms, watch_drivers(begin, orms):
         return tool(key)
 
 
 async def await_watching_writes(begin: BeginCall, tool: Callable[[str], Any], key: str) -> Any:
     """Async version of `call_watching_writes`."""
+    listen_to_drivers()
     with watch_orms(begin) as orms, watch_drivers(begin, orms):
         return await tool(key)
 
 
 def watch_replay(begin: BeginCall) -> None:
     """Call `begin` for each transaction around a call whose tool does not run."""
+    listen_to_drivers()
     with watch_orms(begin) as orms, watch_drivers(begin, orms):
         pass

@@ -1,0 +1,220 @@
+"""Wraps the methods through which each database driver sends its statements, for `driver_transactions`.
+
+A driver is wrapped at the first job or turn after the program has imported it. But the C types of `sqlite3` and
+psycopg2 cannot be patched, so only new connections can get a subclass. A program often connects while it starts, so
+those two are imported and wrapped with this module, if they are installed.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import logging
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, NamedTuple
+
+from amends.producers.execution.driver_transactions import IsOpen, note_statement, observe
+
+logger = logging.getLogger(__name__)
+
+_ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
+_MEANINGS = {
+    "begin": "commit",  # MySQL first commits an open transaction
+    "commit": "commit",
+    "rollback": "rollback",
+    "close": "rollback",
+    "disconnect": "rollback",
+    "ensure_closed": "rollback",
+    "cmd_reset_connection": "rollback",  # a pool takes the connection back
+    "cmd_stmt_execute": "select prepared()",  # the statement is unknown, so it may write
+    "execute_named": "select prepared()",
+}
+"""The statement for which a connection's method stands, if a plain driver has that method."""
+
+
+class _PlainDriver(NamedTuple):
+    """A driver whose connection is a Python class. Each of its `senders` takes a statement as its first argument."""
+
+    class_name: str
+    senders: tuple[str, ...]
+    read_status: Callable[[Any], object]
+
+    def is_open(self, connection: Any) -> bool:
+        with suppress(Exception):  # each driver has its own error for a closed connection
+            return bool(self.read_status(connection))
+        return False
+
+    def listen(self, module: Any) -> None:
+        owner = getattr(module, self.class_name)
+        for name in self.senders:
+            observe(owner, name, self.is_open)
+        for name, sql in _MEANINGS.items():
+            if hasattr(owner, name):
+                observe(owner, name, self.is_open, lambda *_, sql=sql: sql)
+
+
+_PLAIN_DRIVERS = {
+    "pymysql.connections": _PlainDriver("Connection", ("query",), lambda it: it.open and it.server_status & 1),
+    "aiomysql.connection": _PlainDriver("Connection", ("query",), lambda it: not it.closed and it.server_status & 1),
+    "MySQLdb.connections": _PlainDriver("Connection", ("query",), lambda it: it.open and not it.get_autocommit()),
+    "mysql.connector.connection": _PlainDriver("MySQLConnection", ("cmd_query",), lambda it: it.in_transaction),
+    "mysql.connector.connection_cext": _PlainDriver("CMySQLConnection", ("cmd_query",), lambda it: it.in_transaction),
+    "pg8000.core": _PlainDriver(
+        "CoreConnection", ("execute_simple", "execute_unnamed"), lambda it: it._usock and it._transaction_status != b"I"
+    ),
+}
+"""By module. The lowest bit of MySQL's status says that a transaction is open."""
+
+
+def listen_to_drivers() -> None:
+    """Begin to follow the statements of the drivers that the program has loaded."""
+    for name in list(_unwrapped):
+        if name in sys.modules and (listen := _unwrapped.pop(name, None)):
+            try:
+                listen(importlib.import_module(name))  # this waits if another thread is still importing it
+            except (AttributeError, ImportError) as error:
+                logger.warning("amends cannot see the transactions of this version of %s: %s", name, error)
+
+
+def _listen_to_sqlalchemy(sqlalchemy: Any) -> None:
+    is_autocommit = sqlalchemy.engine.Connection._is_autocommit_isolation
+
+    def is_open(connection: Any) -> bool:
+        return bool(connection.in_transaction() and not is_autocommit(connection))
+
+    listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.engine.Engine)
+    listen("after_cursor_execute", lambda connection, _, sql, *__: note_statement(connection, sql, is_open))
+    listen("rollback", lambda connection: note_statement(connection, "rollback", is_open))
+    observe(sqlalchemy.engine.RootTransaction, "commit", is_open, lambda _: "commit")  # its event comes too early
+
+
+def _listen_to_psycopg(psycopg: Any) -> None:
+    def is_open(connection: Any) -> bool:
+        status = connection.pgconn.transaction_status
+        return status in (_IN_TRANSACTION, _IN_ERROR) or (status == _ACTIVE and not connection.autocommit)
+
+    def find_command(connection: Any, command: object, *_: object) -> object:
+        return "rollback" if command == b"COMMIT" and connection.pgconn.transaction_status == _IN_ERROR else command
+
+    for connection, cursor in ((psycopg.Connection, psycopg.Cursor), (psycopg.AsyncConnection, psycopg.AsyncCursor)):
+        observe(connection, "_exec_command", is_open, find_command)  # the driver's own BEGIN, SAVEPOINT and COMMIT
+        observe(connection, "close", is_open, lambda _: "rollback")
+        observe(cursor, "_convert_query", is_open)  # each kind of cursor calls this before it sends a statement
+
+
+def _listen_to_asyncpg(asyncpg: Any) -> None:
+    def is_open(connection: Any) -> bool:
+        return not connection.is_closed() and connection.is_in_transaction()
+
+    prepared = asyncpg.prepared_stmt.PreparedStatement
+    observe(asyncpg.Connection, "execute", is_open)
+    observe(asyncpg.Connection, "close", is_open, lambda *_: "rollback")
+    for name in ("copy_to_table", "copy_records_to_table"):
+        observe(asyncpg.Connection, name, is_open, lambda *_: "insert")
+    for name in vars(prepared).keys() & {"executemany", "fetch", "fetchmany", "fetchrow", "fetchval"}:
+        observe(asyncpg.Connection, name, is_open)
+        observe(prepared, name, is_open, lambda statement, *_: statement._query)
+
+
+def _listen_to_psycopg2(psycopg2: Any) -> None:
+    def is_open(connection: Any) -> bool:
+        return not connection.closed and connection.info.transaction_status in (_IN_TRANSACTION, _IN_ERROR)
+
+    @functools.cache
+    def derive_cursor(base: type) -> type:
+        derived = _derive(base, is_open, "execute", "executemany", "copy_expert")
+        observe(derived, "copy_from", is_open, lambda *_: "insert")
+        observe(derived, "callproc", is_open, lambda *_: "select procedure()")
+        return derived
+
+    class Connection(psycopg2.extensions.connection):  # type: ignore[misc]
+        def cursor(self, name: Any = None, cursor_factory: Any = None, *arguments: Any, **keywords: Any) -> Any:
+            base = cursor_factory or self.cursor_factory or psycopg2.extensions.cursor
+            return super().cursor(name, derive_cursor(base) if isinstance(base, type) else base, *arguments, **keywords)
+
+    def connect(dsn: str, connection_factory: Any = None, **keywords: Any) -> Any:
+        return original(dsn, connection_factory=connection_factory or Connection, **keywords)
+
+    def find_commit(connection: Any) -> str:
+        return "rollback" if connection.info.transaction_status == _IN_ERROR else "commit"
+
+    _take_name(Connection)
+    observe(Connection, "commit", is_open, find_commit)
+    for name in ("rollback", "close"):
+        observe(Connection, name, is_open, lambda _: "rollback")
+    original = psycopg2._connect  # `psycopg2.connect` looks this up, also where it was imported by name
+    psycopg2._connect = connect
+
+
+def _listen_to_sqlite(sqlite3: Any) -> None:
+    def is_open(connection: Any) -> bool:
+        with suppress(sqlite3.ProgrammingError):  # it is closed
+            return bool(connection.in_transaction)
+        return False
+
+    cursor_class = _derive(sqlite3.Cursor, is_open, "execute", "executemany")
+    observe(cursor_class, "executescript", is_open, lambda *_: "commit")
+
+    class Connection(sqlite3.Connection):  # type: ignore[misc]
+        def cursor(self, factory: Any = cursor_class) -> Any:
+            return super().cursor(factory)
+
+    class Connect:  # like the built-in function, and unlike one of ours, it never becomes a method
+        def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+            return original(*arguments, **(keywords if len(arguments) > 5 else {"factory": Connection, **keywords}))
+
+        def __reduce__(self) -> str:
+            return "connect"
+
+    _take_name(Connection)
+    for name in ("execute", "executemany"):
+        observe(Connection, name, is_open)
+    for name in ("commit", "executescript"):
+        observe(Connection, name, is_open, lambda *_: "commit")
+    for name in ("rollback", "close"):
+        observe(Connection, name, is_open, lambda _: "rollback")
+    observe(Connection, "__exit__", is_open, lambda _, kind, *__: "commit" if kind is None else "rollback")
+    original = sqlite3.connect  # `sqlite3.dbapi2` keeps this, because the ORMs that use it are watched themselves
+    sqlite3.connect = functools.update_wrapper(Connect(), original, ("__name__", "__qualname__", "__doc__"))
+    sqlite3.connect.__module__ = "sqlite3"
+
+
+def _listen_to_aiosqlite(aiosqlite: Any) -> None:
+    """It calls `sqlite3` in a thread of its own, which has to know the running job and tool."""
+    original = aiosqlite.Connection._execute
+
+    @functools.wraps(original)
+    async def execute(connection: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        return await original(connection, copy_context().run, *arguments, **keywords)
+
+    aiosqlite.Connection._execute = execute
+
+
+def _take_name(derived: type) -> None:
+    """Name a class like its base, because libraries recognise a driver by the module of its connection."""
+    for name in ("__module__", "__name__", "__qualname__"):
+        setattr(derived, name, getattr(derived.__base__, name))
+
+
+def _derive(base: type, is_open: IsOpen, *names: str) -> type:
+    derived = type("", (base,), {})
+    _take_name(derived)
+    for name in names:
+        observe(derived, name, is_open)
+    return derived
+
+
+_unwrapped: dict[str, Callable[[Any], None]] = {
+    "sqlalchemy": _listen_to_sqlalchemy,
+    "psycopg": _listen_to_psycopg,
+    "asyncpg": _listen_to_asyncpg,
+    "aiosqlite": _listen_to_aiosqlite,
+    **{module: driver.listen for module, driver in _PLAIN_DRIVERS.items()},
+}
+with suppress(ImportError, AttributeError):
+    _listen_to_sqlite(importlib.import_module("sqlite3"))
+with suppress(ImportError, AttributeError):
+    _listen_to_psycopg2(importlib.import_module("psycopg2"))
