@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager
 from types import TracebackType
 from typing import Any, Literal, Self, cast
 
+from amends.common.annotations import read_signature
 from amends.producers.execution.binding import bind, bind_async_generator, bind_generator
 from amends.producers.execution.call_site import find_opener
 from amends.producers.execution.drivers import drive, drive_async
@@ -261,7 +262,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         """
 
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
-            signature = inspect.signature(function)
+            signature = read_signature(function)
 
             def workflow_id(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
                 bound = signature.bind(*arguments, **keywords)

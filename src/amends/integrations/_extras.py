@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from importlib import import_module, metadata
 from typing import Any
 
+from amends.common.annotations import read_annotations, read_signature
 from amends.common.extras import install_command
 
 
@@ -66,7 +67,7 @@ def _exists(name: str, on: Any) -> bool:
         for parent in parents:
             owner = getattr(owner, parent)
         if parameters:
-            return set(parameters.replace(",", " ").split()) <= set(inspect.signature(getattr(owner, last)).parameters)
+            return set(parameters.replace(",", " ").split()) <= set(read_signature(getattr(owner, last)).parameters)
     except (ImportError, AttributeError):
         return False
     with suppress(AttributeError):
@@ -80,7 +81,7 @@ def _is_instance_attribute(kind: type, name: str) -> bool:
         initializers = [
             inspect.unwrap(vars(base)[each]) for each in ("__init__", "__post_init__") if each in vars(base)
         ]
-        if name in inspect.get_annotations(base) or any(
+        if name in read_annotations(base) or any(
             name in each.__code__.co_names for each in initializers if inspect.isfunction(each)
         ):
             return True

@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 import copy
 import functools
-import inspect
 import itertools
 import logging
 import uuid
@@ -28,6 +27,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, ClassVar, Unpack
 
+from amends.common.annotations import read_signature
 from amends.integrations import _in_place
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._unfinished import explain_finish_reason
@@ -339,7 +339,7 @@ def _judge(tool: Any, arguments: dict[str, Any], output: ToolOutput) -> Verdict:
     if isinstance(tool, FunctionTool) and isinstance(output.exception, TypeError):
         context = {tool.ctx_param_name: None} if tool.requires_context else {}
         try:
-            inspect.signature(tool.real_fn).bind(**{**tool.partial_params, **arguments, **context})
+            read_signature(tool.real_fn).bind(**{**tool.partial_params, **arguments, **context})
         except TypeError:
             return Verdict.INVALID
     return _judge_error(output.exception)

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from types import MethodType
 from typing import Any, Concatenate, Protocol, Unpack, cast, overload
 
+from amends.common.annotations import read_annotations
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import with_fixed_attempts
 from amends.tools.answers import ProbeAnswer, VerifyAnswer
@@ -229,7 +230,7 @@ def _caller(tool: Tool, options: CallOptions) -> AnyCallable:
         setattr(caller, attribute, found)
     hidden = {shape.key_name}
     shown = {"return", *shape.all_parameters} - hidden
-    annotations = getattr(target, "__annotations__", {})
+    annotations = read_annotations(target)
     caller.__annotations__ = {name: hint for name, hint in annotations.items() if name in shown}
     parameters = dict(shape.all_parameters)
     caller.__dict__["__signature__"] = shape.signature.replace(

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from amends.common.annotations import read_signature
 from amends.compensators.declarative.conditions import holds
 from amends.compensators.declarative.responses import Reply
 from amends.schemas.contract import Contract
@@ -67,7 +67,7 @@ def describe_exception(error: BaseException) -> str:
 
 def accepts(function: Callable[..., object], *arguments: object) -> bool:
     try:
-        inspect.signature(function).bind(*arguments)
+        read_signature(function).bind(*arguments)
     except (TypeError, ValueError):
         return False
     return True

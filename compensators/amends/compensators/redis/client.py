@@ -6,7 +6,6 @@ unreachable idempotency registry than to wait for it.
 
 from __future__ import annotations
 
-import inspect
 from typing import Any
 
 from redis.asyncio import Connection, ConnectionPool, Redis, SSLConnection, UnixDomainSocketConnection
@@ -15,6 +14,7 @@ from redis.asyncio.retry import Retry
 from redis.asyncio.sentinel import Sentinel, SentinelManagedConnection, SentinelManagedSSLConnection
 from redis.backoff import NoBackoff
 
+from amends.common.annotations import read_signature
 from amends.common.errors import SettingsWrong
 from amends.compensators.redis.config import PREFIX, Credentials, RedisAddress, Tls
 
@@ -103,7 +103,7 @@ def _tls(tls: Tls | None) -> dict[str, Any]:
     """Return the TLS options. Certificate and hostname checks are explicit, in case redis-py's defaults change."""
     if tls is None:
         return {}
-    if tls.key_password and "ssl_password" not in inspect.signature(SSLConnection).parameters:
+    if tls.key_password and "ssl_password" not in read_signature(SSLConnection).parameters:
         raise SettingsWrong(f"{PREFIX}SSL_KEY_PASSWORD needs redis-py 7.2 or later: pip install 'redis>=7.2'")
     return {
         "ssl_cert_reqs": "required",

@@ -15,6 +15,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
+from amends.common.annotations import read_signature
 from amends.inspection.check.framework_tools import FrameworkTool, find_tools, is_function
 from amends.inspection.check.protected_agents import is_agent, is_among, list_own_tools
 from amends.inspection.discover.model import DiscoveryError, FoundTool, PythonFunction
@@ -115,7 +116,7 @@ def _signature(function: AnyCallable | None, hints: dict[str, Any]) -> Schema:
     names = parameters_of(None, function).names
     if function is None or not names:
         return Schema(_OBJECT)
-    parameters = inspect.signature(function).parameters
+    parameters = read_signature(function).parameters
     required = (name for name in names if name in parameters and parameters[name].default is inspect.Parameter.empty)
     return Schema(_OBJECT, {name: _of_type(hints.get(name, Any)) for name in names}, frozenset(required))
 

@@ -21,6 +21,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
+from amends.common.annotations import read_signature
 from amends.integrations import _interception
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.adapter import ToolCall
@@ -370,7 +371,7 @@ def _fits(tool: KnownTool, arguments: Mapping[str, Any]) -> bool:
     assert tool.function is not None
     key = {} if tool.entry.key_argument is None or tool.entry.decorated else {tool.entry.key_argument: ""}
     try:
-        inspect.signature(tool.function).bind(**{**arguments, **key})
+        read_signature(tool.function).bind(**{**arguments, **key})
     except (TypeError, ValueError):
         return False
     return True

@@ -30,6 +30,7 @@ from crewai.tools.tool_failure import ToolFailure
 from crewai.utilities.agent_utils import extract_tool_call_info
 from crewai.utilities.string_utils import sanitize_tool_name
 
+from amends.common.annotations import read_signature
 from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
 from amends.integrations.agents.subagents.tools import control_tool, delegating_tool, find_origin
@@ -308,7 +309,7 @@ def _find_request(name: str, function: Callable[..., Any]) -> _Request | None:
 
 def _by_name(function: Callable[..., Any], args: tuple[Any, ...], arguments: dict[str, Any]) -> dict[str, Any]:
     """Name the positional argument with which CrewAI's adapter for LangGraph may call a tool."""
-    return {**inspect.signature(function).bind_partial(*args).arguments, **arguments} if args else arguments
+    return {**read_signature(function).bind_partial(*args).arguments, **arguments} if args else arguments
 
 
 def _recorded(body: Callable[..., Any], name: str, tool: Any) -> Callable[..., Any]:

@@ -16,6 +16,7 @@ from dbos import _core
 from dbos._context import get_local_dbos_context
 from dbos._sys_db import SystemDatabase
 
+from amends.common.annotations import read_signature
 from amends.integrations._patching import patch
 from amends.integrations.agents import NotProtected
 from amends.integrations.dbos._status import Workflows, is_shared
@@ -40,7 +41,7 @@ _ORIGINALS: dict[str, Any] = {
 def install_hooks(activities: Activities, workflows: Workflows) -> None:
     """Pass all steps through `activities`, and keep workflows from continuing on undone effects."""
     for name, original in _ORIGINALS.items():
-        if original is None or not _PARAMETERS[name] <= inspect.signature(original).parameters.keys():
+        if original is None or not _PARAMETERS[name] <= read_signature(original).parameters.keys():
             raise NotProtected(f"this release of DBOS has changed `{name}`, so amends cannot record its steps.")
     hooks = _Hooks(activities, workflows)
     patch(

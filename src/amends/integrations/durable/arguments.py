@@ -6,6 +6,8 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from amends.common.annotations import read_signature
+
 _Kind = inspect.Parameter
 
 
@@ -17,7 +19,7 @@ def name_arguments(function: Callable[..., Any], args: Sequence[Any], kwargs: Ma
     Raises:
         TypeError: The function does not take these arguments.
     """
-    signature = inspect.signature(function)
+    signature = read_signature(function)
     bound = signature.bind_partial(*args, **kwargs)
     bound.apply_defaults()
     named: dict[str, Any] = {}
@@ -30,7 +32,7 @@ def split_arguments(function: Callable[..., Any], named: Mapping[str, Any]) -> t
     """Return the positional and keyword arguments for a call, with as many positional ones as possible."""
     args: list[Any] = []
     kwargs = dict(named)
-    for name, parameter in inspect.signature(function).parameters.items():
+    for name, parameter in read_signature(function).parameters.items():
         if parameter.kind in (_Kind.KEYWORD_ONLY, _Kind.VAR_KEYWORD) or name not in kwargs:
             break
         value = kwargs.pop(name)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import functools
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from types import MethodType
 from typing import Any
 
+from amends.common.annotations import read_signature
 from amends.integrations.durable.arguments import name_arguments, split_arguments
 
 
@@ -25,7 +25,7 @@ class NamedCall:
             kwargs = {**function.keywords, **kwargs}
             function = function.func
         try:
-            first = next(iter(inspect.signature(function).parameters), None)
+            first = next(iter(read_signature(function).parameters), None)
         except ValueError:  # some built-in functions, such as `time.time`, have no signature
             function = _with_signature(function)
             first = None

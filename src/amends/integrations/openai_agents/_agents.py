@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import inspect
 import uuid
 import weakref
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from typing import Any
 
 from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper, Tool
 
+from amends.common.annotations import read_signature
 from amends.integrations.agents import NotProtected, Options, Protection
 from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import refuse_request
@@ -178,7 +178,7 @@ def _find_called_agents(agent: Agent[Any]) -> Iterator[tuple[None, Agent[Any]]]:
 def _needs_the_sdk(tool: FunctionTool) -> bool:
     """Tell whether calling the tool's function directly would skip a check or lack the run context."""
     function = function_of(tool)
-    takes_context = function and set(inspect.signature(function).parameters) - set(
+    takes_context = function and set(read_signature(function).parameters) - set(
         tool.params_json_schema.get("properties", ())
     )
     checked = tool.needs_approval or tool.tool_input_guardrails or tool.is_enabled is not True

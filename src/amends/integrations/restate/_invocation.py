@@ -17,6 +17,7 @@ from restate import RunOptions, TerminalError
 from restate.extensions import current_context
 from restate.serde import JsonSerde
 
+from amends.common.annotations import read_signature
 from amends.integrations.durable import Activities, Activity, State, is_retryable
 from amends.integrations.durable.named_call import NamedCall
 from amends.integrations.durable.reruns import await_rollback
@@ -188,7 +189,7 @@ class _Attempt:
         """Make a called handler a child. One-way messages stay independent, as they do when Restate cancels."""
         if self._refusal is not None and not self._context.vm.is_replaying():  # a replay must repeat the journal
             raise TerminalError(self._refusal)
-        given = inspect.signature(self._call).bind(*args, **kwargs).arguments
+        given = read_signature(self._call).bind(*args, **kwargs).arguments
         own = (CALLERS_HEADER, SHARED_HEADER)
         headers = {name: value for name, value in (given.get("headers") or {}).items() if name.lower() not in own}
         self.may_have_joined |= bool(given.get("idempotency_key") or given.get("key"))

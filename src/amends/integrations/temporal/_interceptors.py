@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 import logging
 from dataclasses import replace
@@ -12,6 +11,7 @@ from typing import Any
 from temporalio import activity, worker, workflow
 from temporalio.exceptions import ActivityError, ApplicationError, WorkflowAlreadyStartedError
 
+from amends.common.annotations import read_signature
 from amends.integrations.durable import Activities, Activity, name_arguments, split_arguments
 from amends.integrations.temporal._checks import CHECK, Checks, convert_error
 from amends.integrations.temporal._ids import NUMBER_HEADER, build_activity_id, number_header
@@ -114,7 +114,7 @@ def _first_until_ms(info: activity.Info) -> int:
 def _with_types(input: worker.ExecuteActivityInput) -> list[Any]:
     """Return the arguments as their annotated types. Temporal skips that if the workflow leaves out the key."""
     types = activity._Definition.must_from_callable(input.fn).arg_types or []
-    if len(input.args) >= len(types) or len(types) != len(inspect.signature(input.fn).parameters):
+    if len(input.args) >= len(types) or len(types) != len(read_signature(input.fn).parameters):
         return list(input.args)
     converter = activity.payload_converter()
     return converter.from_payloads(converter.to_payloads(input.args), types[: len(input.args)])

@@ -13,6 +13,7 @@ from typing import Any, NoReturn, get_type_hints
 
 from pydantic import TypeAdapter, ValidationError
 
+from amends.common.annotations import read_signature
 from amends.tools.contracts.parameters import parameters_of
 
 _PROBLEMS_MAX = 10
@@ -47,7 +48,7 @@ class Parameters:
     """The parameters of a tool's function. Raises `TypeError` if one of them cannot be given by name."""
 
     def __init__(self, name: str, function: Callable[..., Any]) -> None:
-        every = inspect.signature(function).parameters.values()
+        every = read_signature(function).parameters.values()
         if unnamed := [each.name for each in every if each.kind is each.POSITIONAL_ONLY and each.default is each.empty]:
             raise TypeError(f"A model gives arguments by name, but {name} takes {unnamed[0]!r} only by position.")
         self._takes_any = any(each.kind is each.VAR_KEYWORD for each in every)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from confluent_kafka import KafkaError
 
+from amends.common.annotations import read_signature
 from amends.common.errors import SettingsMisfit
 from amends.kafka.client.auth_failures import auth_failure_tracker
 from amends.kafka.errors import AccessRefused, ReadTimedOut
@@ -80,7 +81,7 @@ class TokenCallback:
     def _fetch(self) -> Token:
         function = self._load()
         try:
-            result = function(*([self._config] if inspect.signature(function).parameters else []))
+            result = function(*([self._config] if read_signature(function).parameters else []))
         except Exception as error:
             text = f"{type(error).__name__}: {error}"
             for secret in filter(None, (self._config, self._token.value if self._token else None)):

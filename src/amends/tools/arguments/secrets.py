@@ -27,6 +27,7 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
+from amends.common.annotations import read_annotations
 from amends.schemas.payload.codec import SecretDigest, opaque_in
 from amends.schemas.payload.values import DEPTH_MAX, fields_of
 from amends.tools.arguments.pydantic_types import is_model, is_model_class, is_root_model, secret_classes
@@ -214,7 +215,7 @@ def _made_of(hint: Any) -> list[Any]:
         return [
             evaluated(annotation, getattr(inspect.getmodule(base), "__dict__", {}))
             for base in hint.__mro__
-            for annotation in inspect.get_annotations(base).values()
+            for annotation in read_annotations(base).values()
         ]
-    except (NameError, ValueError):  # a lazily evaluated annotation may use names that exist only for type checkers
+    except (NameError, ValueError):  # a type alias may use names that exist only for type checkers
         return []

@@ -16,6 +16,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from amends.common.annotations import read_signature
 from amends.schemas.payload.codec import decode_payload, decoded_form
 from amends.tools.arguments.conversion import for_handler
 from amends.tools.arguments.expressions import MISSING
@@ -208,7 +209,7 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
         instead = "use `return` instead of `yield`" if handler else "return a list instead"
         raise ContractError(f"{location}: a generator is not supported, because it runs after the call; {instead}.")
     try:
-        innermost = inspect.signature(function)
+        innermost = read_signature(function)
         returns = _hint(innermost.return_annotation, target)
         calling = calling_of(function, returns_awaitable=_is_awaitable(returns))
     except (TypeError, ValueError) as error:

@@ -30,6 +30,7 @@ from inspect import Parameter, Signature
 from types import FunctionType, MethodType
 from typing import Any
 
+from amends.common.annotations import read_signature
 from amends.schemas._record import Record
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
@@ -56,16 +57,16 @@ def calling_of(function: Any, *, returns_awaitable: bool) -> Calling:
     if isinstance(function, functools.partial):
         inner = calling_of(function.func, returns_awaitable=returns_awaitable)
         bound = functools.partial(_stub(inner.signature), *function.args, **function.keywords)
-        return replace(inner, signature=inspect.signature(bound))
+        return replace(inner, signature=read_signature(bound))
     if inspect.ismethod(function):
         inner = calling_of(function.__func__, returns_awaitable=returns_awaitable)
-        return replace(inner, signature=inspect.signature(MethodType(_stub(inner.signature), function.__self__)))
+        return replace(inner, signature=read_signature(MethodType(_stub(inner.signature), function.__self__)))
     called = type(function).__call__ if inspect.isfunction(type(function).__call__) else function
     is_coroutine = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(called)
     if not hasattr(function, "__wrapped__"):
         if called is not function and not hasattr(function, "__signature__"):
             return calling_of(called.__get__(function), returns_awaitable=returns_awaitable or is_coroutine)
-        return Calling(inspect.signature(function), is_coroutine or returns_awaitable)
+        return Calling(read_signature(function), is_coroutine or returns_awaitable)
     inner = calling_of(function.__wrapped__, returns_awaitable=returns_awaitable)
     source = _Source(function, called)
     asynchronous = is_coroutine or (inner.asynchronous and source.returns_inner_result())
@@ -73,11 +74,11 @@ def calling_of(function: Any, *, returns_awaitable: bool) -> Calling:
     outer = replace(inner, asynchronous=asynchronous, may_defer=may_defer, wrapped=True)
     declared = getattr(function, "__signature__", None)
     if declared is not None and declared is not getattr(function.__wrapped__, "__signature__", None):
-        return replace(outer, signature=inspect.signature(function))
+        return replace(outer, signature=read_signature(function))
     if type(called) is not FunctionType:  # a proxy, or a wrapper that is not written in Python
         return outer
     own = function if called is function else MethodType(called, function)
-    return _with_parameters(outer, inspect.signature(own, follow_wrapped=False), source)
+    return _with_parameters(outer, read_signature(own, follow_wrapped=False), source)
 
 
 def _stub(signature: Signature) -> Any:

@@ -7,7 +7,6 @@ another host to an intercepted one, and a middleware can sign a request for AWS.
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
@@ -19,6 +18,7 @@ import aiohttp
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
+from amends.common.annotations import read_signature
 from amends.integrations._modes import ASYNC
 from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
@@ -43,7 +43,7 @@ def install() -> Callable[[], None]:
         NotImplementedError: This release has no client middlewares.
     """
     session = aiohttp.ClientSession
-    has_middlewares = "middlewares" in inspect.signature(session.__init__).parameters
+    has_middlewares = "middlewares" in read_signature(session.__init__).parameters
     if not (has_middlewares and hasattr(session, "_build_url") and hasattr(session, "_prepare_headers")):
         raise NotImplementedError(f"amends supports aiohttp 3.12 and later 3.x releases, not {aiohttp.__version__}")
     return patch((session, "_request", _request))
@@ -165,7 +165,7 @@ class _Transfer:
         kind = self._session._response_class
         url = self._url.with_user(None)
         parts = {"writer": None, "continue100": None, "timer": None, "traces": [], "session": self._session}
-        if "stream_writer" in inspect.signature(aiohttp.ClientResponse).parameters:  # since 3.14
+        if "stream_writer" in read_signature(aiohttp.ClientResponse).parameters:  # since 3.14
             parts["stream_writer"] = SimpleNamespace(output_size=0)
         about = aiohttp.RequestInfo(url, self.method, CIMultiDictProxy(CIMultiDict(self.headers())), url)
         rebuilt = kind(self.method, url, request_info=about, loop=asyncio.get_running_loop(), **parts)
