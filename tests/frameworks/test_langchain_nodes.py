@@ -17,6 +17,7 @@ from langgraph.types import Command, interrupt
 
 from amends.integrations import RolledBack
 from amends.integrations.langchain import protect
+from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import compensable, contract
 
@@ -146,3 +147,20 @@ def test_a_crash_that_an_error_handler_hides_is_named_in_a_warning(diary, caplog
     nodes = [node_of(lambda: diary.book.invoke(MONDAY)), *[diary.crash] * crashes]
     diary.protect(*nodes, error_handler=lambda state: {"messages": [("ai", "Sorry.")]}).invoke({"messages": "Come."})
     assert (diary.visits, "its error_handler" in caplog.text) == (["Monday"], crashes)
+
+
+def test_the_checkpoints_of_a_job_that_is_given_up_are_no_progress_table():
+    savers = pytest.importorskip("langgraph.checkpoint.sqlite")
+    statement = []
+
+    @compensable("charge")
+    def charge() -> None:
+        statement.append("charge")
+
+    charge.undo(idempotency="natural", commutes=True)(lambda: statement.append("refund"))
+    graph = StateGraph(MessagesState).add_node("pay", lambda _: charge()).add_edge(START, "pay")
+    with Sandbox() as sandbox, savers.SqliteSaver.from_conn_string(":memory:") as saver:
+        with workflow("job", retry_within="30m") as job:
+            graph.compile(checkpointer=saver).invoke({"messages": []}, {"configurable": {"thread_id": "job"}})
+            job.fail("no longer wanted")
+        assert (statement, sandbox.incidents()) == (["charge", "refund"], [])

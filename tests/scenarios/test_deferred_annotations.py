@@ -10,7 +10,7 @@ from amends.testing import Sandbox
 PROGRAM = """
 import functools
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from amends.producers import once, workflow
 from amends.tools import KEY, Secret, Step, compensable
@@ -23,7 +23,7 @@ books = []
 @dataclass
 class Card:
     limit: Amount
-    number: Secret[str]
+    number: Annotated[str, Secret]
 
 def logged(function):
     @functools.wraps(function)
@@ -33,7 +33,9 @@ def logged(function):
 
 @compensable("pay", resources=["input.order"])
 @logged
-def pay(order: int, cents: Amount, card: Card, token: Secret[str], key: str = KEY) -> dict:
+def pay(
+    order: int, cents: Amount, card: Card, token: Annotated[str, Secret], more: list[Later], key: str = KEY
+) -> dict:
     books.append(cents)
     return {"cents": cents}
 
@@ -41,12 +43,16 @@ def pay(order: int, cents: Amount, card: Card, token: Secret[str], key: str = KE
 def refund(cents: Amount, step: Step, key: str = KEY) -> None:
     books.append(-cents)
 
+@dataclass
+class Later:
+    pin: Annotated[str, Secret]
+
 def quote(order: Amount) -> int:
     return 1250 + len(books)
 
 @workflow.run("order-{order}", retry_within="30m")
 def job(order: Amount) -> None:
-    pay(order, once("price", quote, order), Card(1, "4242424242424242"), "tok_very_secret")
+    pay(order, once("price", quote, order), Card(1, "4242424242424242"), "tok_very_secret", [Later("pin_of_ada")])
     raise TimeoutError
 """
 
@@ -63,4 +69,6 @@ def test_a_name_for_type_checkers_hides_no_tool_and_shows_no_secret(monkeypatch)
         sandbox.advance("1h")
         assert (shop.books, sandbox.incidents()) == ([1250, -1250], [])
         ledger = repr(sandbox.events())
-    assert ["1250" in ledger, "4242424242424242" in ledger, "tok_very_secret" in ledger] == [True, False, False]
+    assert [each for each in ("1250", "4242424242424242", "tok_very_secret", "pin_of_ada") if each in ledger] == [
+        "1250"
+    ]

@@ -3,6 +3,8 @@
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
+from types import SimpleNamespace
+from warnings import catch_warnings
 
 import aiomysql
 import aiosqlite
@@ -11,7 +13,7 @@ import pymysql
 import pytest
 from sqlalchemy import create_engine
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.transaction_cases import CASES, DbApi, Service, play, retry
+from tests.services.transaction_cases import CASES, DbApi, Service, play, retry, rolled_back, rolled_back_without_a_key
 from tests.support.mysql_server import running_mysql
 
 from amends.producers import workflow
@@ -66,8 +68,7 @@ def test_an_operator_hears_of_a_call_whose_record_the_job_has_rolled_back(databa
 
 def test_a_batch_of_rows_is_a_write(database):
     database.store = lambda name: database.connection.cursor().executemany("insert into accounts values (%s)", [[name]])
-    case = next(iter(CASES))
-    assert play(case, database) == CASES[case]
+    assert play(rolled_back, database) == CASES[rolled_back]
 
 
 @pytest.mark.parametrize("name", DRIVERS)
@@ -78,11 +79,9 @@ def test_a_write_that_commits_by_itself_is_replayed(address, name):
     assert (read_rows(address), len(service.requests)) == (["ada"], 1)
 
 
-@pytest.mark.parametrize("is_prepared", [False, True])
-def test_a_pool_rolls_back_what_its_next_user_seems_to_commit(address, is_prepared):
+def test_a_pool_rolls_back_what_its_next_user_seems_to_commit(address):
     pool = mysql.connector.pooling.MySQLConnectionPool(pool_size=1, **address)
     database = DbApi(None)
-    database.store = lambda name: database.run("insert into accounts values (%s)", [name], prepared=is_prepared)
     service = Service(database)
 
     def work(stumble):
@@ -122,14 +121,85 @@ def test_a_commit_after_a_deadlock_commits_nothing(database, address):
     assert (read_rows(address), service.statement) == (["ada"], ["+ada"])
 
 
+@pytest.mark.parametrize("sql", ["start transaction", "create table if not exists log (line text)"])
+def test_an_implicit_commit_is_a_commit(database, sql):
+    service = Service(database)
+
+    def work(stumble):
+        with database.transaction():
+            service.with_key("ada")
+            database.run(sql)
+            stumble()
+
+    with Sandbox() as sandbox:
+        retry(sandbox, work)
+    assert (database.take_rows(), len(service.requests)) == (["ada"], 1)
+
+
+@pytest.mark.parametrize("is_procedure", [False, True])
+def test_a_routine_that_writes_and_returns_rows(database, is_procedure):
+    insert = "(who text) {} begin insert into accounts values (who); {} 1; end"
+    database.run("create procedure if not exists add_account" + insert.format("", "select"))
+    database.run("create function if not exists add_account" + insert.format("returns int", "return"))
+
+    def store(name):
+        with closing(database.connection.cursor()) as cursor:
+            cursor.callproc("add_account", [name])
+
+    database.store = store if is_procedure else lambda name: database.run("select add_account(%s)", [name])
+    assert play(rolled_back, database) == CASES[rolled_back]
+
+
+def test_an_escaped_quote_makes_no_write_of_a_query(database):
+    database.store = lambda name: database.run("select %s from (select 1) as one", ["don't call me"])
+    assert play(rolled_back_without_a_key, database) == [[], ["+ada", "+bob"], 2]
+
+
+@pytest.mark.parametrize("name", ["connector", "pure-connector"])
+def test_a_prepared_statement(address, name):
+    with closing(DRIVERS[name](**address)) as connection:
+        database = DbApi(connection)
+        database.store = lambda name: database.run("insert into accounts values (%s)", [name], prepared=True)
+        assert play(rolled_back_without_a_key, database) == CASES[rolled_back_without_a_key]
+
+
+def test_a_commit_after_a_reconnection_commits_nothing(database, address):
+    service = Service(database)
+    with Sandbox(), pymysql.connect(**address) as administrator:
+        with suppress(TimeoutError), workflow("job", retry_within="30m"):
+            service.with_key("ada")
+            administrator.query(f"kill {database.run('select connection_id()')[0][0]}")
+            with catch_warnings(action="ignore"):  # PyMySQL has deprecated this option
+                database.connection.ping(reconnect=True)
+            database.connection.commit()
+            raise TimeoutError
+        with workflow("job", retry_within="30m"), database.transaction():
+            service.with_key("ada")
+    assert (read_rows(address), service.statement) == (["ada"], ["+ada"])
+
+
+async def test_aiosqlite_shows_a_call_whose_record_the_job_has_rolled_back():
+    async with aiosqlite.connect(":memory:") as connection:
+        await connection.execute("create table accounts (name text)")
+        service = Service(SimpleNamespace(store=None, look=lambda: None))
+        with Sandbox() as sandbox:
+            async with workflow("job", retry_within="30m"):
+                await connection.execute("insert into accounts values ('ada')")
+                service.reading("ada")
+                try:
+                    raise KeyError
+                except KeyError:
+                    await connection.rollback()
+            assert [each.kind for each in sandbox.incidents()] == ["abandoned_call"]
+
+
 def test_sqlalchemy_and_its_driver_agree(address):
     engine = create_engine("mysql+pymysql://", connect_args=address)
     with engine.connect() as connection:
         database = DbApi(connection)
         database.store = lambda name: connection.exec_driver_sql("insert into accounts values (%s)", (name,))
         database.take_rows = partial(read_rows, address)
-        case = next(iter(CASES))
-        assert play(case, database) == CASES[case]
+        assert play(rolled_back, database) == CASES[rolled_back]
     engine.dispose()
 
 

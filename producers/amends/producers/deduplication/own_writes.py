@@ -19,6 +19,7 @@ from amends.schemas.rules.jobs import is_run_again
 
 _WRITTEN = re.compile(r"\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w.]+)")
 _READ = re.compile(r"\b(?:from|join)\s+([\w.]+)")
+_OF_LANGGRAPH = "checkpoint_ns"  # a column of its checkpointers, which write at every step
 _NOT_FOUND = ("DoesNotExist", "NoResultFound")  # `get_or_create` writes while it handles one
 
 
@@ -50,7 +51,7 @@ class OwnWrites:
             return None
         table = match[1]
         is_log = table not in self._read and not match[0].lstrip().startswith("update")
-        if is_log or not self._undoable.total():
+        if is_log or _OF_LANGGRAPH in sql or not self._undoable.total():
             return None
         error = sys.exception()
         is_on_error = error is not None and type(error).__name__ not in _NOT_FOUND

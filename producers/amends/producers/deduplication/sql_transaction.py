@@ -25,6 +25,22 @@ _CONTROL = re.compile(
     r"""(?:\s+(?:transaction|work|(?P<to>to)|savepoint)\b)*\s*["`]?(?P<name>[^\s"`;]*)""",
     re.IGNORECASE,
 )
+_ESCAPE = re.compile(r"\\.", re.DOTALL)
+_IMPLICIT_COMMIT = re.compile(
+    r"\s*(?:begin|start|truncate|alter|rename|lock|(?:create|drop)(?!\s+temporary))\b", re.IGNORECASE
+)
+
+
+def read_text(sql: object) -> str:
+    """Return the text of a statement, which may be bytes or a template string."""
+    if isinstance(sql, bytes | bytearray):
+        return sql.decode(errors="replace")
+    return " ".join(getattr(sql, "strings", [str(sql)]))
+
+
+def from_mysql(sql: str) -> str:
+    """Translate a statement of MySQL, in which DDL and BEGIN commit, and a backslash may escape a quote."""
+    return "commit" if _IMPLICIT_COMMIT.match(sql) else _ESCAPE.sub(" ", sql)
 
 
 def is_write(sql: object) -> bool:

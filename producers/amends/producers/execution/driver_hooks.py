@@ -1,6 +1,6 @@
 """Wraps the methods through which each database driver sends its statements, for `driver_transactions`.
 
-A driver is wrapped at the first job or turn after the program has imported it. But the C types of `sqlite3` and
+A driver is wrapped at the first job, turn or call after the program has imported it. But the C types of `sqlite3` and
 psycopg2 cannot be patched, so only new connections can get a subclass. A program often connects while it starts, so
 those two are imported and wrapped with this module, if they are installed.
 """
@@ -13,60 +13,18 @@ import logging
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import copy_context
-from typing import Any, NamedTuple
+from operator import attrgetter
+from typing import Any
 
-from amends.producers.execution.driver_transactions import IsOpen, note_statement, observe
+from amends.producers.deduplication.sql_transaction import from_mysql, read_text
+from amends.producers.execution.driver_transactions import IsOpen, note_statement, noting, observe
 
 logger = logging.getLogger(__name__)
 
 _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
-_MEANINGS = {
-    "begin": "commit",  # MySQL first commits an open transaction
-    "commit": "commit",
-    "rollback": "rollback",
-    "close": "rollback",
-    "disconnect": "rollback",
-    "ensure_closed": "rollback",
-    "cmd_reset_connection": "rollback",  # a pool takes the connection back
-    "cmd_stmt_execute": "select prepared()",  # the statement is unknown, so it may write
-    "execute_named": "select prepared()",
-}
-"""The statement for which a connection's method stands, if a plain driver has that method."""
-
-
-class _PlainDriver(NamedTuple):
-    """A driver whose connection is a Python class. Each of its `senders` takes a statement as its first argument."""
-
-    class_name: str
-    senders: tuple[str, ...]
-    read_status: Callable[[Any], object]
-
-    def is_open(self, connection: Any) -> bool:
-        with suppress(Exception):  # each driver has its own error for a closed connection
-            return bool(self.read_status(connection))
-        return False
-
-    def listen(self, module: Any) -> None:
-        owner = getattr(module, self.class_name)
-        for name in self.senders:
-            observe(owner, name, self.is_open)
-        for name, sql in _MEANINGS.items():
-            if hasattr(owner, name):
-                observe(owner, name, self.is_open, lambda *_, sql=sql: sql)
-
-
-_PLAIN_DRIVERS = {
-    "pymysql.connections": _PlainDriver("Connection", ("query",), lambda it: it.open and it.server_status & 1),
-    "aiomysql.connection": _PlainDriver("Connection", ("query",), lambda it: not it.closed and it.server_status & 1),
-    "MySQLdb.connections": _PlainDriver("Connection", ("query",), lambda it: it.open and not it.get_autocommit()),
-    "mysql.connector.connection": _PlainDriver("MySQLConnection", ("cmd_query",), lambda it: it.in_transaction),
-    "mysql.connector.connection_cext": _PlainDriver("CMySQLConnection", ("cmd_query",), lambda it: it.in_transaction),
-    "pg8000.core": _PlainDriver(
-        "CoreConnection", ("execute_simple", "execute_unnamed"), lambda it: it._usock and it._transaction_status != b"I"
-    ),
-}
-"""By module. The lowest bit of MySQL's status says that a transaction is open."""
+_MYSQL_IN_TRANSACTION = 1
+_MYSQL_ROLLBACKS = ("rollback", "close", "disconnect", "ensure_closed", "cmd_reset_connection", "connect", "_connect")
+"""The methods after which a transaction is gone. They include a pool's reset, and a reconnection."""
 
 
 def listen_to_drivers() -> None:
@@ -150,11 +108,7 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
 
 
 def _listen_to_sqlite(sqlite3: Any) -> None:
-    def is_open(connection: Any) -> bool:
-        with suppress(sqlite3.ProgrammingError):  # it is closed
-            return bool(connection.in_transaction)
-        return False
-
+    is_open = _unless_closed(attrgetter("in_transaction"))
     cursor_class = _derive(sqlite3.Cursor, is_open, "execute", "executemany")
     observe(cursor_class, "executescript", is_open, lambda *_: "commit")
 
@@ -183,14 +137,69 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
 
 
 def _listen_to_aiosqlite(aiosqlite: Any) -> None:
-    """It calls `sqlite3` in a thread of its own, which has to know the running job and tool."""
+    """Watch it in the caller's task, because the thread in which it calls `sqlite3` knows no job."""
     original = aiosqlite.Connection._execute
+    is_open = _unless_closed(attrgetter("in_transaction"))
+    ends = {"commit": "commit", "executescript": "commit", "rollback": "rollback", "close": "rollback"}
 
     @functools.wraps(original)
-    async def execute(connection: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        return await original(connection, copy_context().run, *arguments, **keywords)
+    async def execute(connection: Any, function: Any, *arguments: Any, **keywords: Any) -> Any:
+        name = getattr(function, "__name__", "")
+        sql = ends.get(name) or (arguments[0] if "execute" in name and arguments else "")
+        with noting(connection, sql, is_open):
+            return await original(connection, function, *arguments, **keywords)
 
     aiosqlite.Connection._execute = execute
+
+
+def _listen_to_pg8000(core: Any) -> None:
+    is_open = _unless_closed(lambda connection: connection._usock and connection._transaction_status != b"I")
+    for name in ("execute_simple", "execute_unnamed"):
+        observe(core.CoreConnection, name, is_open)
+    observe(core.CoreConnection, "execute_named", is_open, lambda *arguments: arguments[-1])
+    observe(core.CoreConnection, "close", is_open, lambda _: "rollback")
+
+
+def _listen_to_pymysql(module: Any) -> None:
+    """Also serves aiomysql. Neither reads the server's status after a result set, so that flag can be stale."""
+
+    def read_status(connection: Any) -> object:
+        is_closed = connection.closed if hasattr(connection, "closed") else not connection.open
+        return not is_closed and (not connection.get_autocommit() or connection.server_status & _MYSQL_IN_TRANSACTION)
+
+    _observe_mysql(module.Connection, _unless_closed(read_status), "query")
+
+
+def _listen_to_mysqlclient(module: Any) -> None:
+    is_open = _unless_closed(lambda connection: connection.open and not connection.get_autocommit())
+    _observe_mysql(module.Connection, is_open, "query")
+
+
+def _listen_to_connector(connector: Any) -> None:
+    is_open = _unless_closed(attrgetter("in_transaction"))
+    _observe_mysql(connector.MySQLConnection, is_open, "cmd_query")
+    observe(connector.cursor.MySQLCursorPrepared, "execute", is_open)
+    observe(connector.cursor.MySQLCursor, "callproc", is_open, lambda *_: "call")
+    if connector.HAVE_CEXT:
+        _observe_mysql(connector.CMySQLConnection, is_open, "cmd_query")
+        observe(connector.cursor_cext.CMySQLCursorPrepared, "execute", is_open)
+
+
+def _observe_mysql(owner: type, is_open: IsOpen, sender: str) -> None:
+    observe(owner, sender, is_open, lambda _, sql, *__: from_mysql(read_text(sql)))
+    for name in ("begin", "commit", *_MYSQL_ROLLBACKS):
+        sql = "rollback" if name in _MYSQL_ROLLBACKS else "commit"  # BEGIN first commits an open transaction
+        if hasattr(owner, name):
+            observe(owner, name, is_open, lambda *_, sql=sql: sql)
+
+
+def _unless_closed(read_status: Callable[[Any], object]) -> IsOpen:
+    def is_open(connection: Any) -> bool:
+        with suppress(Exception):  # each driver has its own error for a closed connection
+            return bool(read_status(connection))
+        return False
+
+    return is_open
 
 
 def _take_name(derived: type) -> None:
@@ -212,7 +221,11 @@ _unwrapped: dict[str, Callable[[Any], None]] = {
     "psycopg": _listen_to_psycopg,
     "asyncpg": _listen_to_asyncpg,
     "aiosqlite": _listen_to_aiosqlite,
-    **{module: driver.listen for module, driver in _PLAIN_DRIVERS.items()},
+    "pg8000.core": _listen_to_pg8000,
+    "pymysql.connections": _listen_to_pymysql,
+    "aiomysql.connection": _listen_to_pymysql,
+    "MySQLdb.connections": _listen_to_mysqlclient,
+    "mysql.connector": _listen_to_connector,
 }
 with suppress(ImportError, AttributeError):
     _listen_to_sqlite(importlib.import_module("sqlite3"))

@@ -9,10 +9,10 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary, ref
+from weakref import ProxyType, WeakKeyDictionary, ref
 
 from amends.producers.deduplication.sql_transaction import (
     BeginCall,
@@ -21,6 +21,7 @@ from amends.producers.deduplication.sql_transaction import (
     calls_function,
     is_end,
     is_write,
+    read_text,
 )
 from amends.producers.execution.orm_transactions import begin_own_write, is_in_orm_transaction
 from amends.tools.calling.blocks import find_owner
@@ -87,9 +88,7 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
         return
     if hasattr(sql, "as_string"):
         sql = sql.as_string(connection)
-    if isinstance(sql, bytes | bytearray):
-        sql = sql.decode(errors="replace")
-    text = " ".join(getattr(sql, "strings", [str(sql)]))
+    text = read_text(sql)
     if (transaction := _transactions.get(connection)) is not None:
         transaction.note(text)
         if not transaction.is_followed:  # the connection's next transaction may be another job's
@@ -115,21 +114,28 @@ def _note_outside_tool(connection: Any, text: str, is_open: IsOpen) -> None:
         end(True)
 
 
+@contextmanager
+def noting(connection: Any, sql: object, is_open: IsOpen) -> Iterator[None]:
+    """Surround the sending of a statement."""
+    try:
+        yield
+    except BaseException as error:
+        if error.args[:1] == _DEADLOCK or not is_open(connection):  # as after a COMMIT that the server has refused
+            note_statement(connection, "rollback", is_open)
+        raise
+    note_statement(connection, sql, is_open)
+
+
 def observe(owner: type, name: str, is_open: IsOpen, find_sql: Callable[..., object] | None = None) -> None:
     """Wrap a method that sends its first argument, or else the statement that `find_sql` returns for its arguments."""
     original = getattr(owner, name)
 
-    @contextmanager
-    def sending(sender: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Iterator[None]:
-        connection = getattr(sender, "connection", None) or getattr(sender, "_connection", sender)
-        sql = find_sql(sender, *arguments) if find_sql else next(iter(arguments or keywords.values()), "")
-        try:
-            yield
-        except BaseException as error:
-            if error.args[:1] == _DEADLOCK or not is_open(connection):  # as after a COMMIT that the server has refused
-                note_statement(connection, "rollback", is_open)
-            raise
-        note_statement(connection, sql, is_open)
+    def sending(sender: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> AbstractContextManager[None]:
+        connection = getattr(sender, "connection", None) or getattr(sender, "_connection", None) or sender
+        if isinstance(connection, ProxyType):  # a cursor of Connector/Python has only this
+            connection = connection.get_self()
+        given = (*arguments, *keywords.values())
+        return noting(connection, find_sql(sender, *given) if find_sql else next(iter(given), ""), is_open)
 
     def method(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
         if _is_idle():

@@ -20,11 +20,12 @@ current value. Its before-image is recorded as it is, because the undo writes it
 from __future__ import annotations
 
 import dataclasses
+import functools
 import inspect
 import json
 import re
 import typing
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from typing import Annotated, Any, cast
 
 from amends.common.annotations import read_annotations
@@ -44,6 +45,7 @@ def percent_encoded(data: bytes) -> str:
 
 AnyCallable = Callable[..., Any]
 _SHORT_MAX = 3
+_ITEMS_DEPTH_MAX = 3  # a container may hold itself
 _WORD_MIN = 12  # a word of this length within a secret is redacted on its own, such as the token after "Bearer"
 
 
@@ -173,6 +175,18 @@ def is_secret(hint: Any) -> bool:
     secret hides only itself, and the rest of its model is recorded.
     """
     return any(_is_mark(part) or (_is_mask(part) and not is_field) for part, is_field in _types_in(hint, set()))
+
+
+def has_marked_class(value: object, depth: int = 0) -> bool:
+    """Return whether a value, or an item in it, is of a class with a `Secret` field."""
+    if isinstance(value, Mapping | list | tuple | set | frozenset) and depth < _ITEMS_DEPTH_MAX:
+        return any(has_marked_class(item, depth + 1) for item in _parts_of(value) or ())
+    return _has_marked_field(cast("Hashable", type(value)))
+
+
+@functools.lru_cache(maxsize=1_000)
+def _has_marked_field(kind: Hashable) -> bool:
+    return any(_is_mark(part) for part, _ in _types_in(kind, set()))
 
 
 def holds_masked(hint: Any) -> bool:

@@ -21,7 +21,7 @@ from amends.schemas.payload.codec import decode_payload, decoded_form
 from amends.tools.arguments.conversion import for_handler
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.arguments.injected import Injection, injection_of, takes_context
-from amends.tools.arguments.secrets import holds_masked, is_secret, secret_names
+from amends.tools.arguments.secrets import has_marked_class, holds_masked, is_secret, secret_names
 from amends.tools.arguments.type_hints import evaluated
 from amends.tools.definition.wrappers import Calling, calling_of
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
@@ -102,6 +102,7 @@ class Shape:
     variable: frozenset[str] = field(init=False)  # `*args` and `**kwargs`
     required: frozenset[str] = field(init=False)  # recorded parameters without a default
     takes_any_keyword: bool = field(init=False)
+    unresolved: tuple[str, ...] = field(init=False)  # parameters whose annotation could not be evaluated
 
     @property
     def all_parameters(self) -> Mapping[str, inspect.Parameter]:
@@ -114,6 +115,7 @@ class Shape:
         )
         # Precomputed, because every handler call needs them.
         object.__setattr__(self, "required", required - self.calling.supplied)
+        object.__setattr__(self, "unresolved", tuple(n for n, hint in self.hints.items() if isinstance(hint, str)))
         object.__setattr__(self, "variable", frozenset(n for n, p in self.recorded.items() if p.kind in variable))
         any_keyword = any(p.kind is inspect.Parameter.VAR_KEYWORD for p in self.recorded.values())
         object.__setattr__(self, "takes_any_keyword", any_keyword)
@@ -125,6 +127,10 @@ class Shape:
             ArgumentsDoNotFit: An argument cannot be converted. The message contains no values.
         """
         return {name: self._fit(name, value) for name, value in arguments.items()}
+
+    def find_secrets(self, given: Mapping[str, object]) -> frozenset[str]:
+        """Return `secrets`, and the arguments whose class has a secret but was unknown at the declaration."""
+        return self.secrets.union(name for name in self.unresolved if has_marked_class(given.get(name)))
 
     def fits_as_it_is(self, name: str, value: object) -> bool:
         """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""

@@ -409,7 +409,8 @@ class Tool:
         invoke: Callable[[str], Any],
     ) -> BoundCall:
         """Return the call that records `given`. Secrets are redacted from errors if they are anywhere in `passed`."""
-        if not self.shape.secrets and not self.shape.masking:
+        marked = self.shape.find_secrets(given) if self.shape.unresolved else self.shape.secrets
+        if not marked and not self.shape.masking:
             if is_plain(given):
                 recorded = copy_plain(given)
                 unrecorded = _find_unrecorded(own, given, recorded, options) if own else NOTHING_UNRECORDED
@@ -417,10 +418,9 @@ class Tool:
             recorded = {name: snapshot(value) for name, value in given.items()}
             unrecorded = _find_unrecorded(own, given, recorded, options)
             return BoundCall(self, recorded, options, invoke, (), unrecorded, encode_unset_fields(given), None, given)
-        hidden = {name: given[name] for name in self.shape.secrets if name in given}
+        hidden = {name: given[name] for name in marked if name in given}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the tool may mutate its arguments
-        marked = self.shape.secrets
         texts = {text for n in self.shape.masking | marked for text in secret_strings(passed.get(n), whole=n in marked)}
         secrets_here().update(texts)  # done here because read-only calls never reach a runner
         secrets = tuple(sorted(texts, key=len, reverse=True))
