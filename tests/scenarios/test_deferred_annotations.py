@@ -1,10 +1,12 @@
 """Since Python 3.14, a module needs no `__future__` import to name what only a type checker imports."""
 
 import sys
+from contextlib import suppress
 from types import ModuleType
 
 import pytest
 
+from amends.producers import workflow
 from amends.testing import Sandbox
 
 PROGRAM = """
@@ -57,11 +59,49 @@ def job(order: Amount) -> None:
 """
 
 
-def test_a_name_for_type_checkers_hides_no_tool_and_shows_no_secret(monkeypatch):
+LATE_CLASSES = """
+@compensable("order")
+def order(line: Line, pin: Pin) -> Line:
+    books.append(line.cents)
+    return line
+
+@order.undo(arguments={"line": "output"})
+def cancel(line: Line, key: str = KEY) -> None:
+    books.append(-line.cents)
+
+@dataclass
+class Line:
+    cents: int
+
+type Pin = Annotated[str, Secret]
+"""
+
+
+@pytest.fixture
+def shop(monkeypatch):
     header = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"
-    shop = ModuleType("deferred_shop")
-    monkeypatch.setitem(sys.modules, shop.__name__, shop)
-    exec(header + PROGRAM, vars(shop))
+    module = ModuleType("deferred_shop")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    exec(header + PROGRAM + LATE_CLASSES, vars(module))
+    return module
+
+
+def test_a_class_may_be_defined_below_its_tool(shop):
+    with Sandbox() as sandbox:
+        for _ in range(2):
+            with suppress(TimeoutError), workflow("job", retry_within="30m"):
+                assert shop.order(shop.Line(700), "pin_of_ada") == shop.Line(700)
+                raise TimeoutError
+        sandbox.advance("1h")
+        assert (shop.books, sandbox.incidents(), "pin_of_ada" in repr(sandbox.events())) == ([700, -700], [], False)
+
+
+def test_check_names_a_handler_whose_class_is_never_imported(shop):
+    advice = [text for tool in (shop.pay, shop.order) for text in tool.tool.problems() if "TYPE_CHECKING" in text]
+    assert [text.partition(" as plain data")[0] for text in advice] == ["a handler of pay gets cents"]
+
+
+def test_a_name_for_type_checkers_hides_no_tool_and_shows_no_secret(shop):
     with Sandbox() as sandbox:
         for _ in range(2):
             with pytest.raises(TimeoutError):

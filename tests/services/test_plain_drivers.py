@@ -215,7 +215,8 @@ async def test_an_async_driver(address, driver, commits, requests):
         @compensable("accounts.open")
         async def open_account(key: str = KEY) -> None:
             keys.append(key)
-            await cursor.execute("insert into people values ('ada')")
+            async with connection.cursor() as own:
+                await own.execute("insert into people values ('ada')")
 
         open_account.undo(idempotency="natural", commutes=True)(lambda: None)
         with Sandbox() as sandbox:

@@ -46,7 +46,10 @@ from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
 _REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
-_NO_RESULT = "the result of {} cannot be rebuilt. Return plain data or annotate its type, or give the tool a key"
+_NO_RESULT = (
+    "the result of {} cannot be rebuilt. Return plain data or annotate its type, with a class that is imported at run "
+    "time, or give the tool a key"
+)
 _UNKNOWN = (
     "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe, or declare "
     'idempotency="natural" if a repeat does no harm. If it has a key, its `key_ttl` may have passed'

@@ -145,6 +145,8 @@ def _listen_to_aiosqlite(aiosqlite: Any) -> None:
     @functools.wraps(original)
     async def execute(connection: Any, function: Any, *arguments: Any, **keywords: Any) -> Any:
         name = getattr(function, "__name__", "")
+        if name == "close" and getattr(function, "__self__", None) is not connection._connection:  # only a cursor
+            name = ""
         sql = ends.get(name) or (arguments[0] if "execute" in name and arguments else "")
         with noting(connection, sql, is_open):
             return await original(connection, function, *arguments, **keywords)

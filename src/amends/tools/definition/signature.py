@@ -128,9 +128,14 @@ class Shape:
         """
         return {name: self._fit(name, value) for name, value in arguments.items()}
 
+    def resolve(self, hint: Any) -> Any:
+        """Evaluate a hint that is still text, because its class may have been defined after the function."""
+        return _hint(hint, underlying(self.function)) if isinstance(hint, str) else hint
+
     def find_secrets(self, given: Mapping[str, object]) -> frozenset[str]:
-        """Return `secrets`, and the arguments whose class has a secret but was unknown at the declaration."""
-        return self.secrets.union(name for name in self.unresolved if has_marked_class(given.get(name)))
+        """Return `secrets`, and the arguments whose type has a secret but was unknown at the declaration."""
+        late = (n for n in self.unresolved if has_marked_class(given.get(n)) or is_secret(self.resolve(self.hints[n])))
+        return self.secrets.union(late)
 
     def fits_as_it_is(self, name: str, value: object) -> bool:
         """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""
@@ -145,15 +150,16 @@ class Shape:
         if payload is None:
             return None if self.returns in (None, type(None)) else MISSING
         value = decode_payload(payload)
-        is_union = typing.get_origin(self.returns) in (typing.Union, types.UnionType)
-        hints = typing.get_args(self.returns) if is_union else (self.returns,)
+        returns = self.resolve(self.returns)
+        is_union = typing.get_origin(returns) in (typing.Union, types.UnionType)
+        hints = typing.get_args(returns) if is_union else (returns,)
         fitting = [rebuilt for hint in hints if (rebuilt := _as_it_was(hint, value)) is not MISSING]
         return fitting[0] if len(fitting) == 1 else value
 
     def _fit(self, name: str, value: Any) -> Any:
         if self.fits_as_it_is(name, value):
             return value
-        hint = self.hints.get(name, Any)
+        hint = self.resolve(self.hints.get(name, Any))
         adapter = _adapter(hint)
         value = for_handler(hint, value)
         if adapter is None:

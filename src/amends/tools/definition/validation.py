@@ -366,6 +366,12 @@ def problems(tool: ToolDeclaration) -> list[str]:
                 f"{tool.name} has no probe and cannot be re-sent without {', '.join(injected)}, which is not recorded: "
                 "a call with an unknown outcome may need an operator"
             )
+    for shape in (handler.shape for handler in (tool.undo, tool.verify) if handler is not None):
+        if unknown := [name for name in shape.unresolved if isinstance(shape.resolve(shape.hints[name]), str)]:
+            found.append(
+                f"a handler of {tool.name} gets {', '.join(unknown)} as plain data, because its annotation cannot be "
+                "evaluated. Import the class at run time, not under TYPE_CHECKING"
+            )
     return [*found, *filter(None, (find_unconfirmed_undo(contract, tool.undo), find_blind_restore(contract)))]
 
 
@@ -390,7 +396,7 @@ def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | U
     texts = {} if terms is None else terms.arguments
     for name, id_class in found.id_classes:
         # Given text instead of its id type, a driver may silently match nothing.
-        if is_vague(shape.hints.get(name, Any)):
+        if is_vague(shape.resolve(shape.hints.get(name, Any))):
             return Unresolved(
                 f"{name} = {texts[name]} holds an id of type {id_class}, which is recorded as text: annotate {name!r} "
                 f"with {id_class} or str"
