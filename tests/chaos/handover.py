@@ -54,8 +54,7 @@ async def serve_handovers(name: str, run: Callable[[str, str], Awaitable[str]]) 
     try:
         yield
     finally:
-        server.close()
-        path.unlink()
+        server.close()  # this also removes the socket
         await asyncio.gather(*begun)
 
 

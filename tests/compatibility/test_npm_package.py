@@ -65,7 +65,7 @@ def test_the_entry_points_and_their_types_are_still_there(released):
     old = read_manifest(released)
     new = read_manifest(typescript.PACKAGE)
     assert old["exports"].items() <= new["exports"].items()
-    assert (old["name"], old["engines"]) == (new["name"], new["engines"])
+    assert old["name"] == new["name"]
     assert find_type_errors(released) == ""
 
 

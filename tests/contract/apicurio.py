@@ -23,7 +23,7 @@ START_S = 180
 @contextlib.contextmanager
 def apicurio() -> Iterator[str]:
     """Run one; yield the URL of its API. Raises ServerUnavailable, and RuntimeError where it does not start."""
-    program = _fetched() / f"apicurio-registry-app-{VERSION}-runner.jar"
+    program = _fetched() / "quarkus-run.jar"
     folder, port = make_folder("apicurio"), free_port()
     options = {
         "quarkus.http.host": "127.0.0.1",

@@ -300,7 +300,7 @@ async def test_an_unusable_redis_is_rejected_without_showing_its_password(
     port = free_port()
     with redis_server(tmp_path, [f"port {port}", f"requirepass {BOSS}", line]):
         await_answer(port, protocol=2)
-        async with connect(f"redis://:{BOSS}@127.0.0.1:{port}/3") as client:
+        async with connect(f"redis://:{BOSS}@127.0.0.1:{port}/3?protocol=3") as client:  # or it would fall back
             registry = RedisRegistry(client)
             with pytest.raises(RegistryUnusable, match="REDIS_URL") as refused:
                 await registry.check()

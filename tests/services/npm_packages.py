@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-PINNED = "--before=2027-01-01"
+PINNED = "--before=2027-01-08"
 """The option that pins indirect dependencies, by ignoring later releases. Advance it when you raise a direct pin."""
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import warnings
+from operator import attrgetter
 from types import SimpleNamespace
 
 import pytest
+from authlib.integrations.flask_oauth2.requests import FlaskOAuth2Request
 
-with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+with warnings.catch_warnings(record=True):  # Authlib switches its own warnings on again
     from oidc_provider_mock import User, run_server_in_thread
     from oidc_provider_mock._app import OpenIDCode
 
@@ -23,7 +25,9 @@ IGNORE_PROVIDER_WARNINGS = pytest.mark.filterwarnings(
 def running_provider(**roles):
     """Run a provider with one user, NAME@shop.test, for each argument. Yields its `url` and its `server`."""
     users = [User(sub=name, claims={"email": f"{name}@shop.test", "roles": held}) for name, held in roles.items()]
-    with run_server_in_thread(require_nonce=True, user_claims=users) as server:
+    with pytest.MonkeyPatch.context() as patch, run_server_in_thread(require_nonce=True, user_claims=users) as server:
+        for name in ("redirect_uri", "data"):  # the provider reads these, and Authlib 1.10 has removed them
+            patch.setattr(FlaskOAuth2Request, name, property(attrgetter(f"payload.{name}")), raising=False)
         yield SimpleNamespace(url=f"http://localhost:{server.server_port}", server=server)
 
 
