@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -95,8 +96,12 @@ def request_json(method, url, body=None, headers=None):
     if body is not None:
         headers["content-type"] = "application/json"
     data = None if body is None else json.dumps(body).encode()
-    with _DIRECT.open(urllib.request.Request(url, data, headers, method=method), timeout=120) as response:
-        return json.loads(response.read() or "null")
+    try:
+        with _DIRECT.open(urllib.request.Request(url, data, headers, method=method), timeout=120) as response:
+            return json.loads(response.read() or "null")
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
 
 
 class Server:

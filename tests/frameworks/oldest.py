@@ -19,7 +19,8 @@ ENVIRONMENT = Environment(
     OLDEST,
     [
         *("coverage", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout"),
-        *("langgraph-checkpoint-sqlite", "oidc-provider-mock"),
+        "langgraph-checkpoint-sqlite",
+        "oidc-provider-mock<0.4",  # later ones cannot sign a token with the oldest Authlib
     ],
     "langchain,up,postgres,aws,celery,otel,encryption",
     Path(__file__).resolve().parent / "locks" / f"{OLDEST}.txt",

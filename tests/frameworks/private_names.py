@@ -18,7 +18,7 @@ def remove(name, monkeypatch):
         if last in vars(holder):
             monkeypatch.setattr(holder, last, None, raising=False)  # this restores it afterwards
             delattr(holder, last)
-        monkeypatch.delitem(vars(holder).get("__annotations__", {}), last, raising=False)
+        monkeypatch.delitem(getattr(holder, "__annotations__", {}), last, raising=False)
         monkeypatch.delitem(vars(holder).get("__private_attributes__", {}), last, raising=False)
         for method in ("__init__", "__post_init__"):
             if inspect.isfunction(function := inspect.unwrap(vars(holder).get(method))):
