@@ -224,7 +224,7 @@ def test_the_application_hears_of_an_undo_that_ends_after_its_request(shop, page
 
 
 def test_the_npm_packages_card_works_in_react_with_other_words(shop, page, tmp_path):
-    modules = install({"react": "19.2.0", "react-dom": "19.2.0", "esbuild": "0.25.10"})
+    modules = install({"react": "19.3.1", "react-dom": "19.3.1", "esbuild": "0.28.2"})
     shutil.unpack_archive(typescript.pack(tmp_path), "node_modules", filter="data")
     Path("node_modules/package").rename("node_modules/amends")
     subprocess.run([typescript.NODE, "-e", "import('amends/turn')"], check=True)  # as when a server renders the page

@@ -14,7 +14,7 @@ _RULES = {"light": {}, "dark": {"runOnly": ["color-contrast", "link-in-text-bloc
 
 @functools.cache
 def _read_source() -> str:
-    return (install({"axe-core": "4.14.1"}) / "axe-core" / "axe.min.js").read_text("utf-8")
+    return (install({"axe-core": "4.14.2"}) / "axe-core" / "axe.min.js").read_text("utf-8")
 
 
 def find_violations(page: Page) -> list[str]:

@@ -26,7 +26,7 @@ router = APIRouter()
 
 ROWS = 25
 EXAMPLES = 3
-STOP_POLLING = 286  # the status with which htmx applies an update and then ends the polling
+STOP_POLLING = 286  # the status with which console.js applies an update and then ends the polling
 
 Limit = Annotated[int | None, Form(ge=1)]
 Ids = Annotated[list[str], Query(default_factory=list)]

@@ -1,12 +1,9 @@
 // Live updates and keyboard shortcuts. Every page and form also works without this file.
 "use strict";
 
+const STOP_POLLING = 286; // the status of a page that will not change again
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
-
-// A live update morphs the page in place. It leaves alone whatever the operator has opened or typed.
-Idiomorph.defaults.callbacks.beforeAttributeUpdated = (name, element) =>
-  !(name === "open" && element.tagName === "DETAILS");
 
 // A form names the version that the operator read. A newer version is announced, and never swapped in.
 function isOutdated(form, fresh) {
@@ -15,7 +12,7 @@ function isOutdated(form, fresh) {
   return successor.dataset.version !== form.dataset.version;
 }
 
-Idiomorph.defaults.callbacks.beforeNodeMorphed = (shown, fresh) => {
+function mayMorph(shown, fresh) {
   if (!(shown instanceof Element)) return true;
   if (shown.matches("form[id]")) return false;
   // Rows must not move or leave while some are selected, or an action would get other rows than the operator chose.
@@ -24,7 +21,13 @@ Idiomorph.defaults.callbacks.beforeNodeMorphed = (shown, fresh) => {
   const outdated = [...shown.querySelectorAll("form")].some((form) => isOutdated(form, fresh));
   if (outdated) shown.querySelector(".outdated").hidden = false;
   return !outdated;
-};
+}
+
+// A live update morphs the page in place. It leaves alone whatever the operator has opened or typed.
+htmx.registerExtension("amends", {
+  htmx_before_morph_attr: (element, { attrName }) => !(attrName === "open" && element.tagName === "DETAILS"),
+  htmx_before_morph_node: (shown, { newNode }) => mayMorph(shown, newNode),
+});
 
 document.addEventListener("change", ({ target }) => {
   if (target.form?.id !== "selection") return;
@@ -49,7 +52,7 @@ function showConnection(problem) {
   byId("updated-at").textContent = `${updatedAt.toISOString().slice(11, 19)} UTC`;
 }
 
-document.addEventListener("htmx:beforeRequest", (event) => {
+document.addEventListener("htmx:before:request", (event) => {
   if (document.hidden) event.preventDefault();
 });
 
@@ -74,24 +77,28 @@ document.addEventListener("click", (event) => {
   htmx.trigger(byId("updates"), "unfold");
 });
 
-document.addEventListener("htmx:configRequest", ({ detail }) => {
-  if (detail.elt.id === "updates" && location.search.includes("show=")) detail.path = location.pathname + location.search;
+document.addEventListener("htmx:config:request", ({ detail }) => {
+  if (location.search.includes("show=")) detail.ctx.request.action = location.pathname + location.search;
 });
 
-document.addEventListener("htmx:afterSettle", () => {
+document.addEventListener("htmx:after:swap", () => {
   if (!scrollTarget || !byId(scrollTarget)) return;
   byId(scrollTarget).scrollIntoView({ block: "center" });
   scrollTarget = null;
 });
 
-// htmx would leave for the login page at once, and whatever the operator has typed would be lost.
-document.addEventListener("htmx:beforeOnLoad", (event) => {
-  if (event.detail.xhr.status === 401) event.preventDefault();
+// htmx would show an error page or leave for the login page, and whatever the operator has typed would be lost.
+document.addEventListener("htmx:before:response", (event) => {
+  const { ok, status } = event.detail.ctx.response.raw;
+  if (ok) updatedAt = new Date();
+  else event.preventDefault();
+  showConnection(ok ? null : status === 401 ? "signed-out" : "disconnected");
 });
 
-document.addEventListener("htmx:afterRequest", ({ detail }) => {
-  if (detail.successful) updatedAt = new Date();
-  showConnection(detail.successful ? null : detail.xhr.status === 401 ? "signed-out" : "disconnected");
+document.addEventListener("htmx:error", () => showConnection("disconnected"));
+
+document.addEventListener("htmx:finally:request", ({ detail }) => {
+  if (detail.ctx.response?.status === STOP_POLLING) byId("updates").remove();
 });
 
 document.addEventListener("keydown", (event) => {
