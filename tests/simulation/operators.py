@@ -40,6 +40,11 @@ class Operator(Process):
         super().__init__("person", "alice")
         self._pipeline = pipeline
         self._knowledge_by_id = knowledge_by_id
+        self._unanswered = 0
+
+    def is_busy(self) -> bool:
+        """Whether a decision is still on its way to the ledger, which then lags behind the services' books."""
+        return self._unanswered > 0
 
     def start(self) -> None:
         pipeline = self._pipeline
@@ -100,7 +105,11 @@ class Operator(Process):
             undo_arguments=arguments,
         )
         for _ in range(rng.choice((1, 1, 2))):  # a second click
-            pipeline.write(self, event, lambda result: None)
+            self._unanswered += 1
+            pipeline.write(self, event, self._on_written)
+
+    def _on_written(self, result: StoredRecord | bool) -> None:
+        self._unanswered -= 1
 
     def _revert(self, there: list[AppliedEffect]) -> None:
         """Revert a call's latest effect by hand, and also the effect of its client's hidden first try.

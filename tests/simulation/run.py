@@ -741,6 +741,8 @@ class Run:
             return False
         if self.application.is_busy() or any(queue.is_busy() for queue in self.queues.values()):
             return False
+        if self.operator.is_busy():
+            return False
         if self.bulk_operator is not None and self.bulk_operator.is_busy():
             return False
         if self.pausing_operator is not None and self.pausing_operator.is_busy():
