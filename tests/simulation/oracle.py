@@ -246,6 +246,8 @@ class Oracle:
                 yield Finding(7, f"{worker.name} was told that some of its work is undone, but none is")
             if worker.has_given_up and phase is Phase.SUCCEEDED and not self._has_failed_too_late(worker):
                 limit = Limit.RACE if self._had_rival(worker) else None
+                if self._has_called_after_unconfirmed_resume(worker):
+                    limit = Limit.REPLACED_CALLER
                 if not (self._is_all_work_of_successors(worker) or self._was_replaced_in_empty_turn(worker)):
                     yield Finding(1, f"{worker.name} gave up, but {worker.run} has succeeded", limit)
 
@@ -574,6 +576,16 @@ class Oracle:
             each.began_ms <= (worker.ended_ms or math.inf) and worker.began_ms <= (each.ended_ms or math.inf)
             for each in others
         )
+
+    def _has_called_after_unconfirmed_resume(self, worker: Worker) -> bool:
+        """Whether an agent made a call in an interrupted turn, unaware that another had resumed the turn.
+
+        The other agent has heard from no processor, so it does not know its run and does not count as a rival.
+        """
+        others = (each for each in self._diary.workers if each.workflow_id == worker.workflow_id)
+        successors = (each for each in others if each.is_plain_resume and each.run is None)
+        has_missed = any(_missed_takeover(worker, call, each) for each in successors for call in worker.calls_as_owner)
+        return has_missed and self._diary.shown[worker.run].is_interrupted
 
     def _was_held_up(self, effect: AppliedEffect, at_ms: int) -> bool:
         """Whether operators had been told by then of a problem with this call, with a later one, or with its service.
