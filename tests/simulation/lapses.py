@@ -6,12 +6,15 @@ from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
 
+from tests.simulation.decoding import decoded
 from tests.simulation.diary import Worker
 from tests.simulation.external_services import KEY, LAPSED, NATURAL, SETTLE_MS, AppliedUndo, Tool
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 
 from amends.producers.execution.scope import Scope
+from amends.schemas.attributes.jobs import COMMITTED
+from amends.schemas.facts import WorkflowEvent
 from amends.schemas.keys import forward_key
 from amends.tools import StillThere, Undone
 
@@ -44,6 +47,16 @@ class Transaction:
                 self._pipeline.world.rows.add((self._worker.workflow_id, tool_name))
                 self._pipeline.world.committed_ms[key] = self._pipeline.schedule.now_ms
             end(is_committed)
+
+
+def read_commit_report_times(pipeline: Pipeline) -> dict[str, int]:
+    """Return, by call key, when the last copy of the report of a commit reached the ledger."""
+    times: dict[str, int] = {}
+    for record in pipeline.list_records(pipeline.topics.ledger) if pipeline.world.committed_ms else ():
+        event = record.value and decoded(record.value)
+        if isinstance(event, WorkflowEvent) and COMMITTED in event.attributes:
+            times[forward_key(event.attributes[COMMITTED])] = record.appended_at_ms
+    return times
 
 
 def build_verify(pipeline: Pipeline, tool: Tool) -> Any:

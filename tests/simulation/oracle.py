@@ -78,6 +78,10 @@ class Limit(Enum):
         "If an agent freezes in a call, and reports that call's success only after the undo has begun, an incident can "
         "open although the effect is gone. In a child workflow, that incident also holds up the parent."
     )
+    LATE_COMMIT_REPORT = (
+        "If the report of a tool's database commit reaches Kafka late or twice, an incident can open although the undo "
+        "came after the commit."
+    )
     DEAD_HOLD = "If a hold has lapsed and its service remembers the key, every retry of the job fails"
     EARLY_LAPSE = (
         "A job's retry does not notice a lapsed hold while more than ten seconds of the call's `settles_in` are left."
@@ -389,6 +393,8 @@ class Oracle:
             limit = Limit.RACE if is_of_loser and has_raced else self._find_limit_of_run(_run_of(incident))
             if self._is_about_late_success(incident):
                 limit = Limit.LATE_SUCCESS
+            elif self._is_about_late_commit_report(incident):
+                limit = Limit.LATE_COMMIT_REPORT
             yield Finding(NO_PROGRESS, f"{incident.kind} needed an operator: {incident.summary}", limit)
 
     # --- effects ------------------------------------------------------------------------------------------------------
@@ -661,12 +667,21 @@ class Oracle:
 
     def _is_about_late_row(self, incident: Incident) -> bool:
         """Whether an incident names a tool whose row was committed after its call's undo, and has therefore stayed."""
-        if incident.kind != "contradiction" or incident.step_id:
-            return False
-        effects = self._effects.get(_run_of(incident), ())
-        named = (each for each in effects if f"{each.tool} was undone before its transaction" in incident.detail)
-        undone = (each for each in named if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED))
+        undone = self._list_doubted_rows(incident)
         return any(each.undone[0].at_ms < self._world.committed_ms.get(each.reference, 0) for each in undone)
+
+    def _is_about_late_commit_report(self, incident: Incident) -> bool:
+        """Whether an incident names a tool whose commit was reported, perhaps again, after its call's undo."""
+        undone = self._list_doubted_rows(incident)
+        return any(each.undone[0].at_ms < self._diary.commit_reported_ms.get(each.reference, 0) for each in undone)
+
+    def _list_doubted_rows(self, incident: Incident) -> list[AppliedEffect]:
+        """Return the undone effects of the tool whose rows, as an incident says, its undo may have missed."""
+        if incident.kind != "contradiction" or incident.step_id:
+            return []
+        effects = self._effects.get(_run_of(incident), ())
+        named = (each for each in effects if f"{each.tool} may have been undone before its" in incident.detail)
+        return [each for each in named if each.undone and each.undone[0].key not in (BY_AGENT, LAPSED)]
 
     def _is_about_late_success(self, incident: Incident) -> bool:
         """Whether an incident doubts an undo that had worked before the call's agent came back with the result.

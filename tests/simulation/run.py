@@ -29,7 +29,7 @@ from tests.simulation.invariants import (
     check_replay_after_expiry,
 )
 from tests.simulation.jobs import JobQueue, check_retries
-from tests.simulation.lapses import let_effect_lapse
+from tests.simulation.lapses import let_effect_lapse, read_commit_report_times
 from tests.simulation.last_operator import (
     LastOperator,
     read_open_incidents,
@@ -772,6 +772,7 @@ class Run:
         diary.shown = read_statuses(pipeline)
         diary.turned_ms = read_rollback_times(pipeline)
         diary.waiting_ms = read_waiting_times(pipeline)
+        diary.commit_reported_ms = read_commit_report_times(pipeline)
         jobs = frozenset(script.workflow_id for script in self.scenario.scripts if mix.retries_jobs)
         setup = Setup(
             tools=pipeline.tools,

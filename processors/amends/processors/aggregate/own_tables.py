@@ -29,11 +29,15 @@ def note(workflow: Workflow, event: WorkflowEvent) -> None:
 
 
 def report_late_commit(workflow: Workflow, step_id: str, offset: int, at_ms: int) -> None:
-    """Open the incident if a call was undone before its rows were committed, as after a deadline or `undo_to`."""
+    """Open the incident if a call was undone before its rows were committed, as after a deadline or `undo_to`.
+
+    A delayed or repeated report of an earlier commit looks the same, and opens it too. Comparing the agent's clock with
+    the broker's could tell them apart, but would hide rows whenever the agent's clock is behind.
+    """
     step = workflow.find(step_id)
     if step is not None and step.undo is not None and step.undo.state in CLOSED_UNDO:
-        reason = f"{step.tool_name} was undone before its transaction was committed, so the undo could not see its "
-        reason += "rows. Correct any rows that it, or another undone call, has left"
+        reason = f"{step.tool_name} may have been undone before its transaction was committed. If so, the undo could "
+        reason += "not see its rows. Correct any rows that it, or another undone call, has left"
         workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)
 
 
