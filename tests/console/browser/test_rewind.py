@@ -149,6 +149,7 @@ def test_a_refund_that_fails_is_shown_and_the_rewind_finishes_after_its_retry(de
     deployment.shop.recover()
     press(visit(page.get_by_role("link", name="Review").get_attribute("href")), "retry")
     expect(page.locator("#heading")).to_contain_text("Finished")
+    expect(page.locator("#updates")).to_have_count(0)  # the page has stopped polling
     assert refunds(deployment, [order]) == [1]
 
 
