@@ -20,7 +20,6 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NoReturn, cast
 
-import aiokafka.util
 import faust
 from aiokafka.errors import (
     AuthenticationFailedError,
@@ -50,9 +49,6 @@ from amends.schemas.text import escape_lines
 from amends.schemas.topics import FAUST
 
 logger = logging.getLogger(__name__)
-
-# Faust's driver imports this function. aiokafka 0.15, the first release with wheels for Python 3.15, has removed it.
-vars(aiokafka.util).setdefault("parse_kafka_version", lambda text: tuple(map(int, text.split("."))))
 
 AGENT = "amends.fold"
 TABLE = "amends-state"
