@@ -14,7 +14,8 @@ from amends.local.servers.downloads import cache_folder, fill_once
 from amends.local.servers.java import find_java, run_maven
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 
-VERSION = "3.3.3"
+VERSION = "3.0.9"
+"""3.3.3 passes the same tests, but has left a request unanswered on a loaded machine."""
 
 PATH = "/apis/ccompat/v7"
 START_S = 180
@@ -23,7 +24,7 @@ START_S = 180
 @contextlib.contextmanager
 def apicurio() -> Iterator[str]:
     """Run one; yield the URL of its API. Raises ServerUnavailable, and RuntimeError where it does not start."""
-    program = _fetched() / "quarkus-run.jar"
+    program = _fetched() / f"apicurio-registry-app-{VERSION}-runner.jar"
     folder, port = make_folder("apicurio"), free_port()
     options = {
         "quarkus.http.host": "127.0.0.1",

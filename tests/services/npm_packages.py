@@ -10,8 +10,11 @@ from pathlib import Path
 
 import pytest
 
-PINNED = "--before=2027-01-08"
-"""The option that pins indirect dependencies, by ignoring later releases. Advance it when you raise a direct pin."""
+PINNED = "--before=2027-01-08T06:00:00Z"
+"""The option that pins indirect dependencies, by ignoring later releases. Advance it when you raise a direct pin.
+
+npm loops forever if a direct pin is newer than this.
+"""
 
 
 def install(dependencies):
