@@ -137,18 +137,23 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
 
 
 def _listen_to_aiosqlite(aiosqlite: Any) -> None:
-    """Watch it in the caller's task, because the thread in which it calls `sqlite3` knows no job."""
+    """Watch aiosqlite in the caller's task, because the thread in which it calls `sqlite3` knows no job."""
     original = aiosqlite.Connection._execute
     is_open = _unless_closed(attrgetter("in_transaction"))
     ends = {"commit": "commit", "executescript": "commit", "rollback": "rollback", "close": "rollback"}
 
+    def find_sql(connection: Any, function: Any, arguments: tuple[Any, ...]) -> object:
+        name = getattr(function, "__name__", "")
+        is_of_connection = getattr(function, "__self__", None) is connection._connection
+        if name == "close" and not is_of_connection:  # closing a cursor ends no transaction
+            return ""
+        if name in ends:
+            return ends[name]
+        return arguments[0] if "execute" in name and arguments else ""
+
     @functools.wraps(original)
     async def execute(connection: Any, function: Any, *arguments: Any, **keywords: Any) -> Any:
-        name = getattr(function, "__name__", "")
-        if name == "close" and getattr(function, "__self__", None) is not connection._connection:  # only a cursor
-            name = ""
-        sql = ends.get(name) or (arguments[0] if "execute" in name and arguments else "")
-        with noting(connection, sql, is_open):
+        with noting(connection, find_sql(connection, function, arguments), is_open):
             return await original(connection, function, *arguments, **keywords)
 
     aiosqlite.Connection._execute = execute

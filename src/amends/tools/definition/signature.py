@@ -134,8 +134,9 @@ class Shape:
 
     def find_secrets(self, given: Mapping[str, object]) -> frozenset[str]:
         """Return `secrets`, and the arguments whose type has a secret but was unknown at the declaration."""
-        late = (n for n in self.unresolved if has_marked_class(given.get(n)) or is_secret(self.resolve(self.hints[n])))
-        return self.secrets.union(late)
+        by_hint = [name for name in self.unresolved if is_secret(self.resolve(self.hints[name]))]
+        by_value = [name for name in self.unresolved if has_marked_class(given.get(name))]
+        return self.secrets.union(by_hint, by_value)
 
     def fits_as_it_is(self, name: str, value: object) -> bool:
         """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""
