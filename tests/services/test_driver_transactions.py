@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.transaction_cases import CASES, Service, committed, play, retry
+from tests.services.transaction_cases import CASES, Service, committed, play, retry, rolled_back
 
 from amends.producers import workflow
 from amends.testing import Sandbox
@@ -92,6 +92,22 @@ def test_a_connection_that_each_try_opens_and_closes(tmp_path, commits, requests
         retry(sandbox, work)
     with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
         assert (Sqlite(connection).take_rows(), len(service.requests)) == (["ada"], requests)
+
+
+@pytest.mark.parametrize(
+    "store",
+    [
+        lambda connection, name: connection.execute("select 1").execute("insert into accounts values (?)", (name,)),
+        lambda connection, name: connection.executemany("insert into accounts values (?)", [(name,)]),
+        lambda connection, name: connection.executescript(f"insert into accounts values ('{name}');"),
+    ],
+)
+def test_each_way_to_write_through_sqlite(store):
+    with closing(sqlite3.connect(":memory:", autocommit=False)) as connection:
+        database = Sqlite(connection)
+        connection.commit()
+        database.store = lambda name: store(connection, name)
+        assert play(rolled_back, database) == CASES[rolled_back]
 
 
 def test_a_commit_that_a_reader_blocks_is_no_commit(tmp_path):

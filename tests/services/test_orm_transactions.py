@@ -1,16 +1,19 @@
 """A retry gets no recorded result for a tool whose row Django or SQLAlchemy has rolled back."""
 
 import json
+import sqlite3
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 from sqlalchemy import StaticPool, create_engine, delete, insert, select, text
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.transaction_cases import ORM_CASES, Service, play, retry
+from tests.services.test_driver_transactions import Sqlite
+from tests.services.transaction_cases import ORM_CASES, Service, play, retry, rolled_back
 
 from amends.producers import undo, workflow
 from amends.testing import AgentKilled, Sandbox
@@ -74,6 +77,9 @@ def test_sqlalchemy(tmp_path, case, store):
         (lambda session, account: setattr(account, "name", "by the tool"), ["by the tool"], 2),
         (lambda session, account: session.delete(account), [], 2),
         (lambda session, account: None, ["by the job"], 1),
+        (lambda session, account: session.flush(), ["by the job"], 1),
+        (lambda session, account: (setattr(account, "name", "flushed"), session.flush()), ["flushed"], 2),
+        (lambda session, account: (session.flush(), STORES["bulk"](session, "bulk")), ["bulk", "by the job"], 2),
     ],
 )
 def test_a_change_to_an_object_that_the_job_has_loaded(tmp_path, change, names, requests):
@@ -94,6 +100,41 @@ def test_a_change_to_an_object_that_the_job_has_loaded(tmp_path, change, names, 
 
         retry(sandbox, work)
         assert (database.take_rows(), len(service.requests)) == (names, requests)
+    engine.dispose()
+
+
+def test_a_savepoint_that_a_failed_flush_has_rolled_back():
+    engine = create_engine("sqlite://", connect_args={"autocommit": False})
+    Base.metadata.create_all(engine)
+    with Session(engine) as session, Sandbox() as sandbox:
+        database = SqlAlchemy(session, add_and_flush)
+        service = Service(database)
+        bad_names = [None]
+
+        def work(stumble):
+            with session.begin(), suppress(IntegrityError), session.begin_nested():
+                service.with_key("ada")
+                if bad_names:
+                    add_and_flush(session, bad_names.pop())
+            stumble()
+
+        retry(sandbox, work)
+        assert (database.take_rows(), service.statement) == (["ada"], ["+ada"])
+    engine.dispose()
+
+
+def test_a_tools_own_session_hides_no_write_on_its_callers_connection():
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+
+    class Audited(Sqlite):
+        def store(self, name):
+            super().store(name)
+            with Session(engine) as session, session.begin():
+                add_and_flush(session, name)
+
+    with closing(sqlite3.connect(":memory:")) as connection:
+        assert play(rolled_back, Audited(connection)) == ORM_CASES[rolled_back]
     engine.dispose()
 
 

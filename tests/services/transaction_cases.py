@@ -111,6 +111,28 @@ def rolled_back_without_a_key(sandbox, service):
     rolled_back(sandbox, service, service.without_key)
 
 
+def rolled_back_in_an_inner_tool(sandbox, service):
+    @compensable("onboard", resources=["input.name"])
+    def onboard(name: str, key: str = KEY) -> str:
+        return service.with_key(name)
+
+    onboard.undo()(lambda key=KEY: None)
+    rolled_back(sandbox, service, onboard)
+
+
+def callers_row_before_a_reading_tool(sandbox, service):
+    """The tool's query makes an ORM send its caller's row. That must not cost the keyless call a fresh start."""
+    tool = service.declare("open_unstored_legacy", "", lambda name: service.database.look())
+
+    def work(stumble):
+        with service.database.transaction():
+            service.database.store("ada")
+            tool("ada")
+            stumble()
+
+    retry(sandbox, work)
+
+
 def killed_without_a_key(sandbox, service, rows_before=()):
     """The probe finds the account, but the row has gone with the process."""
     service.without_key.probe(lambda: Present("ada"))
@@ -311,6 +333,8 @@ OPENED = ["+ada", "+bob"]
 CASES = {
     rolled_back: [BOTH, OPENED, 4],
     rolled_back_without_a_key: [BOTH, ["+ada", "+ada", "+bob", "+bob", "-ada", "-bob"], 4],
+    rolled_back_in_an_inner_tool: [BOTH, OPENED, 4],
+    callers_row_before_a_reading_tool: [["ada"], ["+ada"], 1],
     killed_after_another_write: [BOTH, ["+ada", "+ada", "-ada"], 2],
     rolled_back_without_a_write: [[], OPENED, 2],
     timed_out_without_a_write: [[], ["+ada"], 1],

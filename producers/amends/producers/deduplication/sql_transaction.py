@@ -11,7 +11,9 @@ BeginCall = Callable[[bool | None], EndWrite]
 """Notes that a call has run in an open transaction, and whether its tool has written there, or None if it may have."""
 
 _WRITE = re.compile(
-    r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin)\b|^\s*replace\b", re.IGNORECASE
+    r"(?<!for )(?<!key )\b(?:insert|update|delete|merge|call|from\s+stdin|pg_notify)\b"
+    r"|(?:^|;)\s*(?:replace|truncate|alter|grant|revoke|refresh|notify|create(?!\s+temp)|drop(?!\s+temp))\b",
+    re.IGNORECASE,
 )
 _LITERAL_OR_COMMENT = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _CALLED = re.compile(r"(?<![\w.])([a-z_][\w.]*+)\s*\(")
@@ -44,7 +46,7 @@ def from_mysql(sql: str) -> str:
 
 
 def is_write(sql: object) -> bool:
-    """Return whether a statement may change rows."""
+    """Return whether a statement may have an effect that a rollback takes back."""
     return _WRITE.search(_LITERAL_OR_COMMENT.sub(" ", str(sql))) is not None
 
 

@@ -81,7 +81,7 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
     def is_open(connection: Any) -> bool:
         return not connection.closed and connection.info.transaction_status in (_IN_TRANSACTION, _IN_ERROR)
 
-    @functools.cache
+    @functools.lru_cache(maxsize=64)  # OpenTelemetry makes a class for each connection
     def derive_cursor(base: type) -> type:
         derived = _derive(base, is_open, "execute", "executemany", "copy_expert")
         observe(derived, "copy_from", is_open, lambda *_: "insert")
@@ -110,11 +110,25 @@ def _listen_to_psycopg2(psycopg2: Any) -> None:
 def _listen_to_sqlite(sqlite3: Any) -> None:
     is_open = _unless_closed(attrgetter("in_transaction"))
     cursor_class = _derive(sqlite3.Cursor, is_open, "execute", "executemany")
-    observe(cursor_class, "executescript", is_open, lambda *_: "commit")
+
+    def find_script(cursor: Any, script: object = "", *_: object) -> object:
+        return "commit" if cursor.connection.autocommit == sqlite3.LEGACY_TRANSACTION_CONTROL else script
+
+    observe(cursor_class, "executescript", is_open, find_script)
 
     class Connection(sqlite3.Connection):  # type: ignore[misc]
         def cursor(self, factory: Any = cursor_class) -> Any:
             return super().cursor(factory)
+
+        # The built-in shortcuts return a plain cursor, whose further statements would not be seen.
+        def execute(self, *arguments: Any) -> Any:
+            return self.cursor().execute(*arguments)
+
+        def executemany(self, *arguments: Any) -> Any:
+            return self.cursor().executemany(*arguments)
+
+        def executescript(self, *arguments: Any) -> Any:
+            return self.cursor().executescript(*arguments)
 
     class Connect:  # like the built-in function, and unlike one of ours, it never becomes a method
         def __call__(self, *arguments: Any, **keywords: Any) -> Any:
@@ -124,10 +138,7 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
             return "connect"
 
     _take_name(Connection)
-    for name in ("execute", "executemany"):
-        observe(Connection, name, is_open)
-    for name in ("commit", "executescript"):
-        observe(Connection, name, is_open, lambda *_: "commit")
+    observe(Connection, "commit", is_open, lambda _: "commit")
     for name in ("rollback", "close"):
         observe(Connection, name, is_open, lambda _: "rollback")
     observe(Connection, "__exit__", is_open, lambda _, kind, *__: "commit" if kind is None else "rollback")

@@ -51,7 +51,7 @@ def is_in_driver_transaction() -> bool:
 
 @contextmanager
 def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
-    """Surround a tool. If it writes through `orms`, they decide: in a test, their commit may never reach the driver."""
+    """Surround a tool. An ORM decides for the connections in `orms`: in a test, its commit may never reach them."""
     around = _find_last_followed()
     written: dict[Any, _Write] = {}
     token = _written.set(written)
@@ -60,8 +60,9 @@ def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
     finally:
         _written.reset(token)
         for connection, write in list(written.items()):
-            if not orms and write.is_open(connection):
+            if connection not in orms and write.is_open(connection):
                 _follow(connection, begin(write.is_certain or None))
+                _note_write(connection, write)  # a replay of the tool that has called this one would skip it
         if around is not None and around.is_followed and not written:
             around.add(begin(False))
 
@@ -98,9 +99,16 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
     elif is_end(text) or not is_open(connection):
         written.pop(connection, None)
     elif is_write(text):
-        written[connection] = _Write(is_open, is_certain=True)
-    elif connection not in written and calls_function(text):
-        written[connection] = _Write(is_open, is_certain=False)
+        _note_write(connection, _Write(is_open, is_certain=True))
+    elif calls_function(text):
+        _note_write(connection, _Write(is_open, is_certain=False))
+
+
+def _note_write(connection: Any, write: _Write) -> None:
+    """Note a write of the running tool, if there is one."""
+    written = _written.get()
+    if written is not None and (write.is_certain or connection not in written):
+        written[connection] = write
 
 
 def _note_outside_tool(connection: Any, text: str, is_open: IsOpen) -> None:

@@ -23,10 +23,12 @@ _HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction 
 
 
 class _Written(NamedTuple):
-    """The sessions in which the running tool has added an object or executed a write."""
+    """What the running tool has done in SQLAlchemy's sessions."""
 
-    open: set[Any]
-    all: set[Any]
+    open: set[Any]  # the sessions in which it has added an object or executed a write
+    connections: set[Any]  # see `watch_orms`
+    unflushed: dict[Any, set[object]]  # by session, what its caller had left unflushed
+    callers_flushes: dict[Any, Any]  # by session, the last flush that had nothing of the tool to send
 
 
 _open_sessions: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("amends_open_sessions", default=())
@@ -68,7 +70,7 @@ def is_in_orm_transaction() -> bool:
 
 @contextmanager
 def watch_orms(begin: BeginCall) -> Iterator[set[Any]]:
-    """Surround a tool. The set gets the sessions and connections through which it writes, even if it commits them."""
+    """Surround a tool. The set gets the connections on which an ORM sends a write meanwhile, and their drivers'."""
     used: set[Any] = set()
     with ExitStack() as stack:
         if "sqlalchemy.orm" in sys.modules:
@@ -147,7 +149,7 @@ def _count_callbacks(connection: Any) -> int:
 def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> Iterator[None]:
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
         if connection not in used and is_write(sql):
-            used.add(connection)
+            used.update((connection, connection.connection))
         return execute(sql, *arguments)
 
     callbacks = _count_callbacks(connection)
@@ -171,12 +173,15 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
     _listen_to_sessions()
     before = {session: _list_unflushed(session) for session in _list_open()}
     written: set[Any] = set()
-    token = _written.set(_Written(written, used))
+    token = _written.set(_Written(written, used, before, {}))
     try:
         yield
     finally:
         _written.reset(token)
         written.update(it for it in _list_open() if _list_unflushed(it) - before.get(it, set()))
+        if (outer := _written.get()) is not None:  # a replay of the tool that has called this one would skip it
+            outer.open.update(written)
+            outer.connections.update(used)
         for session in written:
             if session.in_transaction():
                 session.info[_HAS_TOOLS_WRITE] = True
@@ -204,7 +209,7 @@ def _list_open() -> list[Any]:
 def _list_unflushed(session: Any) -> set[object]:
     """Identify each pending deletion and assignment, for which a session has no event."""
     with suppress(RuntimeError):  # another thread is using the session, so this tool is not
-        states = map(sys.modules["sqlalchemy"].inspect, session.dirty)
+        states = map(sys.modules["sqlalchemy"].inspect, (*session.new, *session.dirty))
         assigned = {(state, name, id(state.dict.get(name))) for state in states for name in state.committed_state}
         return {*assigned, *map(id, session.deleted)}
     return set()
@@ -217,9 +222,10 @@ def _listen_to_sessions() -> None:
     listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.orm.Session)
     listen("after_transaction_create", _note_begin)
     listen("after_begin", _note_connection)
-    listen("transient_to_pending", _note_write)
+    listen("transient_to_pending", _note_addition)
+    listen("before_flush", _note_flush)
     listen("after_commit", _note_commit)
-    listen("after_soft_rollback", _drop_writes)
+    listen("after_rollback", _note_rollback)
     listen("after_transaction_end", _note_end)
 
 
@@ -234,26 +240,43 @@ def _note_connection(session: Any, _: object, connection: Any) -> None:
 
 def _note_statement(connection: Any, _: object, sql: object, *__: object) -> None:
     session = _session_of[connection]() if connection in _session_of else None
-    if _written.get() is not None and is_write(sql):
-        _note_write(session)
     if session is None or not session.in_transaction():
         return
+    if (written := _written.get()) is not None and is_write(sql):
+        written.connections.update((connection, connection.connection.driver_connection))
+        if not _is_running(written.callers_flushes.get(session)):
+            written.open.add(session)
     if _HAS_TOOLS_WRITE in session.info:  # this flush may be sending what a tool has added
         return
     if end := begin_own_write(sql, follows_any=not session.info.get(_WRITES)):
         _await_session(session, end)
 
 
-def _note_write(session: Any, _: object = None) -> None:
-    if session is not None and (written := _written.get()) is not None:
+def _note_addition(session: Any, _: object) -> None:
+    if (written := _written.get()) is not None:
         written.open.add(session)
-        written.all.add(session)
+
+
+def _note_flush(session: Any, flush: Any, _: object) -> None:
+    """A tool's query first flushes what its caller has added, and that is no write of the tool."""
+    written = _written.get()
+    if written is not None and _list_unflushed(session) <= written.unflushed.get(session, set()):
+        written.callers_flushes[session] = flush
+
+
+def _is_running(flush: Any) -> bool:
+    transaction = getattr(flush, "transaction", None)  # a flush without work never gets one
+    return transaction is not None and transaction.is_active
 
 
 def _note_commit(session: Any) -> None:
     if not session.in_nested_transaction():  # the release of a savepoint is reported as a commit too
         for _, end in session.info.pop(_WRITES, ()):
             end(True)
+
+
+def _note_rollback(session: Any) -> None:
+    _drop_writes(session, session.get_nested_transaction() or session.get_transaction())
 
 
 def _note_end(session: Any, transaction: Any) -> None:

@@ -37,7 +37,25 @@ def test_a_possible_write(sql):
         "select pg_catalog.version()",
         "select pg_advisory_xact_lock(7)",
         "select 'place_order(7)'",
+        "select alter_ego, created from grants",
+        "create temporary table scratch as select 1",
     ],
 )
 def test_a_read(sql):
     assert (is_write(sql), calls_function(sql)) == (False, False)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "truncate staging",
+        "set local lock_timeout = 0; CREATE SCHEMA tenant_7",
+        "alter table orders add note text",
+        "grant select on orders to ada",
+        "refresh materialized view totals",
+        "notify jobs, '7'",
+        "select pg_notify('jobs', '7')",
+    ],
+)
+def test_a_write_that_names_no_row(sql):
+    assert is_write(sql)
