@@ -56,10 +56,6 @@ class Limit(Enum):
         "If the job has succeeded by then, the first worker can return its own choice together with the other worker's "
         "results."
     )
-    REPLACED_CHOICE_KEPT = (
-        "If the first worker has begun a call before the other, a later retry gets its choice, and the other worker's "
-        "calls can stay instead."
-    )
     LATE_CHILD = (
         "That run still shows as undone while the child's call waits for an operator, but both have an incident."
     )
@@ -300,8 +296,6 @@ class Oracle:
                 was_replaced = all(worker.start_offset < each.start_offset for each in makers.values() if each)
                 if was_replaced and is_late and not has_sent:
                     limit = Limit.UNUSED_CHOICE
-                if self._has_choice_of_replaced_worker(worker, [each for each in makers.values() if each]):
-                    limit = Limit.REPLACED_CHOICE_KEPT
                 yield Finding(7, message, limit)
 
     def _check_reports(self) -> Iterator[Finding]:
@@ -560,13 +554,6 @@ class Oracle:
             self._setup.tools[each.tool].kind.call is KEY and each.undone and each.undone[0].key == LAPSED
             for each in missing
         )
-
-    def _has_choice_of_replaced_worker(self, retry: Worker, makers: list[Worker]) -> bool:
-        """Whether a retry has the choice of a worker that began the first call after its successors had chosen."""
-        first = next((each for each in self._diary.announced.values() if each.run == retry.run), None)
-        if first is None or first.worker is retry or first.worker.choice != retry.choice:
-            return False
-        return all(first.worker.start_offset < each.start_offset and each.chose_ms < first.at_ms for each in makers)
 
     def _was_confirmed(self, worker: Worker) -> bool:
         return worker.ending is Ending.SUCCEEDED

@@ -18,7 +18,7 @@ REGRESSION_SEEDS = {
     15100272422: "checker: an agent gave up a turn that another had resumed without confirmation, a stated limit",
     15100277143: "checker: a run ended after an operator had reverted a first try, but before that was recorded",
     14800274382: "checker: a queued job started after its parent was undone and had run again, a stated limit",
-    14800274626: "checker: a retry got the choice of a replaced worker that had begun a call first, a stated limit",
+    14800274626: "a retry got the choice of a replaced worker that had only begun a call, and not its successor's",
     14800279075: "the incident about a row that was committed after its undo held up the job's next run",
     14800271686: "checker: a row was committed after `undo_to` had undone its call, so `contradiction` was right",
     14700271311: "checker: a job had gone on without a call that then landed, so `abandoned_call` was right",

@@ -32,11 +32,13 @@ choosing: ContextVar[str] = ContextVar("amends_choosing", default="")
 def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
     """Return, by name, the payload of each choice inside or after which a side effect was not refused.
 
-    Only a call of the same try counts as coming after a choice, because a replaced worker may go on writing. If it
-    acts on a choice of its own, the one that was acted on first stays. A try that begins while a call is unanswered
-    gets that call's choices, and may act on them although the call is then refused.
+    Only a call of the same try counts as coming after a choice, because a replaced worker may go on writing. Its
+    calls are usually stopped before they are sent, so its choice yields to one on which its successor has acted. A try
+    that begins while a call is unanswered gets that call's choices, and may act on them although it is then refused.
     """
     kept: dict[str, str] = {}
+    kept_by_replaced: dict[str, str] = {}
+    newest_try = ""
     inside: set[str] = set()
     undecided: dict[str, list[WorkflowEvent]] = defaultdict(list)  # by try, the choices that it has made or got
     unanswered: dict[str, list[WorkflowEvent]] = {}  # by attempt, the choices of a call whose refusal is yet to come
@@ -50,6 +52,7 @@ def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
         elif isinstance(event, WorkflowEvent) and CHOICE in event.attributes:
             undecided[event.instance].append(event)
         elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.STARTED:
+            newest_try = event.instance
             made = [each for each in undecided[event.instance] if each.instance == event.instance]
             undecided[event.instance] = [*made, *chain.from_iterable(unanswered.values())]
         elif isinstance(event, StepEvent) and event.status in WITHOUT_EFFECT:
@@ -60,9 +63,10 @@ def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
                 unanswered.setdefault(event.attempt, [choice for each in tries for choice in undecided[each]])
                 continue
             inside.update(event.attributes.get(IN_CHOICES, "").splitlines())
+            acted_on = kept if newest_try in tries else kept_by_replaced
             for choice in chain.from_iterable(map(undecided.pop, tries)):
-                kept.setdefault(choice.attributes[CHOICE], choice.attributes[CHOSEN])
-    return kept
+                acted_on.setdefault(choice.attributes[CHOICE], choice.attributes[CHOSEN])
+    return kept_by_replaced | kept
 
 
 def find_refused_choice(calls: Sequence[EarlierCall], choices: Mapping[str, str]) -> EarlierCall | None:
