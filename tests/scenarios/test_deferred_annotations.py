@@ -1,18 +1,21 @@
 """Since Python 3.14, a module needs no `__future__` import to name what only a type checker imports."""
 
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from types import ModuleType
 
 import pytest
 
 from amends.producers import workflow
 from amends.testing import Sandbox
+from amends.tools import ContractError
 
 PROGRAM = """
 import functools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
+
+from pydantic import BaseModel, SecretStr
 
 from amends.producers import once, workflow
 from amends.tools import KEY, Secret, Step, compensable
@@ -69,6 +72,51 @@ def order(line: Line, pin: Pin) -> Line:
 def cancel(line: Line, key: str = KEY) -> None:
     books.append(-line.cents)
 
+@workflow.run("login", remember_for="1h")
+def log_in() -> Latest:
+    return Latest("pin_of_ada")
+
+@workflow.run("echo", remember_for="1h")
+def echo(pin: Pin) -> str:
+    return pin
+
+@compensable("quoted")
+def quoted(pins: list["Pin"]) -> None: ...
+
+@compensable("sign_in")
+def sign_in(login: Login) -> None:
+    raise ValueError(f"wrong password {login.password.get_secret_value()}")
+
+@compensable("sign_in_unseen")
+def sign_in_unseen(login: Amount) -> None:
+    sign_in.__wrapped__(login)
+
+def declare_locally():
+    Token = Annotated[str, Secret]
+
+    @compensable("local")
+    def local(cents: Amount, token: Token) -> None: ...
+
+    return local
+
+@compensable("lock")
+def lock(later: Latest) -> None: ...
+
+@compensable("block")
+def block(card: Card) -> Card:
+    return card
+
+@block.undo(arguments={"card": "output"})
+def unblock(card: Card, key: str = KEY) -> None: ...
+
+@lock.undo(arguments={"pin": "input.later.pin"})
+def unlock(pin: str, key: str = KEY) -> None: ...
+
+class Latest(Later): ...
+
+class Login(BaseModel):
+    password: SecretStr
+
 @dataclass
 class Line:
     cents: int
@@ -98,7 +146,36 @@ def test_a_class_may_be_defined_below_its_tool(shop):
 
 def test_check_names_a_handler_whose_class_is_never_imported(shop):
     advice = [text for tool in (shop.pay, shop.order) for text in tool.tool.problems() if "TYPE_CHECKING" in text]
-    assert [text.partition(" as plain data")[0] for text in advice] == ["a handler of pay gets cents"]
+    assert [text.partition(" as its")[0] for text in advice] == ["a handler of pay cannot get cents"]
+
+
+def test_check_names_a_handler_whose_class_has_such_a_field(shop):
+    assert any("a handler of block cannot get card" in text for text in shop.block.tool.problems())
+
+
+SECRET_USES = {
+    "a job's result": lambda shop: shop.log_in(),
+    "a job's argument": lambda shop: shop.echo("pin_of_ada"),
+    "a quoted alias": lambda shop: shop.quoted(["pin_of_ada"]),
+    "an error": lambda shop: shop.sign_in(shop.Login(password="pin_of_ada")),
+    "an error and an unknown class": lambda shop: shop.sign_in_unseen(shop.Login(password="pin_of_ada")),
+}
+if sys.version_info >= (3, 14):  # as text, a local name cannot be evaluated
+    SECRET_USES["a local alias"] = lambda shop: shop.declare_locally()(5, "pin_of_ada")
+
+
+@pytest.mark.parametrize("use", SECRET_USES)
+def test_a_late_secret_stays_out_of_the_ledger(shop, use):
+    with Sandbox() as sandbox:
+        with suppress(ValueError), nullcontext() if "job" in use else workflow("outer"):
+            SECRET_USES[use](shop)
+        ledger = repr(sandbox.events())
+    assert ("STARTED" in ledger, "pin_of_ada" in ledger) == (True, False)
+
+
+def test_an_undo_that_reads_a_part_of_a_late_secret_is_refused_before_the_call(shop):
+    with pytest.raises(ContractError, match="reads a secret"):
+        _ = shop.lock.tool.contract
 
 
 def test_a_name_for_type_checkers_hides_no_tool_and_shows_no_secret(shop):

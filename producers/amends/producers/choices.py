@@ -14,7 +14,6 @@ from amends.producers.flows.intent import heartbeat
 from amends.producers.model.job_results import encode_result
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN
-from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.signature import Shape, inspect_callable
 from amends.tools.errors import ContractError
@@ -94,7 +93,7 @@ def _record[R](scope: Scope, name: str, choose: Callable[..., Any], value: R) ->
     """Queue the choice. The job's next call waits until it is in the ledger."""
     scope.require_open()
     shape = _inspect(choose)
-    payload = "" if is_secret(shape.returns) else encode_result(value, shape.result, scope.secrets)
+    payload = "" if shape.returns_secret else encode_result(value, shape.result, scope.secrets)
     if not payload:
         raise TypeError(
             f"the choice {name!r} cannot be recorded, so a retry could not repeat it. Return up to 64 KiB without "

@@ -36,10 +36,9 @@ from amends.schemas.commands import Phase
 from amends.schemas.policy import Policy
 from amends.schemas.rules.amounts import TENANT_CHARACTERS_MAX, is_tenant
 from amends.schemas.rules.undo_requests import UNDO_FOR_MAX_MS
-from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.blocks import Block
 from amends.tools.definition.durations import DEFAULT_PAUSE, Duration, duration_ms
-from amends.tools.definition.signature import inspect_callable
+from amends.tools.definition.signature import Shape, inspect_callable
 from amends.tools.errors import AlreadyEnded, GateRejected
 from amends.tools.runner import Runner
 
@@ -286,12 +285,11 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             if inspect.isasyncgenfunction(function):
                 return bind_async_generator(function, scope_async)
             shape = inspect_callable(function) if options.get("remember_for") else None
-            rebuild = None if shape is None or shape.secrets or is_secret(shape.returns) else shape.result
 
             def recall(ended: AlreadyEnded) -> Any:
-                if rebuild is None or not ended._result:
+                if shape is None or shape.involves_secrets or not ended._result:
                     raise ended
-                return rebuild(ended._result.encode())
+                return shape.result(ended._result.encode())
 
             if inspect.iscoroutinefunction(function):
 
@@ -300,7 +298,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                     try:
                         async with cls(workflow_id(arguments, keywords), **options) as opened:
                             value = await cast("Awaitable[Any]", function(*arguments, **keywords))
-                            return opened._keep_result(value, rebuild)
+                            return opened._keep_result(value, shape)
                     except AlreadyEnded as ended:
                         return recall(ended)
                     except RetryRequested as requested:
@@ -318,7 +316,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                                 f"{function.__qualname__} returned an awaitable, which would run outside its workflow; "
                                 "declare the function with `async def`"
                             )
-                        return opened._keep_result(value, rebuild)
+                        return opened._keep_result(value, shape)
                 except AlreadyEnded as ended:
                     return cast("R", recall(ended))
                 except RetryRequested as requested:
@@ -697,11 +695,11 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
                 return retry_diverged(self.id, calls.kept.divergence)
         return diverged(self.id) if calls.replay.misleading else None
 
-    def _keep_result[R](self, value: R, rebuild: Callable[[bytes], object] | None) -> R:
+    def _keep_result[R](self, value: R, shape: Shape | None) -> R:
         """Have a job's result recorded with its success, and return it. Raises RetryRequested."""
         raise_if_retry(value)
-        if rebuild is not None and (live := self._session.live) is not None:
-            self._session.result = encode_result(value, rebuild, live.scope.secrets)
+        if shape is not None and not shape.involves_secrets and (live := self._session.live) is not None:
+            self._session.result = encode_result(value, shape.result, live.scope.secrets)
         return value
 
     def _close_gate(self) -> GateRejected | None:

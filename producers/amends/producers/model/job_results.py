@@ -12,7 +12,7 @@ from amends.schemas.attributes.jobs import LASTING, NOT_REPLAYABLE
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
-from amends.tools.arguments.secrets import redact_secrets
+from amends.tools.arguments.secrets import has_marked_class, redact_secrets
 from amends.tools.http_errors import find_http_status
 
 RESULT_BYTES_MAX = 64 * 1024
@@ -43,7 +43,7 @@ def encode_result(value: object, rebuild: Callable[[bytes], object], secrets: Co
     """Return the payload of a result, or "" if it is too large, has a secret or would not come back as it is."""
     with suppress(Exception):  # the job has succeeded regardless
         payload = encode_payload(value)
-        if len(payload) <= RESULT_BYTES_MAX and _is_rebuilt(value, payload, rebuild):
+        if len(payload) <= RESULT_BYTES_MAX and not has_marked_class(value) and _is_rebuilt(value, payload, rebuild):
             text = payload.decode()
             return text if redact_secrets(secrets, text) == text else ""
     return ""

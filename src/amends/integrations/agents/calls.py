@@ -40,7 +40,6 @@ from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.call_results import complete_labels
 from amends.schemas.rules.data_flow import call_digest, canonical_call
-from amends.tools.arguments.secrets import is_secret
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AmendsError, NotApproved, OutsideWorkflow
@@ -392,7 +391,7 @@ class Calls:
 def _note_result(handle: WorkflowHandle, tool: KnownTool, passing: ToolInvocation) -> list[Note]:
     """Return the note from which a chat's Retry answers a tool whose code has made the steps, and label them."""
     shapes = [each.shape for each in (tool.entry.tool, *tool.tools)]
-    has_secrets = any(each.secrets or is_secret(each.returns) for each in shapes)
+    has_secrets = any(each.involves_secrets for each in shapes)
     if has_secrets or not all(each.succeeded for each in passing.records):
         return []
     payload = handle.encode_result(to_json_value(passing.output()))

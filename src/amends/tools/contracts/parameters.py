@@ -77,8 +77,7 @@ def build_shape(
         self_name=None,
         key_name=key_argument,
         step_name=None,
-        secrets=frozenset(secrets).union(() if function is None else function.secrets | function.masking),
-        masking=frozenset(),
+        marked=frozenset(secrets).union(() if function is None else function.secrets | function.masking),
         asynchronous=True,  # so that its capture and preflight may be of either kind
         signature=Signature(),
         returns=Any,

@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from amends.common.annotations import read_signature
+from amends.common.annotations import has_text, read_signature
 from amends.schemas.payload.codec import decode_payload, decoded_form
 from amends.tools.arguments.conversion import for_handler
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.arguments.injected import Injection, injection_of, takes_context
-from amends.tools.arguments.secrets import has_marked_class, holds_masked, is_secret, secret_names
+from amends.tools.arguments.secrets import holds_masked, is_secret, secret_names
 from amends.tools.arguments.type_hints import evaluated
 from amends.tools.definition.wrappers import Calling, calling_of
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
@@ -78,6 +78,11 @@ def source_location(function: object) -> str:
     return f"{code.co_filename}:{code.co_firstlineno}"
 
 
+class _Hidden(NamedTuple):
+    secrets: frozenset[str]
+    masking: frozenset[str]
+
+
 @dataclass(frozen=True, slots=True)
 class Shape:
     """The inspected signature of a tool or handler. `recorded` holds the parameters that a caller passes."""
@@ -89,8 +94,7 @@ class Shape:
     self_name: str | None
     key_name: str | None
     step_name: str | None
-    secrets: frozenset[str]
-    masking: frozenset[str]  # parameters that may contain pydantic secrets
+    marked: frozenset[str]  # the parameters that are secret whatever their types
     asynchronous: bool
     signature: inspect.Signature  # the callable's complete signature
     returns: Any  # the return type, after awaiting
@@ -103,6 +107,26 @@ class Shape:
     required: frozenset[str] = field(init=False)  # recorded parameters without a default
     takes_any_keyword: bool = field(init=False)
     unresolved: tuple[str, ...] = field(init=False)  # parameters whose annotation could not be evaluated
+    _hidden: dict[int, _Hidden] = field(init=False, default_factory=dict, compare=False)  # see `_find_hidden`
+
+    @property
+    def secrets(self) -> frozenset[str]:
+        """The parameters that are secret as a whole."""
+        return self._find_hidden().secrets
+
+    @property
+    def masking(self) -> frozenset[str]:
+        """The parameters that may contain pydantic secrets."""
+        return self._find_hidden().masking
+
+    @property
+    def returns_secret(self) -> bool:
+        return is_secret(self.resolve(self.returns))
+
+    @property
+    def involves_secrets(self) -> bool:
+        """Whether the callable takes or returns a secret, so that its result may hold one."""
+        return bool(self.secrets) or self.returns_secret
 
     @property
     def all_parameters(self) -> Mapping[str, inspect.Parameter]:
@@ -115,7 +139,7 @@ class Shape:
         )
         # Precomputed, because every handler call needs them.
         object.__setattr__(self, "required", required - self.calling.supplied)
-        object.__setattr__(self, "unresolved", tuple(n for n, hint in self.hints.items() if isinstance(hint, str)))
+        object.__setattr__(self, "unresolved", tuple(n for n, hint in self.hints.items() if has_text(hint)))
         object.__setattr__(self, "variable", frozenset(n for n, p in self.recorded.items() if p.kind in variable))
         any_keyword = any(p.kind is inspect.Parameter.VAR_KEYWORD for p in self.recorded.values())
         object.__setattr__(self, "takes_any_keyword", any_keyword)
@@ -130,13 +154,23 @@ class Shape:
 
     def resolve(self, hint: Any) -> Any:
         """Evaluate a hint that is still text, because its class may have been defined after the function."""
-        return _hint(hint, underlying(self.function)) if isinstance(hint, str) else hint
+        return _hint(hint, underlying(self.function)) if has_text(hint) else hint
 
-    def find_secrets(self, given: Mapping[str, object]) -> frozenset[str]:
-        """Return `secrets`, and the arguments whose type has a secret but was unknown at the declaration."""
-        by_hint = [name for name in self.unresolved if is_secret(self.resolve(self.hints[name]))]
-        by_value = [name for name in self.unresolved if has_marked_class(given.get(name))]
-        return self.secrets.union(by_hint, by_value)
+    def list_unknown(self) -> list[str]:
+        """Return the parameters whose annotations name an unknown class, so that no value can be fitted to them."""
+        hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
+        return [name for name, hint in hints.items() if has_text(hint) or _is_incomplete(_adapter(hint))]
+
+    def _find_hidden(self) -> _Hidden:
+        """Read the annotations, and again if one was unresolved and the module has since defined more names."""
+        version = len(_names_of(underlying(self.function))) if self.unresolved else 0
+        if (hidden := self._hidden.get(version)) is None:
+            hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
+            secrets = self.marked.union(name for name, hint in hints.items() if is_secret(hint))
+            hidden = _Hidden(secrets, frozenset(name for name, hint in hints.items() if holds_masked(hint)))
+            self._hidden.clear()
+            self._hidden[version] = hidden
+        return hidden
 
     def fits_as_it_is(self, name: str, value: object) -> bool:
         """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""
@@ -254,7 +288,7 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
     if any(n in marked or is_secret(_hint(p.annotation, target)) for n, p in gone.items()):
         marked |= recorded.keys() - innermost.parameters.keys()  # a wrapper may take the secret under another name
     marked &= set(recorded)
-    names = getattr(target, "__globals__", {})
+    names = _names_of(target)
     injections = {name: injection_of(hints[name], names) for name in recorded}
     return Shape(
         function=function,
@@ -264,8 +298,7 @@ def inspect_callable(function: AnyCallable, *, handler: bool = False) -> Shape:
         self_name=self_name,
         key_name=key_name,
         step_name=step_name,
-        secrets=frozenset(marked | {n for n in recorded if is_secret(hints[n])}),
-        masking=frozenset(n for n in recorded if holds_masked(hints[n])),
+        marked=frozenset(marked),
         asynchronous=calling.asynchronous,
         signature=signature,
         returns=_unwrap_awaitable(returns),
@@ -303,11 +336,19 @@ def _hint(annotation: Any, target: object) -> Any:
     """Return the annotation as a type, as a string if it cannot be evaluated, or Any if there is none."""
     if annotation is inspect.Parameter.empty:
         return Any
-    return evaluated(annotation, getattr(target, "__globals__", {}))
+    return evaluated(annotation, _names_of(target))
+
+
+def _names_of(function: object) -> dict[str, Any]:
+    return getattr(function, "__globals__", {})
 
 
 def _is_step(hint: Any) -> bool:
     return hint is Step or (isinstance(hint, str) and hint.strip("'\"").rpartition(".")[2] == "Step")
+
+
+def _is_incomplete(adapter: TypeAdapter[Any] | None) -> bool:
+    return adapter is not None and not adapter.pydantic_complete
 
 
 def _adapter(hint: Any) -> TypeAdapter[Any] | None:

@@ -47,7 +47,7 @@ from amends.tools.arguments.expressions import (
     with_parsed_reads,
 )
 from amends.tools.arguments.injected import is_context
-from amends.tools.arguments.secrets import redact_secrets, revealed, secret_strings, unmasked
+from amends.tools.arguments.secrets import has_marked_class, redact_secrets, revealed, secret_strings, unmasked
 from amends.tools.arguments.unset_fields import encode_unset_fields
 from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOptions, Unrecorded
 from amends.tools.calling.dispatch import fresh_key, runner_for, secrets_here
@@ -409,8 +409,12 @@ class Tool:
         invoke: Callable[[str], Any],
     ) -> BoundCall:
         """Return the call that records `given`. Secrets are redacted from errors if they are anywhere in `passed`."""
-        marked = self.shape.find_secrets(given) if self.shape.unresolved else self.shape.secrets
-        if not marked and not self.shape.masking:
+        marked = self.shape.secrets
+        masking = self.shape.masking
+        if self.shape.unresolved and not is_plain(given):  # only the values show what an unknown class hides
+            marked = marked.union(name for name in self.shape.unresolved if has_marked_class(given.get(name)))
+            masking = masking.union(self.shape.unresolved)
+        if not marked and not masking:
             if is_plain(given):
                 recorded = copy_plain(given)
                 unrecorded = _find_unrecorded(own, given, recorded, options) if own else NOTHING_UNRECORDED
@@ -421,7 +425,7 @@ class Tool:
         hidden = {name: given[name] for name in marked if name in given}
         shown = {name: self._secret(name, hidden[name]) if name in hidden else v for name, v in given.items()}
         recorded = {name: snapshot(value) for name, value in shown.items()}  # the tool may mutate its arguments
-        texts = {text for n in self.shape.masking | marked for text in secret_strings(passed.get(n), whole=n in marked)}
+        texts = {text for n in masking | marked for text in secret_strings(passed.get(n), whole=n in marked)}
         secrets_here().update(texts)  # done here because read-only calls never reach a runner
         secrets = tuple(sorted(texts, key=len, reverse=True))
         unrecorded = _find_unrecorded(own, shown, recorded, options)

@@ -273,6 +273,8 @@ def check_whole(tool: ToolDeclaration, contract: Contract) -> None:
     """Check the rules that involve several handlers, once all of them are declared."""
     undo = contract.undo
     verify = tool.verify
+    if tool.shape.unresolved and tool.undo is not None and undo is not None:
+        check_undo(tool, tool.undo, undo)  # a class that is defined below the tool may have made an argument secret
     if contract.accepted_when:
         _check_call_expression(tool, "accepted_when", contract.accepted_when, "output.status == 'pending'")
     for option in CONDITIONS:
@@ -367,10 +369,10 @@ def problems(tool: ToolDeclaration) -> list[str]:
                 "a call with an unknown outcome may need an operator"
             )
     for shape in (handler.shape for handler in (tool.undo, tool.verify) if handler is not None):
-        if unknown := [name for name in shape.unresolved if isinstance(shape.resolve(shape.hints[name]), str)]:
+        if unknown := shape.list_unknown():
             found.append(
-                f"a handler of {tool.name} gets {', '.join(unknown)} as plain data, because its annotation cannot be "
-                "evaluated. Import the class at run time, not under TYPE_CHECKING"
+                f"a handler of {tool.name} cannot get {', '.join(unknown)} as its annotated type, which names an "
+                "unknown class. Import that class at run time, not under TYPE_CHECKING"
             )
     return [*found, *filter(None, (find_unconfirmed_undo(contract, tool.undo), find_blind_restore(contract)))]
 
