@@ -35,6 +35,26 @@ def test_each_try_runs_its_sql_again(database, sandbox, is_given_up):
     assert (column(database, "select done from batch"), sandbox.incidents()) == ([0 if is_given_up else 3], [])
 
 
+def test_a_retrys_update_that_matches_no_row_opens_no_incident(database, sandbox):
+    database.run("create table orders (id int primary key, status text); insert into orders values (1, 'new')")
+    database.install()
+    books = []
+
+    @compensable("charge")
+    def charge(key: str = KEY) -> None:
+        books.append("charge")
+
+    charge.undo()(lambda key=KEY: books.append("refund"))
+    for _ in range(2):
+        with suppress(TimeoutError), workflow("job", retry_within="30m"):
+            charge()
+            commit(database, "update orders set status = 'paid' where status = 'new'")
+            raise TimeoutError
+    sandbox.advance("1h")
+    assert column(database, "select status from orders") == ["new"]
+    assert (books, sandbox.incidents()) == (["charge", "refund"], [])
+
+
 @pytest.mark.parametrize("is_resumed", [False, True])
 def test_a_chats_retry_does_not_commit_a_stopped_tools_transaction_again(database, sandbox, is_resumed):
     database.run("create table trips (id serial primary key)")

@@ -15,7 +15,6 @@ from functools import partial
 
 from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
 from amends.schemas.contract import Contract
-from amends.schemas.rules.jobs import is_run_again
 
 _WRITTEN = re.compile(r"\s*(?:insert|replace|update|delete)\s+(?:(?:or\s+\w+|ignore|into|from|only)\s+)*([\w.]+)")
 _READ = re.compile(r"\b(?:from|join)\s+([\w.]+)")
@@ -37,7 +36,10 @@ class OwnWrites:
         """Note a call that is about to be made."""
         if contract.undo is not None:
             self._undoable[contract.tool_name] += 1
-        self._is_intercepted |= is_run_again(contract.tool_name)
+
+    def note_interception(self) -> None:
+        """Note that an interceptor sees the job's writes. One that matches no row is undoable too, but is no call."""
+        self._is_intercepted = True
 
     def note_refusal(self, tool_name: str) -> None:
         self._undoable[tool_name] = max(self._undoable[tool_name] - 1, 0)

@@ -138,6 +138,11 @@ class WorkflowHandle:
         """Note a running tool's write in a transaction. Tell the returned function whether it was committed."""
         return self._scope.events.begin_write(step_id)
 
+    def note_intercepted_sql(self) -> None:
+        """Note that a rollback includes the SQL of the workflow's own code, so no incident needs to name its tables."""
+        if (own_writes := self._scope.events.own_writes) is not None:
+            own_writes.note_interception()
+
     def encode_result(self, value: object) -> str:
         """Return the payload of a JSON value, or "" if it is too large or has one of the workflow's secrets."""
         return encode_result(value, decode_payload, self._scope.secrets)

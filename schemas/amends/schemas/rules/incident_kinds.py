@@ -272,7 +272,8 @@ _KINDS = {
     ),
     "contradiction": IncidentKind(
         title="A record may not match what has happened",
-        happened="A call or an undo was reported both as done and as not done. amends counts it as done. Or a probe "
+        happened="The incident's detail says which of these has happened. "
+        "A call or an undo was reported both as done and as not done. amends counts it as done. Or a probe "
         "found no effect of a write that a later call may have overwritten, and that call's undo may bring it back. "
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "
         "error, or after its undo. A refused call opens it if its probe finds that an earlier try has landed. "

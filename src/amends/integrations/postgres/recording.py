@@ -175,9 +175,11 @@ def _plan_tag(link: Link, text: str = "") -> Flow[tuple[list[str], str]]:
     writer = find_writer()
     if writer is None and state.transaction is None:
         return [], ""
-    if writer is not None and writer.handle.is_unstarted and writer.is_open and not is_likely_read(text):
-        start = writer.handle.run_async if link.is_async else writer.handle.run
-        yield functools.partial(start, writer.handle.start_flow())  # at the commit, it would hold the rows' locks
+    if writer is not None and writer.is_open and not is_likely_read(text):
+        if writer.handle.is_unstarted:
+            start = writer.handle.run_async if link.is_async else writer.handle.run
+            yield functools.partial(start, writer.handle.start_flow())  # at the commit, it would hold the rows' locks
+        writer.handle.note_intercepted_sql()
     yield link.settle
     yield from fail_statement(link)  # a second cancellation can interrupt the rollback of a wrapper
     is_open = link.in_transaction()
