@@ -16,7 +16,7 @@ from tests.services.transaction_cases import CASES, Service, committed, play, re
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, compensable, irreversible
+from amends.tools import KEY, OutcomeUnknown, StillThere, Undone, compensable, irreversible
 
 
 class Sqlite:
@@ -108,6 +108,50 @@ def test_each_way_to_write_through_sqlite(store):
         connection.commit()
         database.store = lambda name: store(connection, name)
         assert play(rolled_back, database) == CASES[rolled_back]
+
+
+@pytest.mark.parametrize(("stores_inside", "is_committed"), [(False, False), (False, True), (True, True)])
+def test_a_refund_by_hand_between_two_tries_ships_nothing_and_leaves_no_row(stores_inside, is_committed):
+    """Both of the guide's ways to store a payment's row."""
+    books = []
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as connection, Sandbox() as sandbox:
+        database = Sqlite(connection)
+
+        @compensable("store")
+        def store(key: str = KEY) -> None:
+            database.store("paid")
+
+        @compensable("charge", settles_in="1ms")
+        def charge(key: str = KEY) -> None:
+            books[:1] = ["charge"]
+            if stores_inside:
+                database.store("paid")
+
+        @charge.undo()
+        def refund(key: str = KEY) -> None:
+            if stores_inside:
+                database.take_rows()
+            books[1:] = books[1:] or ["refund"]
+
+        store.undo()(lambda key=KEY: database.take_rows())
+        charge.verify(guards=not stores_inside)(lambda: Undone() if books[1:] else StillThere())
+
+        def pay():
+            charge()
+            if not stores_inside:
+                store()
+
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), connection:
+            pay()
+            if is_committed:
+                connection.commit()
+            raise ConnectionError
+        books.append("refund by hand")
+        sandbox.advance("1m")
+        with pytest.raises(OutcomeUnknown), workflow("job", retry_within="30m"), connection:
+            pay()
+        sandbox.advance("1h")
+        assert (books, database.take_rows(), sandbox.incidents()) == (["charge", "refund by hand"], [], [])
 
 
 def test_a_commit_that_a_reader_blocks_is_no_commit(tmp_path):
