@@ -21,6 +21,7 @@ from amends.producers import once, workflow
 from amends.tools import KEY, Secret, Step, compensable
 
 if TYPE_CHECKING:
+    from amends.tools import NotRecorded
     from billing import Amount
 
 books = []
@@ -91,6 +92,9 @@ def sign_in(login: Login) -> None:
 def sign_in_unseen(login: Amount) -> None:
     sign_in.__wrapped__(login)
 
+@compensable("connect")
+def connect(token: Annotated[object, NotRecorded]) -> None: ...
+
 def declare_locally():
     Token = Annotated[str, Secret]
 
@@ -157,6 +161,7 @@ SECRET_USES = {
     "a job's result": lambda shop: shop.log_in(),
     "a job's argument": lambda shop: shop.echo("pin_of_ada"),
     "a quoted alias": lambda shop: shop.quoted(["pin_of_ada"]),
+    "an unknown mark": lambda shop: shop.connect("pin_of_ada"),
     "an error": lambda shop: shop.sign_in(shop.Login(password="pin_of_ada")),
     "an error and an unknown class": lambda shop: shop.sign_in_unseen(shop.Login(password="pin_of_ada")),
 }

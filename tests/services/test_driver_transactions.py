@@ -5,50 +5,18 @@ import sqlite3
 import subprocess
 import sys
 from asyncio import CancelledError
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from contextvars import Context
 
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.transaction_cases import CASES, Service, committed, play, retry, rolled_back
+from tests.services.transaction_cases import CASES, Service, Sqlite, committed, play, retry, rolled_back
 
 from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import KEY, OutcomeUnknown, StillThere, Undone, compensable, irreversible
-
-
-class Sqlite:
-    def __init__(self, connection):
-        self.connection = connection
-        self.run("create table if not exists accounts (name text)")
-
-    def run(self, *statement):
-        return self.connection.execute(*statement)
-
-    def transaction(self):
-        return self.connection
-
-    @contextmanager
-    def savepoint(self):
-        self.run("savepoint here")
-        try:
-            yield
-        except Exception:
-            self.run("rollback transaction to savepoint here")
-            raise
-        self.run("release here")
-
-    def store(self, name):
-        self.run("insert into accounts values (?)", (name,))
-
-    def look(self):
-        self.run("select name from accounts").fetchall()
-
-    def take_rows(self):
-        with self.transaction():
-            return sorted(name for (name,) in self.run("delete from accounts returning name").fetchall())
 
 
 class Core(Sqlite):

@@ -8,12 +8,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from sqlalchemy import StaticPool, create_engine, delete, insert, select, text
+from sqlalchemy import JSON, StaticPool, create_engine, delete, insert, select, text
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.test_driver_transactions import Sqlite
-from tests.services.transaction_cases import ORM_CASES, Service, play, retry, rolled_back
+from tests.services.transaction_cases import ORM_CASES, Service, Sqlite, play, retry, rolled_back
 
 from amends.producers import undo, workflow
 from amends.testing import AgentKilled, Sandbox
@@ -28,6 +28,12 @@ class Account(Base):
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str]
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    notes: Mapped[dict] = mapped_column(MutableDict.as_mutable(JSON))
 
 
 def add_and_flush(session, name):
@@ -120,6 +126,52 @@ def test_a_savepoint_that_a_failed_flush_has_rolled_back():
 
         retry(sandbox, work)
         assert (database.take_rows(), service.statement) == (["ada"], ["+ada"])
+    engine.dispose()
+
+
+def test_a_tool_changes_its_callers_new_object_in_place():
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    orders = []
+
+    def note(session, name):
+        orders[-1].notes["account"] = name
+        session.flush()
+
+    with Session(engine) as session, Sandbox() as sandbox:
+        service = Service(SqlAlchemy(session, note))
+
+        def work(stumble):
+            with session.begin():
+                orders.append(Order(notes={}))
+                session.add(orders[-1])
+                service.with_key("ada")
+                stumble()
+
+        retry(sandbox, work)
+        assert session.scalars(select(Order.notes)).all() == [{"account": "ada"}]
+    engine.dispose()
+
+
+def test_a_tool_writes_through_a_raw_cursor_after_its_callers_flush():
+    engine = create_engine("sqlite://", creator=lambda: sqlite3.connect(":memory:"))
+    Base.metadata.create_all(engine)
+
+    def store_raw(session, name):
+        session.scalars(select(Account)).all()
+        session.connection().connection.cursor().execute("insert into accounts (name) values (?)", (name,))
+
+    with Session(engine) as session, Sandbox() as sandbox:
+        service = Service(SqlAlchemy(session, store_raw))
+
+        def work(stumble):
+            with session.begin():
+                session.add(Account(name="the job's"))
+                service.with_key("ada")
+                stumble()
+
+        retry(sandbox, work)
+        assert service.database.take_rows() == ["ada", "the job's"]
     engine.dispose()
 
 

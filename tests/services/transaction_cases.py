@@ -56,6 +56,38 @@ class DbApi:
         return sorted(name for (name,) in rows)
 
 
+class Sqlite:
+    def __init__(self, connection):
+        self.connection = connection
+        self.run("create table if not exists accounts (name text)")
+
+    def run(self, *statement):
+        return self.connection.execute(*statement)
+
+    def transaction(self):
+        return self.connection
+
+    @contextmanager
+    def savepoint(self):
+        self.run("savepoint here")
+        try:
+            yield
+        except Exception:
+            self.run("rollback transaction to savepoint here")
+            raise
+        self.run("release here")
+
+    def store(self, name):
+        self.run("insert into accounts values (?)", (name,))
+
+    def look(self):
+        self.run("select name from accounts").fetchall()
+
+    def take_rows(self):
+        with self.transaction():
+            return sorted(name for (name,) in self.run("delete from accounts returning name").fetchall())
+
+
 class Service:
     def __init__(self, database):
         self.statement = []

@@ -50,7 +50,8 @@ def has_text(annotation: Any) -> bool:
     """Return whether an annotation or a part of it has not been evaluated, as in `list["Order"]`."""
     origin = get_origin(annotation)
     if origin is Annotated:
-        return has_text(get_args(annotation)[0])
+        annotated, *marks = get_args(annotation)
+        return has_text(annotated) or any(isinstance(mark, ForwardRef) for mark in marks)
     if origin is Literal:
         return False
     return isinstance(annotation, str | ForwardRef) or any(map(has_text, get_args(annotation)))

@@ -23,7 +23,7 @@ from amends.producers.deduplication.sql_transaction import (
     is_write,
     read_text,
 )
-from amends.producers.execution.orm_transactions import begin_own_write, is_in_orm_transaction
+from amends.producers.execution.orm_transactions import begin_own_write, is_in_callers_flush, is_in_orm_transaction
 from amends.tools.calling.blocks import find_owner
 
 IsOpen = Callable[[Any], bool]
@@ -98,6 +98,8 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
         _note_outside_tool(connection, text, is_open)
     elif is_end(text) or not is_open(connection):
         written.pop(connection, None)
+    elif is_in_callers_flush():
+        return
     elif is_write(text):
         _note_write(connection, _Write(is_open, is_certain=True))
     elif calls_function(text):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
@@ -20,6 +20,8 @@ from amends.tools.runner import find_step
 
 _WRITES = "amends_writes"  # in a session's `info`: each open write's transaction or savepoint, and its `EndWrite`
 _HAS_TOOLS_WRITE = "amends_has_tools_write"  # there too, until the transaction in which a tool has written ends
+_CHANGED_IN_PLACE = (dict, list, set)  # SQLAlchemy's collections and mutable types derive from these
+_COMPARED_OBJECTS_MAX = 100  # each call reads them all, so a long batch would take quadratic time
 
 
 class _Written(NamedTuple):
@@ -27,7 +29,7 @@ class _Written(NamedTuple):
 
     open: set[Any]  # the sessions in which it has added an object or executed a write
     connections: set[Any]  # see `watch_orms`
-    unflushed: dict[Any, set[object]]  # by session, what its caller had left unflushed
+    callers_changes: dict[Any, set[object] | None]  # by session, what `_describe_flush` gave before the tool
     callers_flushes: dict[Any, Any]  # by session, the last flush that had nothing of the tool to send
 
 
@@ -66,6 +68,12 @@ def begin_own_write(sql: object, *, follows_any: bool = False) -> EndWrite | Non
 def is_in_orm_transaction() -> bool:
     """Return whether the caller has an open `atomic` block or session, in which a tool could write."""
     return bool(_list_atomic_connections() or _list_open())
+
+
+def is_in_callers_flush() -> bool:
+    """Return whether a session is sending only what the running tool's caller has added, as before a query."""
+    written = _written.get()
+    return written is not None and any(map(_is_running, written.callers_flushes.values()))
 
 
 @contextmanager
@@ -173,7 +181,7 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
     _listen_to_sessions()
     before = {session: _list_unflushed(session) for session in _list_open()}
     written: set[Any] = set()
-    token = _written.set(_Written(written, used, before, {}))
+    token = _written.set(_Written(written, used, {each: _describe_flush(each) for each in before}, {}))
     try:
         yield
     finally:
@@ -209,10 +217,26 @@ def _list_open() -> list[Any]:
 def _list_unflushed(session: Any) -> set[object]:
     """Identify each pending deletion and assignment, for which a session has no event."""
     with suppress(RuntimeError):  # another thread is using the session, so this tool is not
-        states = map(sys.modules["sqlalchemy"].inspect, (*session.new, *session.dirty))
-        assigned = {(state, name, id(state.dict.get(name))) for state in states for name in state.committed_state}
+        assigned = {(state, name, id(value)) for state, name, value in _list_assigned(session.dirty)}
         return {*assigned, *map(id, session.deleted)}
     return set()
+
+
+def _describe_flush(session: Any) -> set[object] | None:
+    """Identify all that a flush would send. Return None if there is too much, or a value could change in place."""
+    with suppress(RuntimeError):
+        added = session.new
+        if len(added) > _COMPARED_OBJECTS_MAX:
+            return None
+        assigned = _list_assigned((*added, *session.dirty))
+        if not any(isinstance(value, _CHANGED_IN_PLACE) for _, _, value in assigned):
+            return {*((state, name, id(value)) for state, name, value in assigned), *map(id, session.deleted)}
+    return None
+
+
+def _list_assigned(objects: Iterable[object]) -> list[tuple[Any, str, object]]:
+    states = map(sys.modules["sqlalchemy"].inspect, objects)
+    return [(state, name, state.dict.get(name)) for state in states for name in state.committed_state]
 
 
 @functools.cache
@@ -242,10 +266,10 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
     session = _session_of[connection]() if connection in _session_of else None
     if session is None or not session.in_transaction():
         return
-    if (written := _written.get()) is not None and is_write(sql):
+    written = _written.get()
+    if written is not None and is_write(sql) and not is_in_callers_flush():
+        written.open.add(session)
         written.connections.update((connection, connection.connection.driver_connection))
-        if not _is_running(written.callers_flushes.get(session)):
-            written.open.add(session)
     if _HAS_TOOLS_WRITE in session.info:  # this flush may be sending what a tool has added
         return
     if end := begin_own_write(sql, follows_any=not session.info.get(_WRITES)):
@@ -258,9 +282,10 @@ def _note_addition(session: Any, _: object) -> None:
 
 
 def _note_flush(session: Any, flush: Any, _: object) -> None:
-    """A tool's query first flushes what its caller has added, and that is no write of the tool."""
-    written = _written.get()
-    if written is not None and _list_unflushed(session) <= written.unflushed.get(session, set()):
+    if (written := _written.get()) is None:
+        return
+    before = written.callers_changes.get(session)
+    if before is not None and before == _describe_flush(session):
         written.callers_flushes[session] = flush
 
 
