@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from amends.common.annotations import has_text, read_signature
 from amends.schemas.payload.codec import decode_payload, decoded_form
+from amends.schemas.payload.values import is_plain
 from amends.tools.arguments.conversion import for_handler
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.arguments.injected import Injection, injection_of, takes_context
-from amends.tools.arguments.secrets import holds_masked, is_secret, secret_names
+from amends.tools.arguments.secrets import has_marked_class, holds_masked, is_secret, secret_names
 from amends.tools.arguments.type_hints import evaluated
 from amends.tools.definition.wrappers import Calling, calling_of
 from amends.tools.errors import ArgumentsDoNotFit, ContractError
@@ -78,9 +79,14 @@ def source_location(function: object) -> str:
     return f"{code.co_filename}:{code.co_firstlineno}"
 
 
-class _Hidden(NamedTuple):
+class Hidden(NamedTuple):
+    """The parameters whose values must not be recorded. `Shape` describes the fields."""
+
     secrets: frozenset[str]
     masking: frozenset[str]
+
+
+NOTHING_HIDDEN: Final = Hidden(frozenset(), frozenset())
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,17 +113,18 @@ class Shape:
     required: frozenset[str] = field(init=False)  # recorded parameters without a default
     takes_any_keyword: bool = field(init=False)
     unresolved: tuple[str, ...] = field(init=False)  # parameters whose annotation could not be evaluated
-    _hidden: dict[int, _Hidden] = field(init=False, default_factory=dict, compare=False)  # see `_find_hidden`
+    may_hide: bool = field(init=False)  # otherwise `find_hidden` never finds anything
+    _hidden: dict[int, Hidden] = field(init=False, default_factory=dict, compare=False)  # see `_read_hidden`
 
     @property
     def secrets(self) -> frozenset[str]:
         """The parameters that are secret as a whole."""
-        return self._find_hidden().secrets
+        return self._read_hidden().secrets
 
     @property
     def masking(self) -> frozenset[str]:
         """The parameters that may contain pydantic secrets."""
-        return self._find_hidden().masking
+        return self._read_hidden().masking
 
     @property
     def returns_secret(self) -> bool:
@@ -140,6 +147,7 @@ class Shape:
         # Precomputed, because every handler call needs them.
         object.__setattr__(self, "required", required - self.calling.supplied)
         object.__setattr__(self, "unresolved", tuple(n for n, hint in self.hints.items() if has_text(hint)))
+        object.__setattr__(self, "may_hide", bool(self.unresolved) or self._read_hidden() != NOTHING_HIDDEN)
         object.__setattr__(self, "variable", frozenset(n for n, p in self.recorded.items() if p.kind in variable))
         any_keyword = any(p.kind is inspect.Parameter.VAR_KEYWORD for p in self.recorded.values())
         object.__setattr__(self, "takes_any_keyword", any_keyword)
@@ -161,13 +169,21 @@ class Shape:
         hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
         return [name for name, hint in hints.items() if has_text(hint) or _is_incomplete(_adapter(hint))]
 
-    def _find_hidden(self) -> _Hidden:
+    def find_hidden(self, given: Mapping[str, object]) -> Hidden:
+        """Return what a call must hide. If only a type checker imports a class, only its values show its secrets."""
+        hidden = self._read_hidden()
+        if not self.unresolved or is_plain(given):
+            return hidden
+        secrets = hidden.secrets.union(name for name in self.unresolved if has_marked_class(given.get(name)))
+        return Hidden(secrets, hidden.masking.union(self.unresolved))
+
+    def _read_hidden(self) -> Hidden:
         """Read the annotations, and again if one was unresolved and the module has since defined more names."""
         version = len(_names_of(underlying(self.function))) if self.unresolved else 0
         if (hidden := self._hidden.get(version)) is None:
             hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
             secrets = self.marked.union(name for name, hint in hints.items() if is_secret(hint))
-            hidden = _Hidden(secrets, frozenset(name for name, hint in hints.items() if holds_masked(hint)))
+            hidden = Hidden(secrets, frozenset(name for name, hint in hints.items() if holds_masked(hint)))
             self._hidden.clear()
             self._hidden[version] = hidden
         return hidden

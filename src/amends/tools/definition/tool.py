@@ -47,7 +47,7 @@ from amends.tools.arguments.expressions import (
     with_parsed_reads,
 )
 from amends.tools.arguments.injected import is_context
-from amends.tools.arguments.secrets import has_marked_class, redact_secrets, revealed, secret_strings, unmasked
+from amends.tools.arguments.secrets import redact_secrets, revealed, secret_strings, unmasked
 from amends.tools.arguments.unset_fields import encode_unset_fields
 from amends.tools.calling.call import NO_OPTIONS, NOTHING_UNRECORDED, CallOptions, Unrecorded
 from amends.tools.calling.dispatch import fresh_key, runner_for, secrets_here
@@ -58,7 +58,7 @@ from amends.tools.definition import recording, validation
 from amends.tools.definition.accepted_undos import with_landing_time
 from amends.tools.definition.agent_rules import DEFAULT_RULES, AgentRules
 from amends.tools.definition.handlers import Exceptions, Handler, is_one_of, qualified_name
-from amends.tools.definition.signature import AnyCallable, Shape
+from amends.tools.definition.signature import NOTHING_HIDDEN, AnyCallable, Shape
 from amends.tools.errors import CannotResend, ContractError
 
 _SECRET_ROUNDS = 10_000  # about 3 ms, to slow down dictionary attacks on a recorded digest
@@ -409,11 +409,7 @@ class Tool:
         invoke: Callable[[str], Any],
     ) -> BoundCall:
         """Return the call that records `given`. Secrets are redacted from errors if they are anywhere in `passed`."""
-        marked = self.shape.secrets
-        masking = self.shape.masking
-        if self.shape.unresolved and not is_plain(given):  # only the values show what an unknown class hides
-            marked = marked.union(name for name in self.shape.unresolved if has_marked_class(given.get(name)))
-            masking = masking.union(self.shape.unresolved)
+        marked, masking = self.shape.find_hidden(given) if self.shape.may_hide else NOTHING_HIDDEN
         if not marked and not masking:
             if is_plain(given):
                 recorded = copy_plain(given)
