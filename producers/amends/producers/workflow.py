@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, Self, cast
 
 from amends.common.annotations import read_signature
+from amends.common.threads import join_within
 from amends.producers.execution.binding import bind, bind_async_generator, bind_generator
 from amends.producers.execution.call_site import find_opener
 from amends.producers.execution.drivers import drive, drive_async
@@ -596,7 +597,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         parent = None if outer is None else drive(outer.build_reference_flow(self.id), outer.perform)
         flow = self._begin(parent, outer)
         if flow is not None and session.live is not None and session.live.observe:
-            session.open_observed(flow).join(OBSERVING_WAITS_MS / 1000)
+            join_within(session.open_observed(flow), OBSERVING_WAITS_MS / 1000)
         elif flow is not None:
             with session.opened():
                 drive(flow, session.scope.perform)
@@ -633,7 +634,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             parent = await drive_async(outer.build_reference_flow(self.id), outer.perform_async, outer.at_once_or_later)
         flow = self._begin(parent, outer)
         if flow is not None and session.live is not None and session.live.observe:
-            await asyncio.to_thread(session.open_observed(flow).join, OBSERVING_WAITS_MS / 1000)
+            await asyncio.to_thread(join_within, session.open_observed(flow), OBSERVING_WAITS_MS / 1000)
         elif flow is not None:
             scope = session.scope
             with session.opened():

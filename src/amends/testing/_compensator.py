@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from itertools import count
 from typing import Any, cast
 
+from amends.common.threads import join_within
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.handler_results import Answer, lease_over
 from amends.compensators.core.idempotency_registry import MemoryRegistry
@@ -129,7 +130,7 @@ class Compensator:
         self._call_in_loop(self._stop.set)
         with self._changed:
             self._stopped = True
-        self._thread.join(STOPPING_WAITS_S)
+        join_within(self._thread, STOPPING_WAITS_S)
         self._watchdog.stop()
 
     def _call_in_loop(self, function: Callable[..., object], *arguments: object) -> None:

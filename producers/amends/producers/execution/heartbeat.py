@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
+from amends.common.threads import join_within
 from amends.producers.execution import clock
 from amends.producers.execution.scope import Scope
 from amends.producers.model.ledger import Ledger
@@ -91,7 +92,7 @@ class HeartbeatThread:
         self._stopped = True
         self._wake.set()
         if self._thread is not None:
-            self._thread.join(timeout=5)
+            join_within(self._thread, timeout_s=5)
         self._run_deferred()
         with self._lock:
             owing = [(each.terms.workflow_id, each.events.outbox) for each in self._scopes if each.events.outbox]

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Collection
 
+from amends.common.threads import join_within
 from amends.kafka.access.connection_check import ConnectionCheck
 from amends.kafka.admin.groups import describe_group
 from amends.kafka.settings import KafkaSettings
@@ -71,7 +72,7 @@ class LaneWatch:
             self._closing.set()
             deadline = time.monotonic() + CLOSE_WITHIN_S
             for thread in running:
-                thread.join(max(0.0, deadline - time.monotonic()))
+                join_within(thread, max(0.0, deadline - time.monotonic()))
 
     def after_fork(self) -> None:
         """Replace the lock, which a thread of the parent may have held. The parent reports the lanes it has seen."""

@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
 
+from amends.common.threads import join_within
 from amends.kafka.access.acls import AclRole, Operation, required_acls
 from amends.kafka.consume.base import BATCH_MAX, GATHER_MS
 from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
@@ -165,7 +166,7 @@ class StatusReader:
         self._stopped = True
         self._wake.set()
         if self._thread is not None:
-            self._thread.join(timeout=5)
+            join_within(self._thread, timeout_s=5)
 
     # --- registration -----------------------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from typing import Any
 from amends.common.extras import install_command
 from amends.common.monitoring.telemetry_settings import load_telemetry_settings
 from amends.common.monitoring.tracing import find_tracer
+from amends.common.threads import join_within
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +43,7 @@ def exported_spans(service: str) -> Iterator[Any]:
         if provider is not None:
             flush = threading.Thread(target=provider.shutdown, name="amends-span-flush", daemon=True)
             flush.start()
-            flush.join(FLUSH_S)
+            join_within(flush, FLUSH_S)
 
 
 def _is_export_asked_for() -> bool:

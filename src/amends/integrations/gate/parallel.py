@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.common.errors import SettingsWrong
+from amends.common.threads import join_within
 from amends.compensators.checks.rules import describe_exception, why_answer_fails
 from amends.kafka.errors import KafkaFault
 from amends.tools.calling.exemption import exempt
@@ -86,7 +87,7 @@ def run_checks(checks: Sequence[Check], cache: PassCache, started: float, within
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(max(0, deadline - time.monotonic()))
+        join_within(thread, max(0, deadline - time.monotonic()))
     failures: dict[str, dict[str, list[str]]] = {}
     for check, reason in zip(due, list(reasons), strict=True):
         if reason is None:

@@ -23,6 +23,7 @@ import logging
 import threading
 import time
 
+from amends.common.threads import join_within
 from amends.kafka.consume.recent_checks import read_failed_checks
 from amends.kafka.errors import AccessRefused, KafkaFault
 from amends.kafka.settings import KafkaSettings
@@ -58,7 +59,7 @@ class IncidentReader:
     def result(self, deadline: float) -> tuple[UndoCheck, ...]:
         """Return the failed checks, after waiting for the read until the monotonic time `deadline`."""
         if (thread := self._thread) is not None:
-            thread.join(max(0, deadline - time.monotonic()))
+            join_within(thread, max(0, deadline - time.monotonic()))
             if thread.is_alive():
                 self._warn("Kafka has not answered in time. Raise the gate's `within`, or set AMENDS_CONSOLE__URL")
         return self._checks if time.monotonic() - self._read_at <= LIVE_MS / 1000 else ()

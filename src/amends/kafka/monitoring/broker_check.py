@@ -15,6 +15,7 @@ from typing import Self
 from confluent_kafka import KafkaException
 
 from amends.common.monitoring.health_server import Health, HealthServer
+from amends.common.threads import join_within
 from amends.kafka.client.connection_watch import LOST_AFTER_S, ConnectionWatch
 from amends.kafka.client.fork_safety import Producer
 from amends.kafka.client.options import common_options, logger
@@ -53,7 +54,7 @@ class BrokerMonitor:
     def stop(self) -> None:
         """Stop checking. Waits at most for the request in progress."""
         self._stopping.set()
-        self._thread.join(2 * ANSWER_WITHIN_S)
+        join_within(self._thread, 2 * ANSWER_WITHIN_S)
 
     def silent_ms(self) -> int:
         """Return the time since a broker last responded, or since this monitor was created if none has."""
