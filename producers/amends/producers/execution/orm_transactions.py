@@ -78,7 +78,7 @@ def is_in_callers_flush() -> bool:
 
 @contextmanager
 def watch_orms(begin: BeginCall) -> Iterator[set[Any]]:
-    """Surround a tool. The set gets the connections on which an ORM sends a write meanwhile, and their drivers'."""
+    """Surround a tool. The set gets each ORM connection on which it writes, and the driver's connection below it."""
     used: set[Any] = set()
     with ExitStack() as stack:
         if "sqlalchemy.orm" in sys.modules:
@@ -181,7 +181,8 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
     _listen_to_sessions()
     before = {session: _list_unflushed(session) for session in _list_open()}
     written: set[Any] = set()
-    token = _written.set(_Written(written, used, {each: _describe_flush(each) for each in before}, {}))
+    callers_changes = {session: _describe_flush(session) for session in before}
+    token = _written.set(_Written(written, used, callers_changes, callers_flushes={}))
     try:
         yield
     finally:
@@ -217,8 +218,7 @@ def _list_open() -> list[Any]:
 def _list_unflushed(session: Any) -> set[object]:
     """Identify each pending deletion and assignment, for which a session has no event."""
     with suppress(RuntimeError):  # another thread is using the session, so this tool is not
-        assigned = {(state, name, id(value)) for state, name, value in _list_assigned(session.dirty)}
-        return {*assigned, *map(id, session.deleted)}
+        return _identify(_list_assigned(session.dirty), session.deleted)
     return set()
 
 
@@ -230,8 +230,13 @@ def _describe_flush(session: Any) -> set[object] | None:
             return None
         assigned = _list_assigned((*added, *session.dirty))
         if not any(isinstance(value, _CHANGED_IN_PLACE) for _, _, value in assigned):
-            return {*((state, name, id(value)) for state, name, value in assigned), *map(id, session.deleted)}
+            return _identify(assigned, session.deleted)
     return None
+
+
+def _identify(assigned: list[tuple[Any, str, object]], deleted: Iterable[object]) -> set[object]:
+    assignments = {(state, name, id(value)) for state, name, value in assigned}
+    return {*assignments, *map(id, deleted)}
 
 
 def _list_assigned(objects: Iterable[object]) -> list[tuple[Any, str, object]]:

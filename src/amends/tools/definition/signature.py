@@ -166,8 +166,7 @@ class Shape:
 
     def list_unknown(self) -> list[str]:
         """Return the parameters whose annotations name an unknown class, so that no value can be fitted to them."""
-        hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
-        return [name for name, hint in hints.items() if has_text(hint) or _is_incomplete(_adapter(hint))]
+        return [name for name, hint in self._resolve_all().items() if has_text(hint) or _is_incomplete(_adapter(hint))]
 
     def find_hidden(self, given: Mapping[str, object]) -> Hidden:
         """Return what a call must hide. If only a type checker imports a class, only its values show its secrets."""
@@ -177,13 +176,17 @@ class Shape:
         secrets = hidden.secrets.union(name for name in self.unresolved if has_marked_class(given.get(name)))
         return Hidden(secrets, hidden.masking.union(self.unresolved))
 
+    def _resolve_all(self) -> dict[str, Any]:
+        return {name: self.resolve(hint) for name, hint in self.hints.items()}
+
     def _read_hidden(self) -> Hidden:
         """Read the annotations, and again if one was unresolved and the module has since defined more names."""
         version = len(_names_of(underlying(self.function))) if self.unresolved else 0
         if (hidden := self._hidden.get(version)) is None:
-            hints = {name: self.resolve(hint) for name, hint in self.hints.items()}
+            hints = self._resolve_all()
             secrets = self.marked.union(name for name, hint in hints.items() if is_secret(hint))
-            hidden = Hidden(secrets, frozenset(name for name, hint in hints.items() if holds_masked(hint)))
+            masking = frozenset(name for name, hint in hints.items() if holds_masked(hint))
+            hidden = Hidden(secrets, masking)
             self._hidden.clear()
             self._hidden[version] = hidden
         return hidden
