@@ -67,6 +67,7 @@ from amends.producers.model.effects import (
     Admit,
     AdmitAgain,
     Admitted,
+    CheckAfterCommit,
     Closed,
     Diverged,
     IdTaken,
@@ -403,8 +404,24 @@ class CallLog:
         after = call.after and self._step_ids(call.after)
         deciding = self._self_undos.deciding(tool_name)
         admitted = Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
-        was_gone = step.step_id if self.kept is not None and step.step_id in self.kept.lost_again else call.gone
-        return replace(admitted, was_gone=was_gone) if was_gone else admitted
+        if self.kept is None:
+            return admitted
+        was_gone = step.step_id if step.step_id in self.kept.lost_again else call.gone
+        return replace(admitted, was_gone=was_gone, may_be_cancelled=again and step.step_id in self.kept.unused)
+
+    def put_off(self, check: CheckAfterCommit) -> bool:
+        """Answer `CheckAfterCommit`."""
+        is_open = check.step_id in self.open_writes.open
+        if is_open and self.kept is not None:
+            self.kept.put_off[check.step_id] = check
+        return is_open
+
+    def list_due_checks(self) -> list[CheckAfterCommit]:
+        """Return the checks that were put off until a commit, and have had it."""
+        if self.kept is None:
+            return []
+        uncommitted = {*self.open_writes.open, *self.open_writes.lost}
+        return [check for id, check in self.kept.put_off.items() if id not in uncommitted]
 
     def judge_still_gone(self, report: ReportStillGone) -> NotMade:
         """Answer `ReportStillGone`."""

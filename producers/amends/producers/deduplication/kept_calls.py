@@ -37,11 +37,12 @@ from amends.producers.deduplication.job_history import (
 )
 from amends.producers.deduplication.kept_choices import find_kept_choices, find_refused_choice, is_ended_by
 from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep
-from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
+from amends.producers.model.effects import Admit, CheckAfterCommit, Diverged, NotMade, Pending, Recorded
+from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.schemas.facts import Fact, StepEvent
-from amends.schemas.rules.repeats import can_send_again, first_argument, is_work, list_built_on, sets_value
+from amends.schemas.rules.repeats import Write, can_send_again, first_argument, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
@@ -79,6 +80,8 @@ class KeptCalls:
     Attributes:
         made: Those steps. The caller adds each step that this try sends.
         lost_again: Those that were once committed, and whose re-send was not. That re-send may have found nothing.
+        unused: Those that no later call may have used up, so that only a cancellation would explain their absence.
+        put_off: By step id, the checks that await a commit.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
@@ -107,11 +110,11 @@ class KeptCalls:
             for name in call.started.attributes.get(IN_CHOICES, "").splitlines():
                 self._inside[name].append(id)
         self._doubted = list_doubted(history, calls)
-        built_on = list_built_on(list(kept.values()))
+        self._made_as = {id: _as_found(each, steps[id]) for id, each in kept.items()}
+        self._made_as |= {it.started.step_id: it for it in calls if it.has_succeeded and it.started.step_id in kept}
+        self.unused = kept.keys() - list_built_on(list(self._made_as.values()))
+        self.put_off: dict[str, CheckAfterCommit] = {}
         self._verified: set[str] = set()
-        self._verifiable = {
-            it.started.step_id: it for it in calls if it.has_succeeded and it.started.step_id not in built_on
-        }
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
         self._unrepeated = {id: each for id, each in kept.items() if is_work(each.contract, each.started.touches)}
         self._ahead = dict(self._unrepeated)
@@ -225,7 +228,8 @@ class KeptCalls:
         if step.step_id in self._verified and not step.is_doubted:  # this try may have used the effect up since
             return known
         self._verified.add(step.step_id)
-        return Recorded(step.step_id, known.payload, self._verifiable.get(step.step_id))
+        to_verify = self._made_as[step.step_id] if step.step_id in self.unused else None
+        return Recorded(step.step_id, known.payload, to_verify)
 
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)
@@ -260,6 +264,14 @@ class KeptCalls:
 
     def _diverge(self, why: str, name: str) -> None:
         self.divergence = self.divergence or why.format(name)
+
+
+def _as_found(call: Write, step: KnownStep) -> Write:
+    """Return a call with the result that its probe or an operator has found, if there is one."""
+    if not step.present:
+        return call
+    found = replace(call.started, status=SUCCEEDED, output_payload=step.payload, undo_arguments=step.undo_arguments)
+    return Write(call.contract, call.started, replace(found, makes=step.makes))
 
 
 def _may_have_new_result(contract: Contract, step: KnownStep) -> bool:

@@ -477,6 +477,7 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         searchable=None if bound.given is None or contract.undo is None else read_ahead(contract, bound.given),
         checks=tool.checks,
         verify=tool.verify if by_code else None,
+        probe=tool.probe,
         added=_list_added_defaults(bound, scope, defaults) if defaults else (),
         optional=tuple(defaults),
         choices=choosing.get(),

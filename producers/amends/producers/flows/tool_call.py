@@ -12,6 +12,7 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
         -> (AwaitProcessed) -> (ReadOthers) -> ReadStatus -> ReadClock  see `fencing`
         -> Invoke(key)
         -> (ReadImage) -> WriteEvent(SUCCEEDED | FAILED | UNKNOWN)
+        -> (AskPreflight)                                               see `missing_effects`
 
 - The tool runs only if STARTED is acknowledged. Otherwise NOT_EXECUTED is queued, and further calls and the report of
   success wait until it is written. Without it, a re-send could make a call that the agent was told had not happened.
@@ -42,7 +43,7 @@ from amends.producers.flows.intent import (
     build_started,
     encrypt_undo_secrets,
 )
-from amends.producers.flows.missing_effects import is_gone_flow
+from amends.producers.flows.missing_effects import is_cancelled_flow, is_gone_flow
 from amends.producers.flows.preflight import run_preflight
 from amends.producers.flows.signed_approval import confirm_approval
 from amends.producers.flows.spent_keys import unless_replayed
@@ -192,11 +193,12 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         outcome = build_outcome(started, call, result, config.limits, asked.wall_ms)
         result = unless_replayed(result, outcome, call, started.call_digest, status.attributes[UNDONE_IDS])
     yield from _write_outcome(started, call, result, config, asked)
-    if was_gone:  # a service that remembers the key answers with the booking that has been cancelled
+    if was_gone or admission.may_be_cancelled:  # a service that remembers the key answers with a cancelled booking
         now: Instant = yield ReadClock()
         outcome = build_outcome(started, call, result, config.limits, now.wall_ms)
-        if (yield from is_gone_flow(call, repeats.Write(call.contract, started, outcome))):
-            refusal: NotMade = yield ReportStillGone(was_gone, started.step_id, started.tool_name)
+        check = is_gone_flow if was_gone else is_cancelled_flow
+        if (yield from check(call, repeats.Write(call.contract, started, outcome))):
+            refusal: NotMade = yield ReportStillGone(was_gone or started.step_id, started.step_id, started.tool_name)
             return _result_without_call(refusal, call, subject, config, status)
     return result
 

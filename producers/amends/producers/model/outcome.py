@@ -119,6 +119,7 @@ class Call(SelectiveRecord):
         traceparent: The trace context of the call's span. If None, the workflow's is recorded.
         checks: What a pre-flight gate checks for the tool, by name.
         verify: Reads whether the call's effect is there.
+        probe: Reads whether the call was ever made.
         added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
         optional: The parameters that have defaults. Empty if no other scope has made a call.
         choices: The call's `IN_CHOICES`.
@@ -161,6 +162,7 @@ class Call(SelectiveRecord):
     optional: tuple[str, ...] = ()
     choices: str = ""
     lines: str | None = None
+    probe: Handler | None = None
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 

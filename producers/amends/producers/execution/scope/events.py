@@ -36,6 +36,7 @@ from amends.producers.model.effects import (
     Admit,
     AdmitAgain,
     Admitted,
+    CheckAfterCommit,
     ContinueInEpoch,
     DoubtSavepoint,
     Effect,
@@ -301,6 +302,8 @@ class EventTracker:
             return self.call_log.withdraw(effect.admitted)
         if isinstance(effect, ReportStillGone):
             return self.call_log.judge_still_gone(effect)
+        if isinstance(effect, CheckAfterCommit):
+            return self.call_log.put_off(effect)
         if isinstance(effect, KnowsCall):
             return self.call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):
