@@ -310,11 +310,9 @@ def test_a_mark_does_not_keep_a_retry_from_continuing(nightly):
 
 
 @pytest.mark.parametrize(("tries", "positions"), [(2, [1]), (1, [1, 2])])
-@pytest.mark.parametrize(("colleague", "left", "kinds"), [(None, 0, []), (7, 7, ["changed_since"])])
+@pytest.mark.parametrize("colleague", [None, 7])
 @pytest.mark.parametrize("has_commit", [False, True])
-def test_the_undo_of_a_rolled_back_cursor_blames_only_a_real_writer(
-    tries, positions, colleague, left, kinds, has_commit
-):
+def test_the_undo_of_a_rolled_back_cursor_blames_only_a_real_writer(tries, positions, colleague, has_commit):
     engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
     session = Session(engine)
 
@@ -345,6 +343,57 @@ def test_the_undo_of_a_rolled_back_cursor_blames_only_a_real_writer(
                 raise ConnectionError
         if colleague:
             move(colleague)
+        sandbox.advance("1h")
+        kinds = ["changed_since"] if colleague and has_commit else []
+        assert (read(), [each.kind for each in sandbox.incidents()]) == (colleague or 0, kinds)
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("store", "by_colleague", "left", "kinds"),
+    [
+        ("row", {}, {"name": "ada", "city": "Rome"}, []),
+        ("row", {"name": "cy"}, {"name": "cy", "city": "Rome"}, []),
+        ("row", {"city": "Oslo"}, {"name": "ada", "city": "Oslo"}, []),
+        ("row", {"name": "bob"}, {"name": "bob", "city": "Rome"}, ["changed_since"]),
+        ("service", {}, {"name": "ada", "city": "Rome"}, []),
+        ("service", {"name": "cy"}, {"name": "cy", "city": "Rome"}, ["changed_since"]),
+        ("service", {"city": "Oslo"}, {"name": "bob", "city": "Oslo"}, ["changed_since"]),
+    ],
+)
+def test_a_rollback_excuses_a_write_only_if_its_capture_reads_that_table(tmp_path, store, by_colleague, left, kinds):
+    """With a service, the rolled-back row is only a log."""
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Base.metadata.create_all(engine)
+    at_service = {"name": "ada", "city": "Rome"}
+
+    @reversible("rename", resources=["'customer'"], idempotency="natural")
+    def rename(name: str) -> None:
+        if store == "row":
+            order = session.get(Order, 1)
+            order.notes = {**order.notes, "name": name}  # it is never flushed
+        else:
+            at_service["name"] = name
+            session.add(Account(name=name))
+
+    @rename.capture(writes=lambda name, captured: {**captured, "name": name})
+    def read() -> dict:
+        with Session(engine) as own:
+            notes = dict(own.get(Order, 1).notes)
+        return notes if store == "row" else dict(at_service)
+
+    @rename.restore(arguments={"values": "captured"})
+    def write(values: dict) -> None:
+        at_service.update(values)
+        with Session(engine) as own, own.begin():
+            own.merge(Order(id=1, notes=dict(at_service)))
+
+    write({})
+    with Sandbox() as sandbox, Session(engine) as session:
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), session.begin():
+            rename("bob")
+            raise ConnectionError
+        write(by_colleague)
         sandbox.advance("1h")
         assert (read(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
     engine.dispose()

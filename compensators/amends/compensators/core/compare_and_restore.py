@@ -58,6 +58,10 @@ _CHANGED = (
     "the resource has changed since the call: it holds neither the value that the call wrote nor the previous value. "
     "It was not restored, so that the newer value is kept"
 )
+_WRITTEN_AGAIN = (
+    "the call's transaction was rolled back, but the resource holds what the call wrote. Another writer has probably "
+    "made the same change, so it was not restored. Restore it only if the tool also writes outside that transaction"
+)
 _AFTER_IMAGE_UNKNOWN = (
     "the resource no longer holds its previous value, and what the call wrote is unknown (the call was interrupted, or "
     "its write could not be read). The current value may come from another writer, so it was not restored. "
@@ -88,10 +92,22 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
 
     if digest(current) == step.rolled_back_to:
         return MatchesBeforeImage("the call's transaction was rolled back, and the resource holds its earlier value")
+    if step.is_rolled_back and is_whole:
+        if _holds_any_change(seen, written, step.captured):
+            return describe(_WRITTEN_AGAIN)
+        return MatchesBeforeImage("the call's transaction was rolled back, and the resource lacks what it wrote")
     if current == _as_stored(step.captured):
         if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
     return MatchesAfterImage() if is_as_written else describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
+
+
+def _holds_any_change(current: object, written: object, captured: object) -> bool:
+    """Return whether the resource, or one of its fields, has the value to which the call has changed it."""
+    if isinstance(current, dict) and isinstance(written, dict) and isinstance(captured, dict):
+        names = written.keys() | captured.keys()
+        return any(_holds_any_change(current.get(it), written.get(it), captured.get(it)) for it in names)
+    return _as_stored(current) == _as_stored(written) != _as_stored(captured)
 
 
 def _as_stored(value: object) -> bytes:

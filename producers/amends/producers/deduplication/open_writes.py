@@ -17,11 +17,12 @@ from __future__ import annotations
 import sys
 from collections import Counter
 
+from amends.producers.deduplication.captured_tables import captured_tables
 from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import COMMITTED, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
+from amends.schemas.attributes.jobs import CAPTURED_ROW, COMMITTED, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import digest_image
@@ -58,8 +59,9 @@ class OpenWrites:
         self.open = Counter[str]()
         self._certain: set[str] = set()  # the steps whose tools are known to have written
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
-        self._before: dict[str, str] = {}  # for those, the digest of the value from before the transaction
-        self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}  # the same, by resources and after-image
+        self._on_rollback: dict[str, dict[str, str]] = {}  # for those, the attributes that their undos then need
+        # by resources and after-image, the digest of the value from before the transaction
+        self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}
 
     def remember(self, event: Fact) -> None:
         """Note another scope's event."""
@@ -94,7 +96,7 @@ class OpenWrites:
         if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
         if not self._marked:  # a new transaction has begun
-            self._before.clear()
+            self._on_rollback.clear()
             self._before_of.clear()
         self._marked[step_id] = outcome
         if started is not None:
@@ -103,13 +105,16 @@ class OpenWrites:
 
     def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
         """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
-        if started.captured is None or outcome.written is None:
+        written = outcome.written or started.written  # a predicted after-image is only in STARTED
+        if started.captured is None or written is None:
             return
         before = self._before_of.get((started.touches, started.captured))
         if before is None:
             before = digest_image(started.captured)
-        self._before[outcome.step_id] = before
-        self._before_of[started.touches, outcome.written] = before
+        attributes = self._on_rollback[outcome.step_id] = {ROLLED_BACK_TO: before}
+        if (tables := captured_tables.get()) is not None and tables.overlap:
+            attributes[CAPTURED_ROW] = "true"
+        self._before_of[started.touches, written] = before
 
     def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:
         """Note what has become of a write. Return the event that lifts or confirms the step's mark, if that is due."""
@@ -138,6 +143,6 @@ class OpenWrites:
         self.dropped.add(outcome.step_id)
         self.lost.add(outcome.step_id)
         self.rolled_back[outcome.step_id] = None
-        if (before := self._before.get(outcome.step_id)) is None:  # only an undo that compares has to know
+        if (attributes := self._on_rollback.get(outcome.step_id)) is None:  # only an undo that compares has to know
             return None
-        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", ROLLED_BACK_TO: before})
+        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", **attributes})

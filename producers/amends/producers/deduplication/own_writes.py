@@ -22,6 +22,13 @@ _OF_LANGGRAPH = "checkpoint_ns"  # a column of its checkpointers, which write at
 _NOT_FOUND = ("DoesNotExist", "NoResultFound")  # `get_or_create` writes while it handles one
 
 
+def list_tables(sql: str) -> tuple[str, list[str]]:
+    """Return the table that a statement writes, or else "" and those that it reads."""
+    sql = sql.lower().replace('"', "").replace("`", "")
+    match = _WRITTEN.match(sql)
+    return (match[1], []) if match else ("", _READ.findall(sql))
+
+
 class OwnWrites:
     """The own writes of one try, and of its children in this process. `record` writes a HEARTBEAT's attributes."""
 
@@ -46,13 +53,11 @@ class OwnWrites:
 
     def begin(self, sql: str) -> Callable[[bool], None] | None:
         """Note a statement. If it is a write that must be recorded, return the function that reports its commit."""
-        sql = sql.lower().replace('"', "").replace("`", "")
-        match = _WRITTEN.match(sql)
-        if match is None:
-            self._read.update(_READ.findall(sql))
+        table, read = list_tables(sql)
+        if not table:
+            self._read.update(read)
             return None
-        table = match[1]
-        is_log = table not in self._read and not match[0].lstrip().startswith("update")
+        is_log = table not in self._read and not sql.lstrip().lower().startswith("update")
         if is_log or _OF_LANGGRAPH in sql or not self._undoable.total():
             return None
         error = sys.exception()

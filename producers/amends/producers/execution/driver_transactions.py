@@ -23,7 +23,12 @@ from amends.producers.deduplication.sql_transaction import (
     is_write,
     read_text,
 )
-from amends.producers.execution.orm_transactions import begin_own_write, is_in_callers_flush, is_in_orm_transaction
+from amends.producers.execution.orm_transactions import (
+    begin_own_write,
+    is_in_callers_flush,
+    is_in_orm_transaction,
+    note_tables,
+)
 from amends.tools.calling.blocks import find_owner
 
 IsOpen = Callable[[Any], bool]
@@ -90,6 +95,7 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
     if hasattr(sql, "as_string"):
         sql = sql.as_string(connection)
     text = read_text(sql)
+    note_tables(text)
     if (transaction := _transactions.get(connection)) is not None:
         transaction.note(text)
         if not transaction.is_followed:  # the connection's next transaction may be another job's

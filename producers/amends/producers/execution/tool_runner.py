@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
+from amends.producers.deduplication.captured_tables import noting_tables
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
@@ -294,7 +295,10 @@ class CallExecution:
                 self.mark(effect)
             return self._scope.perform(effect)
 
-        return drive(flow, perform)
+        if self.call.capture is None:
+            return drive(flow, perform)
+        with noting_tables():
+            return drive(flow, perform)
 
     async def run_async(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
         """Async version of `run`. The value that `invoke` returns is awaited."""
@@ -307,7 +311,8 @@ class CallExecution:
             return read_image(effect) if type(effect) is ReadImage else self._scope.perform_async(effect)
 
         try:
-            return await drive_async(flow, perform, partial(self._scope.at_once_or_later, on_event=self.mark))
+            with contextlib.nullcontext() if self.call.capture is None else noting_tables():
+                return await drive_async(flow, perform, partial(self._scope.at_once_or_later, on_event=self.mark))
         finally:
             self.left()
 
