@@ -16,7 +16,7 @@ from tests.services.transaction_cases import CASES, Service, Sqlite, committed, 
 
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools import KEY, OutcomeUnknown, StillThere, Undone, compensable, irreversible
+from amends.tools import KEY, OutcomeUnknown, StillThere, Undone, compensable, irreversible, reversible
 
 
 class Core(Sqlite):
@@ -308,3 +308,41 @@ def test_a_row_that_outlasts_undo_to_is_reported_and_does_not_stop_the_next_run(
             service.with_key("bob")
         assert service.statement == ["+ada", "-ada", "+bob"]
         assert [each.kind for each in sandbox.incidents()] == kinds
+
+
+@pytest.mark.parametrize(
+    ("is_row_committed", "colleague", "left", "kinds"),
+    [(True, [], [], []), (False, ["vip"], ["new", "vip"], ["changed_since"])],
+)
+def test_a_rollback_does_not_excuse_a_write_that_has_outlived_it(tmp_path, is_row_committed, colleague, left, kinds):
+    """The tags are at a service, and the capture only looks the account up."""
+    tags = []
+
+    def run(sql):
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as own, own:
+            own.execute(sql)
+
+    @reversible("tag", resources=["'ada'"], idempotency="natural")
+    def tag(name: str) -> None:
+        tags.append(name)
+        if is_row_committed:
+            run("update accounts set name = 'synced'")
+        connection.execute("insert into log values (1)" if is_row_committed else "update accounts set name = 'synced'")
+
+    @tag.capture
+    def read() -> list:
+        run("select name from accounts")
+        return list(tags)
+
+    @tag.restore(arguments={"before": "captured"})
+    def restore(before: list) -> None:
+        tags[:] = before
+
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, Sandbox() as sandbox:
+        Sqlite(connection).run("create table log (number)")
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), connection:
+            tag("new")
+            raise ConnectionError
+        tags += colleague
+        sandbox.advance("1h")
+        assert (tags, [each.kind for each in sandbox.incidents()]) == (left, kinds)

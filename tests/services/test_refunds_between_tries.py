@@ -3,7 +3,10 @@
 import asyncio
 import sqlite3
 import threading
+from asyncio import CancelledError
 from contextlib import closing, suppress
+from functools import partial
+from itertools import count
 
 import pytest
 
@@ -17,15 +20,17 @@ from amends.tools import KEY, Absent, OutcomeUnknown, Present, Step, StillThere,
 class Shop:
     """Its handlers open their own connections, as they must in a compensator."""
 
-    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True):
+    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True, settles_in="1ms"):
         self.path = path
         self.db = sqlite3.connect(path)
         self.db.execute("create table payments (key primary key)")
         self.charged = set()
         self.refunded = set()
         self.confirmed = 0
+        self.reads_row = not has_provider
+        self.on_verify = lambda: None
 
-        @compensable("charge", resources=["input.order"], settles_in="1ms")
+        @compensable("charge", resources=["input.order"], settles_in=settles_in)
         def charge(order: int, key: str = KEY) -> dict:
             if has_provider:
                 self.charged.add(key)
@@ -45,7 +50,8 @@ class Shop:
 
         @charge.verify
         def check(id: str):
-            is_there = id not in self.refunded if has_provider else id in self.list_rows()
+            self.on_verify()
+            is_there = id not in self.refunded and (not self.reads_row or id in self.list_rows())
             return StillThere() if is_there else Undone()
 
         if has_probe:
@@ -107,9 +113,9 @@ ROWS = pytest.mark.parametrize("stores_row", [True, False])
 
 @FAILURES
 @ROWS
-@pytest.mark.parametrize("pause", ["40s", "10m"])
-def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause):
-    shop = open_shop(stores_row=stores_row)
+@pytest.mark.parametrize(("pause", "settles_in"), [("40s", "1ms"), ("10m", "1ms"), ("10m", "5m")])
+def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause, settles_in):
+    shop = open_shop(stores_row=stores_row, settles_in=settles_in)
     fail(sandbox, shop, shop.run_job, how, pause)
     shop.refunded |= shop.charged
     for _ in range(3):
@@ -121,17 +127,47 @@ def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause):
 
 
 @FAILURES
-@ROWS
-def test_without_a_probe_a_job_still_does_not_succeed(sandbox, open_shop, how, stores_row):
-    shop = open_shop(stores_row=stores_row, has_probe=False)
+def test_a_jobs_own_loop_does_not_charge_again(sandbox, open_shop, how):
+    shop = open_shop()
     fail(sandbox, shop, shop.run_job, how)
     shop.refunded |= shop.charged
-    for _ in range(3):
-        with pytest.raises(OutcomeUnknown, match="Someone may have cancelled it"):
-            shop.run_job()
-        sandbox.advance("1m")
+    with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+        for _ in range(3):
+            with pytest.raises(OutcomeUnknown):
+                shop.charge(7)
+        raise ConnectionError
+    assert len(shop.charged) == 1
+
+
+@pytest.mark.parametrize("interrupted_read", [1, 2])
+def test_a_caller_that_is_interrupted_inside_verify_keeps_its_key(sandbox, open_shop, interrupted_read):
+    reads = count(1)
+
+    def interrupt():
+        if next(reads) == interrupted_read:
+            raise CancelledError
+
+    shop = open_shop()
+    fail(sandbox, shop, shop.run_job, "after_the_call")
+    shop.refunded |= shop.charged
+    shop.on_verify = interrupt
+    with workflow("job", retry_within="30m"), shop.db:
+        with pytest.raises(CancelledError):
+            shop.charge(7)
+        with pytest.raises(OutcomeUnknown):
+            shop.charge(7)
+    assert len(shop.charged) == 1
+
+
+@FAILURES
+@pytest.mark.parametrize("run", [Shop.run_job, Shop.run_turn])
+def test_a_verify_that_misses_only_the_uncommitted_row_refuses_nothing(sandbox, open_shop, how, run):
+    shop = open_shop()
+    shop.reads_row = True
+    fail(sandbox, shop, partial(run, shop), how)
+    assert "cannot be found" not in str(run(shop))
     sandbox.advance("1h")
-    assert (len(shop.charged), shop.count_rows(), sandbox.incidents()) == (1, 0, [])
+    assert (len(shop.charged - shop.refunded), shop.count_rows(), sandbox.incidents()) == (1, 1, [])
 
 
 @FAILURES
@@ -145,7 +181,7 @@ def test_a_job_succeeds_at_once_if_nobody_has_refunded(sandbox, open_shop, how, 
     assert (len(shop.charged), shop.refunded, shop.count_rows(), sandbox.incidents()) == (has_provider, set(), 1, [])
 
 
-def test_fail_on_starts_afresh_after_the_check_of_a_commit(sandbox, open_shop):
+def test_fail_on_starts_afresh(sandbox, open_shop):
     shop = open_shop(has_probe=False)
     fail(sandbox, shop, shop.run_job, "after_the_call")
     shop.refunded |= shop.charged
@@ -156,17 +192,29 @@ def test_fail_on_starts_afresh_after_the_check_of_a_commit(sandbox, open_shop):
     assert shop.count_rows() == 1
 
 
-def test_an_async_job_checks_its_commit_too(sandbox, open_shop):
-    async def retry():
-        async with workflow("job", retry_within="30m"):
-            with shop.db:
-                shop.charge(7)
+def test_an_async_verify_that_misses_only_the_uncommitted_row_refuses_nothing(sandbox, open_shop):
+    shop = open_shop()
 
-    shop = open_shop(has_probe=False)
-    fail(sandbox, shop, shop.run_job, "after_the_call")
-    shop.refunded |= shop.charged
-    with pytest.raises(OutcomeUnknown, match="Someone may have cancelled it"):
-        asyncio.run(retry())
+    @compensable("store", settles_in="1ms")
+    async def store(key: str = KEY) -> None:
+        shop.db.execute("insert into payments values ('row')")
+
+    @store.verify
+    async def check():
+        return StillThere() if shop.list_rows() else Undone()
+
+    async def run_tries():
+        for is_last in (False, True):
+            with suppress(ConnectionError):
+                async with workflow("job", retry_within="30m"):
+                    with shop.db:
+                        await store()
+                        if not is_last:
+                            raise ConnectionError
+
+    store.undo()(lambda key=KEY: None)
+    asyncio.run(run_tries())
+    assert shop.list_rows() == ["row"]
 
 
 def test_a_payment_that_the_job_has_used_up_is_no_refund(sandbox, open_shop):
@@ -181,10 +229,10 @@ def test_a_payment_that_the_job_has_used_up_is_no_refund(sandbox, open_shop):
     assert (shop.count_rows(), sandbox.incidents()) == (1, [])
 
 
-@pytest.mark.parametrize("undone_by", ["input.seat", "output.id"])
-def test_a_refusal_that_a_tool_returns_after_an_outage_reaches_the_job(sandbox, undone_by):
-    hold = compensable("hold", settles_in="1ms")(lambda seat, key=KEY: {"id": None, "status": "sold out"})
-    hold.undo(arguments={"id": undone_by})(lambda id, key=KEY: None)
+def test_a_refusal_that_a_tool_returns_after_an_outage_reaches_the_job(sandbox):
+    hold = compensable("hold", settles_in="1ms")(lambda seat, key=KEY: {"id": "h1", "status": "sold out"})
+    hold.undo(arguments={"id": "output.id"})(lambda id, key=KEY: None)
+    hold.probe(lambda: Absent())
     hold.verify(lambda id: Undone())
     sandbox.lose_request(hold)
     with suppress(OSError), workflow("job", retry_within="30m"):
@@ -193,14 +241,14 @@ def test_a_refusal_that_a_tool_returns_after_an_outage_reaches_the_job(sandbox, 
         assert hold("7A")["status"] == "sold out"
 
 
-@FAILURES
+@pytest.mark.parametrize("how", ["after_the_call", "kill_in"])
 @ROWS
 def test_a_chats_model_is_told(sandbox, open_shop, how, stores_row):
     shop = open_shop(stores_row=stores_row)
     fail(sandbox, shop, shop.run_turn, how)
     shop.refunded |= shop.charged
-    told = shop.run_turn()
-    assert shop.charged - shop.refunded or "cannot be found any more" in told
+    assert "cannot be found any more" in shop.run_turn()
+    assert len(shop.charged) == 1
 
 
 @FAILURES
@@ -209,6 +257,6 @@ def test_a_chats_model_is_told(sandbox, open_shop, how, stores_row):
 def test_a_chat_continues_if_nobody_has_refunded(sandbox, open_shop, how, has_probe, has_provider):
     shop = open_shop(has_probe=has_probe, has_provider=has_provider)
     fail(sandbox, shop, shop.run_turn, how)
-    assert "id" in shop.run_turn()
+    assert '{"id": ' in shop.run_turn()
     sandbox.advance("1h")
     assert (len(shop.charged - shop.refunded), shop.count_rows(), sandbox.incidents()) == (has_provider, 1, [])

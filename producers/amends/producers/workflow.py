@@ -7,7 +7,7 @@ import functools
 import inspect
 import logging
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from types import TracebackType
 from typing import Any, Literal, Self, cast
@@ -23,14 +23,12 @@ from amends.producers.execution.session import OBSERVING_WAITS_MS, Options, Sess
 from amends.producers.execution.tool_runner import BareRunner, ScopeRunner
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import EndFlow, Failed, OnExisting, OpenFlow, Outcome
-from amends.producers.flows.missing_effects import check_committed_flow
 from amends.producers.flows.preflight import Preflight
 from amends.producers.flows.savepoints import NOT_UNDONE
 from amends.producers.flows.verdict import FailFlow, ending_as
 from amends.producers.gating import Gate, WorkflowGate, gated_reference_flow
 from amends.producers.model.call_results import CallResult
 from amends.producers.model.clean_exit import is_clean_exit
-from amends.producers.model.effects import Effect
 from amends.producers.model.error_messages import diverged, inner_job_ended, retry_diverged
 from amends.producers.model.job_results import encode_result
 from amends.producers.model.queue_signals import RetryRequested, is_replacement, raise_if_retry
@@ -615,8 +613,6 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if is_replacement(error):
             error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
-        if cause is None and (check := self._check_committed()) is not None:
-            cause = drive(check, session.scope.perform)
         try:
             flow = self._end(cause, rejection)
             if flow is not None:
@@ -655,8 +651,6 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         if is_replacement(error):
             error = None  # it still propagates
         cause = (rejection or self._find_divergence()) if error is None else error
-        if cause is None and (check := self._check_committed()) is not None:
-            cause = await drive_async(check, session.scope.perform_async, session.scope.at_once_or_later)
         try:
             flow = self._end(cause, rejection)
             if flow is not None:
@@ -701,12 +695,6 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
             if calls.kept.divergence:
                 return retry_diverged(self.id, calls.kept.divergence)
         return diverged(self.id) if calls.replay.misleading else None
-
-    def _check_committed(self) -> Generator[Effect, Any, BaseException | None] | None:
-        """Return the flow that verifies the calls which a retry has sent again inside a transaction, if any."""
-        live = self._session.live
-        checks = None if live is None or self._has_failed else live.scope.events.call_log.list_due_checks()
-        return check_committed_flow(self.id, checks) if checks else None
 
     def _keep_result[R](self, value: R, shape: Shape | None) -> R:
         """Have a job's result recorded with its success, and return it. Raises RetryRequested."""

@@ -59,8 +59,8 @@ _CHANGED = (
     "It was not restored, so that the newer value is kept"
 )
 _WRITTEN_AGAIN = (
-    "the call's transaction was rolled back, but the resource holds what the call wrote. Another writer has probably "
-    "made the same change, so it was not restored. Restore it only if the tool also writes outside that transaction"
+    "the call's transaction was rolled back, but the resource may hold what the call wrote. That is probably another "
+    "writer's change, so it was not restored. Restore it only if the tool also writes outside that transaction"
 )
 _AFTER_IMAGE_UNKNOWN = (
     "the resource no longer holds its previous value, and what the call wrote is unknown (the call was interrupted, or "
@@ -103,11 +103,13 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
 
 
 def _holds_any_change(current: object, written: object, captured: object) -> bool:
-    """Return whether the resource, or one of its fields, has the value to which the call has changed it."""
+    """Return whether the resource, or one of its fields, may still show what the call has changed."""
     if isinstance(current, dict) and isinstance(written, dict) and isinstance(captured, dict):
         names = written.keys() | captured.keys()
         return any(_holds_any_change(current.get(it), written.get(it), captured.get(it)) for it in names)
-    return _as_stored(current) == _as_stored(written) != _as_stored(captured)
+    if _as_stored(captured) in (_as_stored(current), _as_stored(written)):
+        return False
+    return isinstance(current, list) or _as_stored(current) == _as_stored(written)  # a list may have a further item
 
 
 def _as_stored(value: object) -> bytes:

@@ -67,7 +67,6 @@ from amends.producers.model.effects import (
     Admit,
     AdmitAgain,
     Admitted,
-    CheckAfterCommit,
     Closed,
     Diverged,
     IdTaken,
@@ -386,8 +385,10 @@ class CallLog:
             self.replay.note(step)
         if self._savepoints.has_any and (call.status.superseded or not call.status.own):  # it takes a second scope
             self.replay.learn(call, step)
+        to_verify = None
         if self.kept is not None:
             self.kept.made.append(step)
+            to_verify = self.kept.find_to_verify(step)
         self.sites.reach(call, step.step_id)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
@@ -407,27 +408,14 @@ class CallLog:
         if self.kept is None:
             return admitted
         was_gone = step.step_id if step.step_id in self.kept.lost_again else call.gone
-        return replace(admitted, was_gone=was_gone, may_be_cancelled=again and step.step_id in self.kept.unused)
-
-    def put_off(self, check: CheckAfterCommit) -> bool:
-        """Answer `CheckAfterCommit`."""
-        is_open = check.step_id in self.open_writes.open
-        if is_open and self.kept is not None:
-            self.kept.put_off[check.step_id] = check
-        return is_open
-
-    def list_due_checks(self) -> list[CheckAfterCommit]:
-        """Return the checks that were put off until a commit, and have had it."""
-        if self.kept is None:
-            return []
-        uncommitted = {*self.open_writes.open, *self.open_writes.lost}
-        return [check for id, check in self.kept.put_off.items() if id not in uncommitted]
+        return replace(admitted, was_gone=was_gone, to_verify=to_verify)
 
     def judge_still_gone(self, report: ReportStillGone) -> NotMade:
         """Answer `ReportStillGone`."""
         assert self.kept is not None
         if report.step_id != report.first_step_id:
-            return self.kept.diverge_unseen(report.tool_name)
+            return self.kept.diverge_unseen(report.call.contract.tool_name)
+        self._retries.expect(report.call, self._steps[report.step_id])  # or the job's own loop would get a new key
         return self.kept.note_still_gone(report.step_id)
 
     def remembers(self, call_digest: str | None) -> bool:

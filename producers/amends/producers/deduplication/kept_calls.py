@@ -37,7 +37,7 @@ from amends.producers.deduplication.job_history import (
 )
 from amends.producers.deduplication.kept_choices import find_kept_choices, find_refused_choice, is_ended_by
 from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep
-from amends.producers.model.effects import Admit, CheckAfterCommit, Diverged, NotMade, Pending, Recorded
+from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
@@ -80,8 +80,6 @@ class KeptCalls:
     Attributes:
         made: Those steps. The caller adds each step that this try sends.
         lost_again: Those that were once committed, and whose re-send was not. That re-send may have found nothing.
-        unused: Those that no later call may have used up, so that only a cancellation would explain their absence.
-        put_off: By step id, the checks that await a commit.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
@@ -110,10 +108,7 @@ class KeptCalls:
             for name in call.started.attributes.get(IN_CHOICES, "").splitlines():
                 self._inside[name].append(id)
         self._doubted = list_doubted(history, calls)
-        self._made_as = {id: _as_found(each, steps[id]) for id, each in kept.items()}
-        self._made_as |= {it.started.step_id: it for it in calls if it.has_succeeded and it.started.step_id in kept}
-        self.unused = kept.keys() - list_built_on(list(self._made_as.values()))
-        self.put_off: dict[str, CheckAfterCommit] = {}
+        self._verifiable = _list_verifiable(calls, steps)
         self._verified: set[str] = set()
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
         self._unrepeated = {id: each for id, each in kept.items() if is_work(each.contract, each.started.touches)}
@@ -188,6 +183,10 @@ class KeptCalls:
         # An earlier attempt may have got no answer. The rollback then finds out what became of it.
         return bool(repeats) and not repeats[-1].present and is_ended_by(error, refused)
 
+    def find_to_verify(self, step: KnownStep) -> Write | None:
+        """Return the earlier call to verify before a step is sent again, unless this try may have used it up."""
+        return None if step.attempts.get(step.own_attempt) is SUCCEEDED else self._verifiable.get(step.step_id)
+
     def note_still_gone(self, step_id: str) -> Pending:
         """Return what this try gets, however often it asks, for a call whose effect a re-send has not brought back."""
         return self._still_gone.setdefault(step_id, Pending(step_id, open=False, why=_STILL_GONE))
@@ -228,8 +227,7 @@ class KeptCalls:
         if step.step_id in self._verified and not step.is_doubted:  # this try may have used the effect up since
             return known
         self._verified.add(step.step_id)
-        to_verify = self._made_as[step.step_id] if step.step_id in self.unused else None
-        return Recorded(step.step_id, known.payload, to_verify)
+        return Recorded(step.step_id, known.payload, self._verifiable.get(step.step_id))
 
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)
@@ -266,12 +264,20 @@ class KeptCalls:
         self.divergence = self.divergence or why.format(name)
 
 
-def _as_found(call: Write, step: KnownStep) -> Write:
-    """Return a call with the result that its probe or an operator has found, if there is one."""
-    if not step.present:
-        return call
-    found = replace(call.started, status=SUCCEEDED, output_payload=step.payload, undo_arguments=step.undo_arguments)
-    return Write(call.contract, call.started, replace(found, makes=step.makes))
+def _list_verifiable(calls: Sequence[Write], steps: Mapping[str, KnownStep]) -> dict[str, Write]:
+    """Return the first STARTED and the latest result of each step whose effect no later call may have used up."""
+    writes: dict[str, Write] = {}
+    for call in calls:
+        if (step := steps.get(call.started.step_id)) is None:
+            continue
+        write = writes.setdefault(step.step_id, Write(call.contract, call.started))
+        if call.has_succeeded:
+            write.outcome = call.outcome
+        elif step.present and write.outcome is None:  # its probe or an operator may have found it
+            found = replace(call.started, status=SUCCEEDED, output_payload=step.payload, makes=step.makes)
+            write.outcome = replace(found, undo_arguments=step.undo_arguments)
+    built_on = list_built_on(list(writes.values()))
+    return {id: each for id, each in writes.items() if id not in built_on}
 
 
 def _may_have_new_result(contract: Contract, step: KnownStep) -> bool:

@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 from weakref import ProxyType, WeakKeyDictionary, ref
 
+from amends.producers.deduplication.call_tables import call_tables
 from amends.producers.deduplication.sql_transaction import (
     BeginCall,
     EndWrite,
@@ -23,12 +24,7 @@ from amends.producers.deduplication.sql_transaction import (
     is_write,
     read_text,
 )
-from amends.producers.execution.orm_transactions import (
-    begin_own_write,
-    is_in_callers_flush,
-    is_in_orm_transaction,
-    note_tables,
-)
+from amends.producers.execution.orm_transactions import begin_own_write, is_in_callers_flush, is_in_orm_transaction
 from amends.tools.calling.blocks import find_owner
 
 IsOpen = Callable[[Any], bool]
@@ -95,21 +91,22 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
     if hasattr(sql, "as_string"):
         sql = sql.as_string(connection)
     text = read_text(sql)
-    note_tables(text)
     if (transaction := _transactions.get(connection)) is not None:
         transaction.note(text)
         if not transaction.is_followed:  # the connection's next transaction may be another job's
             _transactions.pop(connection, None)
+    if (tables := call_tables.get()) is not None:
+        tables.note_read(text)
     if (written := _written.get()) is None:
         _note_outside_tool(connection, text, is_open)
     elif is_end(text) or not is_open(connection):
         written.pop(connection, None)
-    elif is_in_callers_flush():
-        return
-    elif is_write(text):
-        _note_write(connection, _Write(is_open, is_certain=True))
-    elif calls_function(text):
-        _note_write(connection, _Write(is_open, is_certain=False))
+        if tables is not None:
+            tables.written.pop(connection, None)
+    elif not is_in_callers_flush() and ((is_certain := is_write(text)) or calls_function(text)):
+        _note_write(connection, _Write(is_open, is_certain))
+        if tables is not None:
+            tables.note_write(connection, text)
 
 
 def _note_write(connection: Any, write: _Write) -> None:

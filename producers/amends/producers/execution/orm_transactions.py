@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from amends.producers.deduplication.captured_tables import captured_tables
+from amends.producers.deduplication.call_tables import call_tables
 from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, is_write
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
@@ -66,12 +66,6 @@ def begin_own_write(sql: object, *, follows_any: bool = False) -> EndWrite | Non
     return (lambda _: None) if end is None and follows_any and is_write(sql) else end
 
 
-def note_tables(sql: object) -> None:
-    """Pass a statement to the running call's `CapturedTables`."""
-    if (tables := captured_tables.get()) is not None and isinstance(sql, str):
-        tables.note_statement(sql, is_of_tool=find_step() is not None)
-
-
 def is_in_orm_transaction() -> bool:
     """Return whether the caller has an open `atomic` block or session, in which a tool could write."""
     return bool(_list_atomic_connections() or _list_open())
@@ -117,7 +111,8 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
-    note_tables(sql)
+    if (tables := call_tables.get()) is not None:
+        tables.note_read(str(sql))
     connection = context["connection"]
     if str(sql).startswith("RELEASE SAVEPOINT") and _is_in_test_case(connection, depth=-1):
         for entry in connection.run_on_commit:  # outside the test, the program's block would have committed here
@@ -166,6 +161,8 @@ def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> It
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
         if connection not in used and is_write(sql):
             used.update((connection, connection.connection))
+        if (tables := call_tables.get()) is not None and is_write(sql):
+            tables.note_write(connection, str(sql))
         return execute(sql, *arguments)
 
     callbacks = _count_callbacks(connection)
@@ -202,8 +199,8 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
         for session in written:
             if session.in_transaction():
                 session.info[_HAS_TOOLS_WRITE] = True
-                if (tables := captured_tables.get()) is not None:
-                    tables.note_writes(_list_changed_tables(session))
+                if (tables := call_tables.get()) is not None:
+                    tables.note_changed(session, _list_changed_tables(session))
                 _await_session(session, begin(True))
         for session in before.keys() - written:
             if session.in_transaction() and (session.info.get(_WRITES) or _is_block(session.get_transaction())):

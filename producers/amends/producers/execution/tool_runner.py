@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
-from amends.producers.deduplication.captured_tables import noting_tables
+from amends.producers.deduplication.call_tables import noting_tables
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
@@ -250,6 +250,7 @@ class CallExecution:
         self._observer = observer
         self.started: StepEvent | None = None
         self.span: Span | None = None
+        self._notes_tables = scope.events.follows_transactions and (call.capture or call.verify) is not None
         if scope.on_call is not None:
             scope.on_call(call.contract)
         if scope.span is not None:
@@ -295,7 +296,7 @@ class CallExecution:
                 self.mark(effect)
             return self._scope.perform(effect)
 
-        if self.call.capture is None:
+        if not self._notes_tables:
             return drive(flow, perform)
         with noting_tables():
             return drive(flow, perform)
@@ -310,9 +311,12 @@ class CallExecution:
                 return self._invoke_within(around(self._scope, self.call.contract.tool_name, invoke), effect)
             return read_image(effect) if type(effect) is ReadImage else self._scope.perform_async(effect)
 
+        at_once = partial(self._scope.at_once_or_later, on_event=self.mark)
         try:
-            with contextlib.nullcontext() if self.call.capture is None else noting_tables():
-                return await drive_async(flow, perform, partial(self._scope.at_once_or_later, on_event=self.mark))
+            if not self._notes_tables:
+                return await drive_async(flow, perform, at_once)
+            with noting_tables():
+                return await drive_async(flow, perform, at_once)
         finally:
             self.left()
 

@@ -114,7 +114,7 @@ class Admitted(Record):
     key: str = ""  # the caller's own idempotency key, if the step has one
     may_undo: bool = False  # it is an undo's `agent_tool`, so its STARTED may queue events for other workflows
     was_gone: str = ""  # the step whose missing effect it is to bring back, which `verify` must confirm
-    may_be_cancelled: bool = False  # a job's earlier try has sent it, and no later call has used its effect
+    to_verify: repeats.Write | None = None  # a job's earlier try has sent it, and someone may have cancelled it since
 
 
 class Recorded(Record):
@@ -328,22 +328,14 @@ class AdmitAgain(Record):
 
 
 class ReportStillGone(Record):
-    """Report that `verify` does not find a call that a job's retry has just made again.
+    """Report that `verify` does not find a call that was made again because it did not find the first one.
 
     Result: the `NotMade` that the job gets in place of the result.
     """
 
     first_step_id: str
     step_id: str
-    tool_name: str
-
-
-class CheckAfterCommit(Record):
-    """Put a check off until the end of a job's try, if the step has an uncommitted write. Result: whether it has."""
-
-    step_id: str
-    tool_name: str
-    is_gone: Callable[[], Generator[Effect, Any, bool]]
+    call: Admit
 
 
 class ReadClock(Record):
@@ -471,7 +463,6 @@ Effect = (
     | Admit
     | AdmitAgain
     | ReportStillGone
-    | CheckAfterCommit
     | ReadClock
     | ReadStatus
     | WriteEvent

@@ -107,7 +107,7 @@ An undo that finds that value blames no other writer.
 """
 
 CAPTURED_ROW = declare("captured_row", "StepEvent", FLAG, "0.9.0", IGNORED)
-"""Beside `rolled_back_to`, the capture has read a table that the tool has written, so the call is gone."""
+"""Beside `rolled_back_to`, the capture has read a table that the tool has written in that transaction."""
 
 CHOICE = declare("choice", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
 """On a HEARTBEAT, the name that the job has given to `once`."""

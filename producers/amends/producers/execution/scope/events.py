@@ -36,7 +36,6 @@ from amends.producers.model.effects import (
     Admit,
     AdmitAgain,
     Admitted,
-    CheckAfterCommit,
     ContinueInEpoch,
     DoubtSavepoint,
     Effect,
@@ -302,8 +301,6 @@ class EventTracker:
             return self.call_log.withdraw(effect.admitted)
         if isinstance(effect, ReportStillGone):
             return self.call_log.judge_still_gone(effect)
-        if isinstance(effect, CheckAfterCommit):
-            return self.call_log.put_off(effect)
         if isinstance(effect, KnowsCall):
             return self.call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):

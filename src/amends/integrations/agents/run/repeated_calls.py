@@ -28,6 +28,7 @@ from amends.producers.extension.model import (
     Returned,
     is_cancelled_flow,
     is_gone_flow,
+    may_miss_open_row,
     read_label,
 )
 from amends.schemas.attributes.calls import LABEL
@@ -201,13 +202,14 @@ def _resend(
     is_uncommitted = UNCOMMITTED in write.started.attributes
     if is_repeat and can_send_again(call.contract, clock.wall_ms() - write.started.timestamp_ms):
         root.note_continued(write.task_id)
-        is_unused = _is_unused(root, write)
+        may_be_cancelled = is_uncommitted and _is_unused(root, write)
+        was_cancelled = may_be_cancelled and (yield from is_cancelled_flow(call, write, handle.config.limits))
         result, outcome = yield from handle.resend_flow(call, write.started)
         if outcome.status is not StepStatus.SUCCEEDED:
             root.open_calls().index.writes.forget_repeat(write)  # its next try must use this key too
             return result
-        check = is_cancelled_flow if is_uncommitted else is_gone_flow
-        if not (is_unused and (yield from check(call, Write(call.contract, write.started, outcome)))):
+        was_gone = not is_uncommitted or (was_cancelled and not may_miss_open_row())
+        if not (was_gone and (yield from is_gone_flow(call, Write(call.contract, write.started, outcome)))):
             write.renew(outcome)
             if invocation is not None:
                 invocation.not_made(call, handle, None)
