@@ -7,6 +7,7 @@ A child's calls are on another partition, so only the library sees a point of no
 from __future__ import annotations
 
 from amends.processors.aggregate import status_shards
+from amends.processors.aggregate.cut_off_calls import has_returned
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, Header, Step, UndoState, replace, truncate_text
 from amends.processors.model.step_queries import call_status
@@ -179,7 +180,8 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
 def _build_entry(step: Step, state: CallState) -> Entry:
     if step.child is not None:
         return Entry(shorten(step.step_id), state, step.child.workflow_id)
-    return Entry(shorten(step.step_id), state, is_unconfirmed=step.is_cut_off or call_status(step) is not PRESENT)
+    is_unfinished = step.is_cut_off and not has_returned(step)  # after Stop, a tool's thread may still run to its end
+    return Entry(shorten(step.step_id), state, is_unconfirmed=is_unfinished or call_status(step) is not PRESENT)
 
 
 def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:

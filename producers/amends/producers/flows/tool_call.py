@@ -11,7 +11,6 @@ may have had an effect. The flow yields these I/O requests, of which a plain cal
         -> (AwaitPendingWrites)                                         see `tree_undos`
         -> (AwaitProcessed) -> (ReadOthers) -> ReadStatus -> ReadClock  see `fencing`
         -> Invoke(key)
-        -> (AskPreflight)                                               see `missing_effects`
         -> (ReadImage) -> WriteEvent(SUCCEEDED | FAILED | UNKNOWN)
 
 - The tool runs only if STARTED is acknowledged. Otherwise NOT_EXECUTED is queued, and further calls and the report of
@@ -43,7 +42,7 @@ from amends.producers.flows.intent import (
     build_started,
     encrypt_undo_secrets,
 )
-from amends.producers.flows.missing_effects import is_cancelled_flow, is_gone_flow, may_miss_open_row
+from amends.producers.flows.missing_effects import is_gone_flow
 from amends.producers.flows.preflight import run_preflight
 from amends.producers.flows.signed_approval import confirm_approval
 from amends.producers.flows.spent_keys import unless_replayed
@@ -133,12 +132,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         asked = yield ReadClock()  # a slow check must not count against the half lease
     if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
-    was_cancelled = False
-    if admission.to_verify is not None and not admission.was_gone:
-        was_cancelled = yield from _withdraw_on_error(
-            is_cancelled_flow(call, admission.to_verify, config.limits), admission
-        )
-        asked = yield ReadClock()  # a slow check must not count against the half lease
+    was_gone = admission.was_gone
     probe_needs_own_key = admission.key and call.contract.probe is not None
     if probe_needs_own_key and not config.fleet.can_probe_own_key:
         yield Withdraw(admission)
@@ -197,18 +191,13 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
     if UNDONE_IDS in status.attributes:
         outcome = build_outcome(started, call, result, config.limits, asked.wall_ms)
         result = unless_replayed(result, outcome, call, started.call_digest, status.attributes[UNDONE_IDS])
-    is_still_gone = False
-    if admission.was_gone or (was_cancelled and not may_miss_open_row()):
-        # This precedes the outcome, which must not say that a caller who is interrupted here has got the result.
+    yield from _write_outcome(started, call, result, config, asked)
+    if was_gone:  # a service that remembers the key answers with the booking that has been cancelled
         now: Instant = yield ReadClock()
         outcome = build_outcome(started, call, result, config.limits, now.wall_ms)
-        earlier = to_verify or admission.to_verify
-        first = earlier.started if earlier and earlier.started.step_id == started.step_id else started
-        is_still_gone = yield from is_gone_flow(call, repeats.Write(call.contract, first, outcome))
-    yield from _write_outcome(started, call, result, config, asked)
-    if is_still_gone:  # a service that remembers the key answers with the booking that has been cancelled
-        refusal: NotMade = yield ReportStillGone(admission.was_gone or started.step_id, started.step_id, admit)
-        return _result_without_call(refusal, call, subject, config, status)
+        if (yield from is_gone_flow(call, repeats.Write(call.contract, started, outcome))):
+            refusal: NotMade = yield ReportStillGone(was_gone, started.step_id, started.tool_name)
+            return _result_without_call(refusal, call, subject, config, status)
     return result
 
 
@@ -254,16 +243,6 @@ def _require_approvable(call: Call, subject: str) -> None:
     for formless in opaque_in(decoded_form(dict(call.arguments))):
         if not formless.type.startswith("pydantic.types.Secret"):
             raise error_messages.not_approvable(subject, formless.type)
-
-
-def _withdraw_on_error(check: Generator[Effect, Any, bool], admission: Admitted) -> Generator[Effect, Any, bool]:
-    try:
-        return (yield from check)
-    except GeneratorExit:
-        raise
-    except BaseException:
-        yield Withdraw(admission)
-        raise
 
 
 def _result_without_call(

@@ -1,11 +1,14 @@
 """A receipt says only what the calendar shows, and an older turn is undone only if no later one relies on it."""
 
+import asyncio
+import threading
 import uuid
 from asyncio import CancelledError
 from contextlib import suppress
 from itertools import count
 
 import pytest
+from tests.support.kafka_helpers import eventually
 
 from amends.integrations import answering, read_outcome, undo_last_request
 from amends.integrations.tool_loop import protect
@@ -300,3 +303,29 @@ def test_an_older_turn_stays_while_a_later_one_may_rely_on_a_call_whose_undo_is_
     [incident] = sandbox.incidents()
     sandbox.decide(incident, "mark-undone")
     assert (undo(first, keep_later=True).is_undone, calendar.titles) == (True, [])
+
+
+def test_a_tool_that_runs_to_its_end_after_stop_is_done(sandbox):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @compensable("pay.charge", label="the payment")
+    def charge(key: str = KEY) -> None:
+        has_begun.set()
+        may_end.wait(60)
+
+    charge.undo()(lambda key=KEY: None)
+
+    async def answer():
+        async with protect([charge], chat="keep", undo_for="1d").task(thread="ada") as task:
+            await task.call_tools_async([("charge", {}, "call")])
+
+    async def stop():
+        turn = asyncio.create_task(answer())
+        await asyncio.to_thread(has_begun.wait, 60)
+        turn.cancel()
+        await asyncio.gather(turn, return_exceptions=True)
+        may_end.set()
+
+    with answering("first"):
+        asyncio.run(stop())
+    eventually(lambda: receipt("first", thread="ada").text() == "Done: the payment.")

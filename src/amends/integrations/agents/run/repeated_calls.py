@@ -20,17 +20,7 @@ from amends.integrations.agents.repeats.reworded import EarlierCallDone, Earlier
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.task_writes import Finding, LostWrite, Member, NewCall, RunWrite, TaskWrites
 from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import (
-    AskPreflight,
-    CallFlow,
-    Effect,
-    Result,
-    Returned,
-    is_cancelled_flow,
-    is_gone_flow,
-    may_miss_open_row,
-    read_label,
-)
+from amends.producers.extension.model import AskPreflight, CallFlow, Effect, Result, Returned, is_gone_flow, read_label
 from amends.schemas.attributes.calls import LABEL
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.contract import REFUSE
@@ -79,8 +69,12 @@ def answer_lost(
     call = new.call
     is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
     is_gone = False
-    if is_repeat and not write.is_doubted and call.verify is not None and _is_unused(root, write):
-        is_gone = yield from is_gone_flow(call, write)
+    if is_repeat and not write.is_doubted and call.verify is not None:
+        lost = root.open_calls().index.writes.list_of(LostWrite)
+        # Another request's call may have named the effect in order to cancel it.
+        related = [each for each in lost if each.is_overtaking == write.is_overtaking]
+        if write.started.step_id not in list_built_on(related):
+            is_gone = yield from is_gone_flow(call, write)
     if is_gone and not write.is_of_other_request:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
@@ -111,12 +105,6 @@ def answer_lost(
     instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
     root.notice.done_instead[name] = instead if is_other_item else label or name
     _question(new, _OVERTAKING if write.is_overtaking else _INTERRUPTED, found, result, invocation, doubt)
-
-
-def _is_unused(root: RunContext, write: LostWrite) -> bool:
-    """Return whether no later call may have used a call's effect up. Another request may have cancelled it instead."""
-    lost = root.open_calls().index.writes.list_of(LostWrite)
-    return write.started.step_id not in list_built_on([it for it in lost if it.is_overtaking == write.is_overtaking])
 
 
 def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
@@ -202,14 +190,11 @@ def _resend(
     is_uncommitted = UNCOMMITTED in write.started.attributes
     if is_repeat and can_send_again(call.contract, clock.wall_ms() - write.started.timestamp_ms):
         root.note_continued(write.task_id)
-        may_be_cancelled = is_uncommitted and _is_unused(root, write)
-        was_cancelled = may_be_cancelled and (yield from is_cancelled_flow(call, write, handle.config.limits))
         result, outcome = yield from handle.resend_flow(call, write.started)
         if outcome.status is not StepStatus.SUCCEEDED:
             root.open_calls().index.writes.forget_repeat(write)  # its next try must use this key too
             return result
-        was_gone = not is_uncommitted or (was_cancelled and not may_miss_open_row())
-        if not (was_gone and (yield from is_gone_flow(call, Write(call.contract, write.started, outcome)))):
+        if is_uncommitted or not (yield from is_gone_flow(call, Write(call.contract, write.started, outcome))):
             write.renew(outcome)
             if invocation is not None:
                 invocation.not_made(call, handle, None)
