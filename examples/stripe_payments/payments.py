@@ -4,7 +4,7 @@ import os
 
 import stripe
 
-from amends.tools import KEY, Accepted, NotUndone, StillThere, Undone, Unknown, compensable
+from amends.tools import KEY, Accepted, AlreadyUndone, NotUndone, StillThere, Undone, Unknown, compensable
 
 
 class NotChargedError(Exception):
@@ -48,11 +48,11 @@ def refund(payment: str, *, idempotency_key: str = KEY) -> Undone | Accepted | N
 
 
 @charge.verify(guards=True)
-def is_refunded(payment: str) -> Undone | StillThere | Unknown:
+def is_refunded(payment: str) -> AlreadyUndone | StillThere | Unknown:
     refunds = list(api().refunds.list({"payment_intent": payment}).auto_paging_iter())
     repaid = sum(each.amount for each in refunds if each.status == "succeeded")
     if repaid >= api().payment_intents.retrieve(payment).amount:
-        return Undone(f"{repaid} cents were refunded")
+        return AlreadyUndone(f"{repaid} cents were refunded")
     if any(each.status in ("pending", "requires_action") for each in refunds):
         return Unknown("a refund is in progress")
     return StillThere(f"only {repaid} cents were refunded")

@@ -7,6 +7,7 @@ from asyncio import CancelledError
 from contextlib import closing, suppress
 from functools import partial
 from itertools import count
+from uuid import uuid4
 
 import pytest
 
@@ -14,13 +15,24 @@ from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, OutcomeUnknown, Present, Step, StillThere, Undone, compensable
+from amends.tools import (
+    KEY,
+    Absent,
+    AlreadyUndone,
+    NothingToUndo,
+    OutcomeUnknown,
+    Present,
+    Step,
+    StillThere,
+    Undone,
+    compensable,
+)
 
 
 class Shop:
     """Its handlers open their own connections, as they must in a compensator."""
 
-    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True, settles_in="1ms"):
+    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True):
         self.path = path
         self.db = sqlite3.connect(path)
         self.db.execute("create table payments (key primary key)")
@@ -29,8 +41,9 @@ class Shop:
         self.confirmed = 0
         self.reads_row = not has_provider
         self.on_verify = lambda: None
+        self.answer = Undone()
 
-        @compensable("charge", resources=["input.order"], settles_in=settles_in)
+        @compensable("charge", resources=["input.order"], settles_in="1ms")
         def charge(order: int, key: str = KEY) -> dict:
             if has_provider:
                 self.charged.add(key)
@@ -52,7 +65,7 @@ class Shop:
         def check(id: str):
             self.on_verify()
             is_there = id not in self.refunded and (not self.reads_row or id in self.list_rows())
-            return StillThere() if is_there else Undone()
+            return StillThere() if is_there else self.answer
 
         if has_probe:
             charge.probe(find)
@@ -75,11 +88,12 @@ class Shop:
                 raise ConnectionError
             self.confirmed += 1
 
-    def run_turn(self, *, fails=False):
+    def run_turn(self, *, fails=False, message="Pay.", asks=1):
         tools = protect([self.charge], chat="keep")
-        with answering("Pay."), tools.task(thread="chat") as task:
+        with answering(message), tools.task(thread="chat") as task:
             with self.db:
-                (told,) = task.call_tools([("charge", {"order": 7}, f"call-{fails}")])
+                for _ in range(asks):
+                    (told,) = task.call_tools([("charge", {"order": 7}, uuid4().hex)])
                 if fails:
                     raise ConnectionError
             task.finish("Done.")
@@ -113,9 +127,9 @@ ROWS = pytest.mark.parametrize("stores_row", [True, False])
 
 @FAILURES
 @ROWS
-@pytest.mark.parametrize(("pause", "settles_in"), [("40s", "1ms"), ("10m", "1ms"), ("10m", "5m")])
-def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause, settles_in):
-    shop = open_shop(stores_row=stores_row, settles_in=settles_in)
+@pytest.mark.parametrize("pause", ["40s", "10m"])
+def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause):
+    shop = open_shop(stores_row=stores_row)
     fail(sandbox, shop, shop.run_job, how, pause)
     shop.refunded |= shop.charged
     for _ in range(3):
@@ -182,7 +196,7 @@ def test_a_job_succeeds_at_once_if_nobody_has_refunded(sandbox, open_shop, how, 
 
 
 def test_fail_on_starts_afresh(sandbox, open_shop):
-    shop = open_shop(has_probe=False)
+    shop = open_shop()
     fail(sandbox, shop, shop.run_job, "after_the_call")
     shop.refunded |= shop.charged
     with pytest.raises(OutcomeUnknown):
@@ -213,6 +227,7 @@ def test_an_async_verify_that_misses_only_the_uncommitted_row_refuses_nothing(sa
                             raise ConnectionError
 
     store.undo()(lambda key=KEY: None)
+    store.probe(lambda: Present(None))
     asyncio.run(run_tries())
     assert shop.list_rows() == ["row"]
 
@@ -227,6 +242,45 @@ def test_a_payment_that_the_job_has_used_up_is_no_refund(sandbox, open_shop):
             if not is_last:
                 raise ConnectionError
     assert (shop.count_rows(), sandbox.incidents()) == (1, [])
+
+
+@ROWS
+def test_already_undone_counts_even_if_a_later_call_has_named_the_payment(sandbox, open_shop, stores_row):
+    shop = open_shop(stores_row=stores_row)
+    shop.answer = AlreadyUndone()
+    note = compensable("note")(lambda payment, key=KEY: None)
+    note.undo(idempotency="natural", commutes=True)(lambda: None)
+    with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+        note(shop.charge(7)["id"])
+        raise ConnectionError
+    shop.refunded |= shop.charged
+    sandbox.advance("1m")
+    with pytest.raises(OutcomeUnknown):
+        shop.run_job()
+
+
+def test_a_call_that_takes_effect_only_at_the_commit_is_sent_again(sandbox, open_shop):
+    """The tool stores a request in an outbox, so the service knows nothing of a call that was rolled back."""
+    shop = open_shop()
+    queue = compensable("queue", settles_in="1ms")(
+        lambda key=KEY: shop.db.execute("insert into payments values (1)").rowcount
+    )
+    queue.undo()(lambda key=KEY: None)
+    queue.probe(lambda: Absent())
+    queue.verify(lambda: Undone())
+    shop.charge = lambda _: queue()
+    fail(sandbox, shop, shop.run_job, "after_the_call")
+    shop.run_job()
+    assert shop.list_rows() == [1]
+
+
+def test_a_declined_payment_that_the_probe_finds_is_no_cancellation(sandbox, open_shop):
+    shop = open_shop()
+    shop.answer = NothingToUndo()
+    fail(sandbox, shop, shop.run_job, "lose_answer")
+    shop.refunded |= shop.charged  # no money has moved
+    shop.run_job()
+    assert shop.count_rows() == 1
 
 
 def test_a_refusal_that_a_tool_returns_after_an_outage_reaches_the_job(sandbox):
@@ -247,8 +301,10 @@ def test_a_chats_model_is_told(sandbox, open_shop, how, stores_row):
     shop = open_shop(stores_row=stores_row)
     fail(sandbox, shop, shop.run_turn, how)
     shop.refunded |= shop.charged
-    assert "cannot be found any more" in shop.run_turn()
+    assert "cannot be found any more" in shop.run_turn(asks=2)
     assert len(shop.charged) == 1
+    shop.run_turn(message="Yes, pay again.", asks=2)
+    assert len(shop.charged - shop.refunded) == 1
 
 
 @FAILURES

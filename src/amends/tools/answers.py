@@ -104,7 +104,10 @@ class Undone:
 
 @dataclass(frozen=True, slots=True)
 class AlreadyUndone:
-    """An answer that the effect had already been undone. Counts as success."""
+    """An answer that the effect had already been undone. Counts as success.
+
+    From a verify handler, it also tells a retry that the effect was cancelled, and not used up by a later call.
+    """
 
     evidence: str = ""
 

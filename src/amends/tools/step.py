@@ -45,7 +45,7 @@ class Step:
     unset: str = field(default="", repr=False)  # The unset fields of pydantic arguments, for a re-send.
     written_digest: str = field(default="", repr=False)  # Of an after-image that was too large to record.
     rolled_back_to: str = field(default="", repr=False, kw_only=True)  # The digest of what a rollback has left.
-    is_rolled_back: bool = field(default=False, repr=False, kw_only=True)  # The capture read a table of that rollback.
+    captured_row: bool = field(default=False, repr=False, kw_only=True)  # The capture read a table of that rollback.
     started_at_ms: int = field(default=0, repr=False, compare=False)  # By the agent's clock.
 
 
@@ -90,6 +90,6 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
         unset=started.attributes.get(UNSET, ""),
         written_digest=written_digest,
         rolled_back_to="" if outcome is None else outcome.attributes.get(ROLLED_BACK_TO, ""),
-        is_rolled_back=outcome is not None and CAPTURED_ROW in outcome.attributes,
+        captured_row=outcome is not None and CAPTURED_ROW in outcome.attributes,
         started_at_ms=started.timestamp_ms,
     )

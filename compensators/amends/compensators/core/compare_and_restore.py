@@ -92,7 +92,7 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
 
     if digest(current) == step.rolled_back_to:
         return MatchesBeforeImage("the call's transaction was rolled back, and the resource holds its earlier value")
-    if step.is_rolled_back and is_whole:
+    if step.captured_row and is_whole:
         if _holds_any_change(seen, written, step.captured):
             return describe(_WRITTEN_AGAIN)
         return MatchesBeforeImage("the call's transaction was rolled back, and the resource lacks what it wrote")

@@ -408,7 +408,7 @@ class CallLog:
         if self.kept is None:
             return admitted
         was_gone = step.step_id if step.step_id in self.kept.lost_again else call.gone
-        return replace(admitted, was_gone=was_gone, to_verify=to_verify)
+        return replace(admitted, was_gone=was_gone, to_verify=None if was_gone else to_verify)
 
     def judge_still_gone(self, report: ReportStillGone) -> NotMade:
         """Answer `ReportStillGone`."""

@@ -1,8 +1,4 @@
-"""Compares the tables that a call's capture or `verify` reads with those that its tool leaves uncommitted. No I/O.
-
-A capture that reads such a table has probably captured a row, which a rollback takes back. Otherwise the row is only a
-log of what the tool has set in another system. A `verify` that reads one may miss the row although nothing is wrong.
-"""
+"""Collects the tables that a call's handlers read, and those in which its tool leaves an uncommitted write. No I/O."""
 
 from __future__ import annotations
 
@@ -12,56 +8,56 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from amends.producers.deduplication.own_writes import list_tables
-from amends.tools.runner import find_step
-
-_UNKNOWN = ""  # as for a stored function
 
 
-class CallTables:
-    """The tables of one call."""
+class CaptureTables:
+    """The tables of one call with a capture."""
 
     def __init__(self) -> None:
-        self._around = find_step()  # the tool that has made this call, if any
-        self._read: set[str] = set()
+        self.read: set[str] = set()
         self.written: dict[object, set[str]] = defaultdict(set)  # by connection or session
 
     @property
     def overlap(self) -> bool:
-        return any(tables & self._read for tables in self.written.values())
-
-    @property
-    def may_overlap(self) -> bool:
-        return self.overlap or (bool(self._read) and any(_UNKNOWN in tables for tables in self.written.values()))
-
-    def note_read(self, sql: str) -> None:
-        """Note a statement, unless it is the tool's."""
-        if find_step() is self._around:
-            self._read.update(map(_without_schema, list_tables(sql)[1]))
+        """Whether a rollback would take the captured value back. Otherwise the tool's row is probably only a log."""
+        return any(tables & self.read for tables in self.written.values())
 
     def note_write(self, connection: object, sql: str) -> None:
-        """Note a statement by which the tool may have written in a transaction."""
         self.note_changed(connection, [list_tables(sql)[0]])
 
     def note_changed(self, connection: object, tables: Iterable[str]) -> None:
         self.written[connection].update(map(_without_schema, tables))
 
 
-call_tables: ContextVar[CallTables | None] = ContextVar("amends_call_tables", default=None)
-"""Those of the running call, if it has a capture or a `verify`, and its transactions are followed."""
+capture_tables: ContextVar[CaptureTables | None] = ContextVar("amends_capture_tables", default=None)
+"""Those of the running call, if it has a capture and its transactions are followed."""
+_read: ContextVar[set[str] | None] = ContextVar("amends_read_tables", default=None)
 
 
 @contextmanager
-def noting_tables() -> Iterator[None]:
-    """Surround a call. Its writes also count for the tool that has made it."""
-    tables = CallTables()
-    token = call_tables.set(tables)
+def noting_capture_tables() -> Iterator[None]:
+    """Surround a call."""
+    token = capture_tables.set(CaptureTables())
     try:
         yield
     finally:
-        call_tables.reset(token)
-        if (outer := call_tables.get()) is not None:
-            for connection, written in tables.written.items():
-                outer.note_changed(connection, written)
+        capture_tables.reset(token)
+
+
+@contextmanager
+def noting_reads(tables: set[str]) -> Iterator[None]:
+    """Surround a handler, and add the tables that it queries to a set."""
+    _read.set(tables)
+    try:
+        yield
+    finally:
+        _read.set(None)  # a flow may be closed in another context, where a token is invalid
+
+
+def note_read(sql: str) -> None:
+    """Note a statement, which may be a handler's."""
+    if (tables := _read.get()) is not None:
+        tables.update(map(_without_schema, list_tables(sql)[1]))
 
 
 def _without_schema(table: str) -> str:

@@ -62,9 +62,9 @@ _ROLLED_BACK = (
 _CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that was not committed"
 _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
 _STILL_GONE = (
-    "an earlier try has made this call, and its verify handler does not find the effect, even after it was sent again "
-    "under its key. Someone may have cancelled it, or verify may not see the job's open transaction. With "
-    "fail_on=(OutcomeUnknown,), such a job starts afresh"
+    "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
+    "it, or verify may not see the job's open transaction. With fail_on=(OutcomeUnknown,), such a job is undone, and "
+    "its next try makes the call anew"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
@@ -188,7 +188,7 @@ class KeptCalls:
         return None if step.attempts.get(step.own_attempt) is SUCCEEDED else self._verifiable.get(step.step_id)
 
     def note_still_gone(self, step_id: str) -> Pending:
-        """Return what this try gets, however often it asks, for a call whose effect a re-send has not brought back."""
+        """Return what this try gets, however often it asks, for a call whose effect is gone for good."""
         return self._still_gone.setdefault(step_id, Pending(step_id, open=False, why=_STILL_GONE))
 
     def diverge_unseen(self, tool_name: str) -> Diverged:
@@ -265,19 +265,19 @@ class KeptCalls:
 
 
 def _list_verifiable(calls: Sequence[Write], steps: Mapping[str, KnownStep]) -> dict[str, Write]:
-    """Return the first STARTED and the latest result of each step whose effect no later call may have used up."""
+    """Return each step's last success, or else its last attempt."""
     writes: dict[str, Write] = {}
     for call in calls:
         if (step := steps.get(call.started.step_id)) is None:
             continue
-        write = writes.setdefault(step.step_id, Write(call.contract, call.started))
         if call.has_succeeded:
-            write.outcome = call.outcome
-        elif step.present and write.outcome is None:  # its probe or an operator may have found it
-            found = replace(call.started, status=SUCCEEDED, output_payload=step.payload, makes=step.makes)
-            write.outcome = replace(found, undo_arguments=step.undo_arguments)
-    built_on = list_built_on(list(writes.values()))
-    return {id: each for id, each in writes.items() if id not in built_on}
+            writes[step.step_id] = call
+        elif step.step_id not in writes or not writes[step.step_id].has_succeeded:
+            found = replace(call.started, makes=step.makes)  # its probe may have found ids that later calls name
+            writes[step.step_id] = Write(call.contract, call.started, found)
+    for id in list_built_on(list(writes.values())):
+        writes[id].is_built_on = True
+    return writes
 
 
 def _may_have_new_result(contract: Contract, step: KnownStep) -> bool:

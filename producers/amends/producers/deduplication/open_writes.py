@@ -17,7 +17,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 
-from amends.producers.deduplication.call_tables import call_tables
+from amends.producers.deduplication.call_tables import capture_tables
 from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
@@ -112,7 +112,7 @@ class OpenWrites:
         if before is None:
             before = digest_image(started.captured)
         attributes = self._on_rollback[outcome.step_id] = {ROLLED_BACK_TO: before}
-        if (tables := call_tables.get()) is not None and tables.overlap:
+        if (tables := capture_tables.get()) is not None and tables.overlap:
             attributes[CAPTURED_ROW] = "true"
         self._before_of[started.touches, written] = before
 

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from amends.producers.deduplication.call_tables import call_tables
+from amends.producers.deduplication.call_tables import capture_tables, note_read
 from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, is_write
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
@@ -41,13 +41,9 @@ _session_of: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyD
 
 
 def listen_to_orms() -> None:
-    """Begin to follow SQLAlchemy's sessions."""
+    """Begin to follow SQLAlchemy's sessions, and the statements that are sent outside tools through Django."""
     if "sqlalchemy.orm" in sys.modules:
         _listen_to_sessions()
-
-
-def listen_to_own_writes() -> None:
-    """Begin to follow the statements that are sent outside tools through Django."""
     for connection in _list_connections():
         _wrap_statements(connection)
     if signals := sys.modules.get("django.db.backends.signals"):  # for the connections that are yet to be opened
@@ -111,8 +107,7 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
-    if (tables := call_tables.get()) is not None:
-        tables.note_read(str(sql))
+    note_read(str(sql))
     connection = context["connection"]
     if str(sql).startswith("RELEASE SAVEPOINT") and _is_in_test_case(connection, depth=-1):
         for entry in connection.run_on_commit:  # outside the test, the program's block would have committed here
@@ -161,7 +156,7 @@ def _watch_atomic_block(connection: Any, begin: BeginCall, used: set[Any]) -> It
     def note(execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
         if connection not in used and is_write(sql):
             used.update((connection, connection.connection))
-        if (tables := call_tables.get()) is not None and is_write(sql):
+        if (tables := capture_tables.get()) is not None and is_write(sql):
             tables.note_write(connection, str(sql))
         return execute(sql, *arguments)
 
@@ -192,15 +187,16 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
         yield
     finally:
         _written.reset(token)
-        written.update(it for it in _list_open() if _list_unflushed(it) - before.get(it, set()))
+        for session in _list_open():
+            if changes := _list_unflushed(session) - before.get(session, set()):
+                written.add(session)
+                _note_changed(session, [each[0] for each in changes if isinstance(each, tuple)])
         if (outer := _written.get()) is not None:  # a replay of the tool that has called this one would skip it
             outer.open.update(written)
             outer.connections.update(used)
         for session in written:
             if session.in_transaction():
                 session.info[_HAS_TOOLS_WRITE] = True
-                if (tables := call_tables.get()) is not None:
-                    tables.note_changed(session, _list_changed_tables(session))
                 _await_session(session, begin(True))
         for session in before.keys() - written:
             if session.in_transaction() and (session.info.get(_WRITES) or _is_block(session.get_transaction())):
@@ -229,9 +225,10 @@ def _list_unflushed(session: Any) -> set[object]:
     return set()
 
 
-def _list_changed_tables(session: Any) -> set[str]:
-    states = map(sys.modules["sqlalchemy"].inspect, (*session.new, *session.dirty, *session.deleted))
-    return {table.name for state in states for table in state.mapper.tables}
+def _note_changed(session: Any, objects: Iterable[object]) -> None:
+    if (tables := capture_tables.get()) is not None:
+        states = map(sys.modules["sqlalchemy"].inspect, objects)
+        tables.note_changed(session, (table.name for state in states for table in state.mapper.tables))
 
 
 def _describe_flush(session: Any) -> set[object] | None:
@@ -293,9 +290,10 @@ def _note_statement(connection: Any, _: object, sql: object, *__: object) -> Non
         _await_session(session, end)
 
 
-def _note_addition(session: Any, _: object) -> None:
+def _note_addition(session: Any, added: object) -> None:
     if (written := _written.get()) is not None:
         written.open.add(session)
+        _note_changed(session, [added])
 
 
 def _note_flush(session: Any, flush: Any, _: object) -> None:
@@ -325,6 +323,8 @@ def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
         if (written := _written.get()) is not None:
             written.open.discard(session)
+        if (tables := capture_tables.get()) is not None:
+            tables.written.pop(session, None)
         session.info.pop(_HAS_TOOLS_WRITE, None)
         _drop_writes(session, transaction)
 

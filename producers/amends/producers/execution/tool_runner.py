@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
-from amends.producers.deduplication.call_tables import noting_tables
+from amends.producers.deduplication.call_tables import noting_capture_tables
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
@@ -250,7 +250,7 @@ class CallExecution:
         self._observer = observer
         self.started: StepEvent | None = None
         self.span: Span | None = None
-        self._notes_tables = scope.events.follows_transactions and (call.capture or call.verify) is not None
+        self._notes_tables = scope.events.follows_transactions and call.capture is not None
         if scope.on_call is not None:
             scope.on_call(call.contract)
         if scope.span is not None:
@@ -298,7 +298,7 @@ class CallExecution:
 
         if not self._notes_tables:
             return drive(flow, perform)
-        with noting_tables():
+        with noting_capture_tables():
             return drive(flow, perform)
 
     async def run_async(self, flow: CallFlow, invoke: Callable[[str], Any]) -> Result:
@@ -315,7 +315,7 @@ class CallExecution:
         try:
             if not self._notes_tables:
                 return await drive_async(flow, perform, at_once)
-            with noting_tables():
+            with noting_capture_tables():
                 return await drive_async(flow, perform, at_once)
         finally:
             self.left()

@@ -4,7 +4,7 @@ from amends.producers.deduplication.known_steps import decoded_contract
 from amends.producers.flows.child_workflows import KnownChildren, ParentReference
 from amends.producers.flows.gate import UNDECLARED_ACTIVITY
 from amends.producers.flows.intent import ScopeConfig, workflow_event
-from amends.producers.flows.missing_effects import is_gone_flow
+from amends.producers.flows.missing_effects import is_cancelled_flow, is_gone_flow
 from amends.producers.flows.preflight import Preflight
 from amends.producers.flows.verdict import probe_flow, resolve_flow
 from amends.producers.model.call_results import CallResult, CallResults, Tracking
@@ -107,6 +107,7 @@ __all__ = [
     "find_tries",
     "has_changes",
     "has_live_owner",
+    "is_cancelled_flow",
     "is_gone_flow",
     "is_rollback_over",
     "is_rolled_back",

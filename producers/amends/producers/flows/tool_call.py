@@ -42,7 +42,7 @@ from amends.producers.flows.intent import (
     build_started,
     encrypt_undo_secrets,
 )
-from amends.producers.flows.missing_effects import is_gone_flow
+from amends.producers.flows.missing_effects import is_cancelled_flow, is_gone_flow
 from amends.producers.flows.preflight import run_preflight
 from amends.producers.flows.signed_approval import confirm_approval
 from amends.producers.flows.spent_keys import unless_replayed
@@ -125,10 +125,12 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         _require_approvable(call, subject)
     admit = build_admit(call, canonical, status, approval=approval_ms is not None)
     admission: Admission = yield admit
-    to_verify = admission.to_verify if type(admission) is Recorded else None
-    if to_verify is not None and (yield from is_gone_flow(call, to_verify)):
-        admit = replace(admit, gone=to_verify.started.step_id)
-        admission = yield admit
+    if (type(admission) is Admitted or type(admission) is Recorded) and (earlier := admission.to_verify) is not None:
+        if type(admission) is Admitted or not earlier.has_succeeded:
+            admission = yield from _unless_cancelled(call, earlier, admit, admission, config)
+        elif (yield from is_gone_flow(call, earlier)):
+            admit = replace(admit, gone=earlier.started.step_id)
+            admission = yield admit
         asked = yield ReadClock()  # a slow check must not count against the half lease
     if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
@@ -196,7 +198,7 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         now: Instant = yield ReadClock()
         outcome = build_outcome(started, call, result, config.limits, now.wall_ms)
         if (yield from is_gone_flow(call, repeats.Write(call.contract, started, outcome))):
-            refusal: NotMade = yield ReportStillGone(was_gone, started.step_id, started.tool_name)
+            refusal: NotMade = yield ReportStillGone(was_gone, started.step_id, admit)
             return _result_without_call(refusal, call, subject, config, status)
     return result
 
@@ -243,6 +245,25 @@ def _require_approvable(call: Call, subject: str) -> None:
     for formless in opaque_in(decoded_form(dict(call.arguments))):
         if not formless.type.startswith("pydantic.types.Secret"):
             raise error_messages.not_approvable(subject, formless.type)
+
+
+def _unless_cancelled(
+    call: Call, earlier: repeats.Write, admit: Admit, admission: Admitted | Recorded, config: ScopeConfig
+) -> Generator[Effect, Any, Admission]:
+    """Return `admission`, or a refusal if someone has cancelled what an earlier try's call has done."""
+    try:
+        if not (yield from is_cancelled_flow(call, earlier, config.limits)):
+            return admission
+    except GeneratorExit:
+        raise
+    except BaseException:
+        if isinstance(admission, Admitted):
+            yield Withdraw(admission)
+        raise
+    if isinstance(admission, Admitted):
+        yield Withdraw(admission)
+    refusal: NotMade = yield ReportStillGone(admission.step_id, admission.step_id, admit)
+    return refusal
 
 
 def _result_without_call(

@@ -328,7 +328,7 @@ class AdmitAgain(Record):
 
 
 class ReportStillGone(Record):
-    """Report that `verify` does not find a call that was made again because it did not find the first one.
+    """Report that a call was cancelled, or that `verify` does not find it even after it was made again.
 
     Result: the `NotMade` that the job gets in place of the result.
     """

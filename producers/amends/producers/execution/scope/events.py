@@ -18,7 +18,6 @@ from amends.producers.deduplication.tree_ids import TreeIds
 from amends.producers.deduplication.tree_undos import TreeUndos, build_child_note, build_withdrawal, warn_of_repeat
 from amends.producers.execution import clock
 from amends.producers.execution.concurrent_writers import ConcurrentWriters
-from amends.producers.execution.orm_transactions import listen_to_own_writes
 from amends.producers.execution.outbox import Outbox, OutboxEvent
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
@@ -121,7 +120,6 @@ class EventTracker:
         self.own_writes: OwnWrites | None = None
         if opening.terms.retry_within_ms and opening.terms.fleet.can_finish_calls:
             self.own_writes = OwnWrites(self._record_own_write)
-            listen_to_own_writes()
         if self.follows_transactions:
             listen_to_databases()
         self.choice_names: set[str] = set()

@@ -20,7 +20,16 @@ from amends.integrations.agents.repeats.reworded import EarlierCallDone, Earlier
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.task_writes import Finding, LostWrite, Member, NewCall, RunWrite, TaskWrites
 from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import AskPreflight, CallFlow, Effect, Result, Returned, is_gone_flow, read_label
+from amends.producers.extension.model import (
+    AskPreflight,
+    CallFlow,
+    Effect,
+    Result,
+    Returned,
+    is_cancelled_flow,
+    is_gone_flow,
+    read_label,
+)
 from amends.schemas.attributes.calls import LABEL
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.contract import REFUSE
@@ -69,12 +78,12 @@ def answer_lost(
     call = new.call
     is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
     is_gone = False
-    if is_repeat and not write.is_doubted and call.verify is not None:
+    if is_repeat and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
         # Another request's call may have named the effect in order to cancel it.
         related = [each for each in lost if each.is_overtaking == write.is_overtaking]
-        if write.started.step_id not in list_built_on(related):
-            is_gone = yield from is_gone_flow(call, write)
+        write.is_built_on = write.started.step_id in list_built_on(related)
+        is_gone = not write.is_doubted and (yield from is_gone_flow(call, write))
     if is_gone and not write.is_of_other_request:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
@@ -188,7 +197,8 @@ def _resend(
     """Send a doubted call again under its key, or else tell the model."""
     call = new.call
     is_uncommitted = UNCOMMITTED in write.started.attributes
-    if is_repeat and can_send_again(call.contract, clock.wall_ms() - write.started.timestamp_ms):
+    is_cancelled = is_repeat and is_uncommitted and (yield from is_cancelled_flow(call, write, handle.config.limits))
+    if is_repeat and not is_cancelled and can_send_again(call.contract, clock.wall_ms() - write.started.timestamp_ms):
         root.note_continued(write.task_id)
         result, outcome = yield from handle.resend_flow(call, write.started)
         if outcome.status is not StepStatus.SUCCEEDED:
@@ -200,7 +210,11 @@ def _resend(
                 invocation.not_made(call, handle, None)
             return result
     why = f"{called_as(call.contract)} was not run, because {_INTERRUPTED} has made such a call"
-    if is_uncommitted and not can_send_again(call.contract, 0):
+    if is_cancelled and not (write.is_news or write.is_retried):  # an answered turn has heard of it
+        root.open_calls().index.writes.replace((write,), ())  # the model may insist
+        why += ", which has since been cancelled. If the user wants a new one, make it again"
+        _stop(new, Rejected(why, which="duplicate"), invocation)
+    if is_uncommitted and not is_cancelled and not can_send_again(call.contract, 0):
         root.open_calls().index.writes.replace((write,), ())  # the model may insist
         why = f"{_INTERRUPTED} has made it without a commit. Anything that it did elsewhere remains"
         advice = "If it only writes to the database, make it again"
