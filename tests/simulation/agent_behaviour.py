@@ -136,6 +136,7 @@ class Agent:
         self._scope = scope
         self._process = process
         self._ids: dict[int, str] = {}  # the id that each call returned
+        self._arguments: dict[int, dict[str, Any]] = {}  # with which each call returned it
         self._worker = process.worker
         self._saved_ms: dict[int, int] = {}  # when it last took each savepoint
         self._errors: list[Exception] = []  # those of its tools
@@ -409,6 +410,9 @@ class Agent:
                 self._worker.unsure.add(tool.name)
                 return True
             else:
+                if self._script.plans and tool.name in self._worker.results and given != self._arguments[number]:
+                    self._worker.superseded.add(self._worker.results[tool.name])
+                self._arguments[number] = given
                 self._ids[number] = self._worker.results[tool.name] = result.value["id"]
                 if number in self._script.planned_twice:
                     yield from self._plan_again(number, tool, given)

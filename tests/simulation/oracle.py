@@ -269,7 +269,7 @@ class Oracle:
                     elif self._sent(effect).worker is worker and effect.attempt.startswith(f"{worker.name}/"):
                         message = f"{effect} remains, although {worker.name} has succeeded without its result"
                         winners = (each for each in self._list_workers(worker.run) if each.may_have_succeeded)
-                        is_wanted = any(_relies_on(it, effect) for it in winners)
+                        is_wanted = effect.id in worker.superseded or any(_relies_on(it, effect) for it in winners)
                         if not (is_wanted or self._world.was_restored_past(effect)):
                             yield Finding(1, message, self._find_limit_of_unanswered(effect))
 
