@@ -26,13 +26,14 @@ from amends.tools import (
     StillThere,
     Undone,
     compensable,
+    current_step,
 )
 
 
 class Shop:
     """Its handlers open their own connections, as they must in a compensator."""
 
-    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True):
+    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True, has_key=True):
         self.path = path
         self.db = sqlite3.connect(path)
         self.db.execute("create table payments (key primary key)")
@@ -41,10 +42,11 @@ class Shop:
         self.confirmed = 0
         self.reads_row = not has_provider
         self.on_verify = lambda: None
-        self.answer = Undone()
+        self.answer = AlreadyUndone()
 
         @compensable("charge", resources=["input.order"], settles_in="1ms")
-        def charge(order: int, key: str = KEY) -> dict:
+        def charge(order: int, key: str = KEY if has_key else "") -> dict:
+            key = key or current_step().key
             if has_provider:
                 self.charged.add(key)
             if stores_row:  # a compensator that sends the call again has no transaction around it
@@ -64,8 +66,9 @@ class Shop:
         @charge.verify
         def check(id: str):
             self.on_verify()
-            is_there = id not in self.refunded and (not self.reads_row or id in self.list_rows())
-            return StillThere() if is_there else self.answer
+            if id in self.refunded:
+                return self.answer
+            return Undone() if self.reads_row and id not in self.list_rows() else StillThere()
 
         if has_probe:
             charge.probe(find)
@@ -140,9 +143,12 @@ def test_a_job_confirms_nothing(sandbox, open_shop, how, stores_row, pause):
     assert (shop.confirmed, len(shop.charged), shop.count_rows(), sandbox.incidents()) == (0, 1, 0, [])
 
 
-@FAILURES
-def test_a_jobs_own_loop_does_not_charge_again(sandbox, open_shop, how):
-    shop = open_shop()
+@pytest.mark.parametrize(
+    ("how", "stores_row", "has_key"),
+    [("after_the_call", True, True), ("after_the_call", False, True), ("kill_in", False, False)],
+)
+def test_a_jobs_own_loop_does_not_charge_again(sandbox, open_shop, how, stores_row, has_key):
+    shop = open_shop(stores_row=stores_row, has_key=has_key)
     fail(sandbox, shop, shop.run_job, how)
     shop.refunded |= shop.charged
     with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
@@ -153,15 +159,15 @@ def test_a_jobs_own_loop_does_not_charge_again(sandbox, open_shop, how):
     assert len(shop.charged) == 1
 
 
-@pytest.mark.parametrize("interrupted_read", [1, 2])
-def test_a_caller_that_is_interrupted_inside_verify_keeps_its_key(sandbox, open_shop, interrupted_read):
-    reads = count(1)
+@ROWS
+def test_a_caller_that_is_interrupted_inside_verify_keeps_its_key(sandbox, open_shop, stores_row):
+    reads = count()
 
     def interrupt():
-        if next(reads) == interrupted_read:
+        if not next(reads):
             raise CancelledError
 
-    shop = open_shop()
+    shop = open_shop(stores_row=stores_row)
     fail(sandbox, shop, shop.run_job, "after_the_call")
     shop.refunded |= shop.charged
     shop.on_verify = interrupt
@@ -196,7 +202,7 @@ def test_a_job_succeeds_at_once_if_nobody_has_refunded(sandbox, open_shop, how, 
 
 
 def test_fail_on_starts_afresh(sandbox, open_shop):
-    shop = open_shop()
+    shop = open_shop(has_probe=False)
     fail(sandbox, shop, shop.run_job, "after_the_call")
     shop.refunded |= shop.charged
     with pytest.raises(OutcomeUnknown):
@@ -234,6 +240,7 @@ def test_an_async_verify_that_misses_only_the_uncommitted_row_refuses_nothing(sa
 
 def test_a_payment_that_the_job_has_used_up_is_no_refund(sandbox, open_shop):
     shop = open_shop()
+    shop.answer = Undone()
     spend = compensable("spend")(lambda payment, key=KEY: shop.refunded.add(payment))
     spend.undo(idempotency="natural", commutes=True)(lambda: None)
     for is_last in (False, True):
@@ -247,7 +254,6 @@ def test_a_payment_that_the_job_has_used_up_is_no_refund(sandbox, open_shop):
 @ROWS
 def test_already_undone_counts_even_if_a_later_call_has_named_the_payment(sandbox, open_shop, stores_row):
     shop = open_shop(stores_row=stores_row)
-    shop.answer = AlreadyUndone()
     note = compensable("note")(lambda payment, key=KEY: None)
     note.undo(idempotency="natural", commutes=True)(lambda: None)
     with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
@@ -257,6 +263,41 @@ def test_already_undone_counts_even_if_a_later_call_has_named_the_payment(sandbo
     sandbox.advance("1m")
     with pytest.raises(OutcomeUnknown):
         shop.run_job()
+
+
+def test_a_chat_hears_of_the_refund_of_a_payment_that_a_later_call_has_named(sandbox, open_shop):
+    shop = open_shop(stores_row=False)
+
+    @compensable("note")
+    def note(payment: str, key: str = KEY) -> None:
+        pass
+
+    note.undo()(lambda key=KEY: None)
+    with suppress(OSError), answering("Pay."), protect([shop.charge, note], chat="keep").task(thread="chat") as task:
+        task.call_tools([("charge", {"order": 7}, "first")])
+        task.call_tools([("note", {"payment": min(shop.charged)}, "second")])
+        raise ConnectionError
+    shop.refunded |= shop.charged
+    sandbox.advance("1m")
+    assert "cannot be found any more" in shop.run_turn()
+
+
+@pytest.mark.parametrize(("error", "expected"), [(TimeoutError, 1), (ValueError, 3)])
+def test_a_batch_asks_a_service_that_is_down_only_once(sandbox, open_shop, error, expected):
+    reads = []
+
+    def raise_error():
+        reads.append(error)
+        raise error
+
+    shop = open_shop()
+    shop.on_verify = raise_error
+    for _ in range(2):
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+            for order in range(3):
+                shop.charge(order)
+            raise ConnectionError
+    assert len(reads) == expected
 
 
 def test_a_call_that_takes_effect_only_at_the_commit_is_sent_again(sandbox, open_shop):

@@ -106,7 +106,7 @@ class Undone:
 class AlreadyUndone:
     """An answer that the effect had already been undone. Counts as success.
 
-    From a verify handler, it also tells a retry that the effect was cancelled, and not used up by a later call.
+    From a verify handler, it also tells a retry that someone has cancelled the effect, so that the job must stop.
     """
 
     evidence: str = ""

@@ -162,6 +162,7 @@ class CallLog:
         self._tools_of_dropped: set[str] = set()  # of the steps that `release` has dropped and that may be in effect
         self.has_shared_key = False  # a call with an undo has a key that another workflow can repeat
         self.unanswered: set[str] = set()  # this scope's attempts that are running or have an unknown outcome
+        self.unavailable: set[str] = set()  # see `Call`
         self.salt = ""  # part of the ids of new steps; the status record supplies it
         self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
@@ -258,6 +259,8 @@ class CallLog:
                 self._retries.forget(step)
             elif isinstance(known, Pending) and retried is None and not step.present:
                 self._retries.expect(call, step)
+            elif isinstance(known, Pending) and self.kept is not None and step.step_id in self.kept.step_ids:
+                self.withdraw_replay(call, step.step_id)
             return known
         is_new_write = undone is None and call.contract.effect is not Effect.NONE
         if is_new_write and self.replay.misleading and call.status.phase is Phase.RUNNING:
@@ -385,10 +388,8 @@ class CallLog:
             self.replay.note(step)
         if self._savepoints.has_any and (call.status.superseded or not call.status.own):  # it takes a second scope
             self.replay.learn(call, step)
-        to_verify = None
         if self.kept is not None:
             self.kept.made.append(step)
-            to_verify = self.kept.find_to_verify(step)
         self.sites.reach(call, step.step_id)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
@@ -408,15 +409,23 @@ class CallLog:
         if self.kept is None:
             return admitted
         was_gone = step.step_id if step.step_id in self.kept.lost_again else call.gone
-        return replace(admitted, was_gone=was_gone, to_verify=None if was_gone else to_verify)
+        return replace(admitted, was_gone=was_gone, to_verify=None if was_gone else self.kept.sent.get(step.step_id))
 
     def judge_still_gone(self, report: ReportStillGone) -> NotMade:
         """Answer `ReportStillGone`."""
         assert self.kept is not None
         if report.step_id != report.first_step_id:
             return self.kept.diverge_unseen(report.call.contract.tool_name)
-        self._retries.expect(report.call, self._steps[report.step_id])  # or the job's own loop would get a new key
+        self.withdraw_replay(report.call, report.step_id)  # or the job's own loop would make a new call
         return self.kept.note_still_gone(report.step_id)
+
+    def withdraw_replay(self, call: Admit, step_id: str) -> None:
+        """Stop counting a call that has matched a kept step, but has not got its result."""
+        assert self.kept is not None
+        self.kept.verified.discard(step_id)
+        number = self._counts.get(call.canonical, 0) - 1
+        if self._steps[step_id].call_id == self._prefix + _count_id(call.canonical, number):
+            self._counts[call.canonical] = number
 
     def remembers(self, call_digest: str | None) -> bool:
         """Return whether another scope made the call with this digest or, without one, any call."""

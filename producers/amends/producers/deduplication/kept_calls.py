@@ -16,7 +16,8 @@ status to "active" and then to "failed", a replay of "active" would be untrue, s
 
 **Only what still stands is replayed.** A call is sent again under its key if its transaction was not committed
 (`open_writes`), if `verify` does not find it (`flows.missing_effects`), or if `list_doubted` names it. Without a key,
-the first kind makes the retry diverge, the second is a new call, and the third is replayed.
+the first kind makes the retry diverge, the second is a new call, and the third is replayed. A call that someone has
+cancelled is refused.
 
 A transaction's commit and a choice of `once` are recorded as HEARTBEATs, so processors keep no state for either, and
 those of older releases pass both on.
@@ -80,6 +81,8 @@ class KeptCalls:
     Attributes:
         made: Those steps. The caller adds each step that this try sends.
         lost_again: Those that were once committed, and whose re-send was not. That re-send may have found nothing.
+        sent: By step id, the attempt of an earlier try about which `verify` is asked.
+        verified: Those that this try has replayed, after which it may have used their effects up.
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
@@ -108,8 +111,9 @@ class KeptCalls:
             for name in call.started.attributes.get(IN_CHOICES, "").splitlines():
                 self._inside[name].append(id)
         self._doubted = list_doubted(history, calls)
-        self._verifiable = _list_verifiable(calls, steps)
-        self._verified: set[str] = set()
+        self.sent = _find_writes(calls, steps)
+        self._built_on = list_built_on(list(self.sent.values()))
+        self.verified: set[str] = set()
         self._progress = {each.started.step_id: each.progress for each in reversed(calls)}  # at the first attempt
         self._unrepeated = {id: each for id, each in kept.items() if is_work(each.contract, each.started.touches)}
         self._ahead = dict(self._unrepeated)
@@ -183,10 +187,6 @@ class KeptCalls:
         # An earlier attempt may have got no answer. The rollback then finds out what became of it.
         return bool(repeats) and not repeats[-1].present and is_ended_by(error, refused)
 
-    def find_to_verify(self, step: KnownStep) -> Write | None:
-        """Return the earlier call to verify before a step is sent again, unless this try may have used it up."""
-        return None if step.attempts.get(step.own_attempt) is SUCCEEDED else self._verifiable.get(step.step_id)
-
     def note_still_gone(self, step_id: str) -> Pending:
         """Return what this try gets, however often it asks, for a call whose effect is gone for good."""
         return self._still_gone.setdefault(step_id, Pending(step_id, open=False, why=_STILL_GONE))
@@ -224,10 +224,12 @@ class KeptCalls:
         if _may_have_new_result(call.contract, step):
             step.is_doubted = True
             return None
-        if step.step_id in self._verified and not step.is_doubted:  # this try may have used the effect up since
+        if step.step_id in self.verified and not step.is_doubted:
             return known
-        self._verified.add(step.step_id)
-        return Recorded(step.step_id, known.payload, self._verifiable.get(step.step_id))
+        self.verified.add(step.step_id)
+        write = self.sent.get(step.step_id)
+        is_certain = write is not None and write.has_succeeded and step.step_id not in self._built_on
+        return Recorded(step.step_id, known.payload, write, is_certain)
 
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)
@@ -264,7 +266,7 @@ class KeptCalls:
         self.divergence = self.divergence or why.format(name)
 
 
-def _list_verifiable(calls: Sequence[Write], steps: Mapping[str, KnownStep]) -> dict[str, Write]:
+def _find_writes(calls: Sequence[Write], steps: Mapping[str, KnownStep]) -> dict[str, Write]:
     """Return each step's last success, or else its last attempt."""
     writes: dict[str, Write] = {}
     for call in calls:
@@ -275,8 +277,6 @@ def _list_verifiable(calls: Sequence[Write], steps: Mapping[str, KnownStep]) -> 
         elif step.step_id not in writes or not writes[step.step_id].has_succeeded:
             found = replace(call.started, makes=step.makes)  # its probe may have found ids that later calls name
             writes[step.step_id] = Write(call.contract, call.started, found)
-    for id in list_built_on(list(writes.values())):
-        writes[id].is_built_on = True
     return writes
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 
-from amends.producers.deduplication.call_tables import capture_tables
+from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 from weakref import ProxyType, WeakKeyDictionary, ref
 
-from amends.producers.deduplication.call_tables import capture_tables, note_read
+from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import (
     BeginCall,
     EndWrite,
@@ -95,8 +95,8 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
         transaction.note(text)
         if not transaction.is_followed:  # the connection's next transaction may be another job's
             _transactions.pop(connection, None)
-    note_read(text)
-    tables = capture_tables.get()
+    if (tables := capture_tables.get()) is not None:
+        tables.note_statement(text)
     if (written := _written.get()) is None:
         _note_outside_tool(connection, text, is_open)
     elif is_end(text) or not is_open(connection):

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from amends.producers.deduplication.call_tables import capture_tables, note_read
+from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import BeginCall, EndWrite, is_write
 from amends.tools.calling.blocks import find_owner
 from amends.tools.runner import find_step
@@ -107,7 +107,8 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
-    note_read(str(sql))
+    if (tables := capture_tables.get()) is not None:
+        tables.note_statement(str(sql))
     connection = context["connection"]
     if str(sql).startswith("RELEASE SAVEPOINT") and _is_in_test_case(connection, depth=-1):
         for entry in connection.run_on_commit:  # outside the test, the program's block would have committed here

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
-from amends.producers.deduplication.call_tables import noting_capture_tables
+from amends.producers.deduplication.capture_tables import noting_capture_tables
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
@@ -487,6 +487,7 @@ def build_call(bound: BoundCall, scope: Scope) -> Call:
         checks=tool.checks,
         verify=tool.verify if by_code else None,
         probe=tool.probe,
+        unavailable=scope.events.call_log.unavailable,
         added=_list_added_defaults(bound, scope, defaults) if defaults else (),
         optional=tuple(defaults),
         choices=choosing.get(),

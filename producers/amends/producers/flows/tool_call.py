@@ -73,6 +73,7 @@ from amends.producers.model.effects import (
     StatusView,
     Unwritten,
     Withdraw,
+    WithdrawReplay,
     Write,
     WriteEvent,
 )
@@ -125,12 +126,8 @@ def call_flow(call: Call, config: ScopeConfig) -> CallFlow:
         _require_approvable(call, subject)
     admit = build_admit(call, canonical, status, approval=approval_ms is not None)
     admission: Admission = yield admit
-    if (type(admission) is Admitted or type(admission) is Recorded) and (earlier := admission.to_verify) is not None:
-        if type(admission) is Admitted or not earlier.has_succeeded:
-            admission = yield from _unless_cancelled(call, earlier, admit, admission, config)
-        elif (yield from is_gone_flow(call, earlier)):
-            admit = replace(admit, gone=earlier.started.step_id)
-            admission = yield admit
+    if (type(admission) is Admitted or type(admission) is Recorded) and admission.to_verify is not None:
+        admission = yield from _verify_earlier(call, admission.to_verify, admit, admission, config)
         asked = yield ReadClock()  # a slow check must not count against the half lease
     if not isinstance(admission, Admitted):  # for example, it repeats a call whose result is recorded
         return _result_without_call(admission, call, subject, config, status)
@@ -247,23 +244,27 @@ def _require_approvable(call: Call, subject: str) -> None:
             raise error_messages.not_approvable(subject, formless.type)
 
 
-def _unless_cancelled(
+def _verify_earlier(
     call: Call, earlier: repeats.Write, admit: Admit, admission: Admitted | Recorded, config: ScopeConfig
 ) -> Generator[Effect, Any, Admission]:
-    """Return `admission`, or a refusal if someone has cancelled what an earlier try's call has done."""
+    """Return the admission that a call gets once `verify` has been asked about an earlier try's."""
+    step_id = admission.step_id
+    is_certain = isinstance(admission, Recorded) and admission.is_certain
+    withdrawal = Withdraw(admission) if isinstance(admission, Admitted) else WithdrawReplay(admit, step_id)
+    check = is_gone_flow(call, earlier) if is_certain else is_cancelled_flow(call, earlier, config.limits)
     try:
-        if not (yield from is_cancelled_flow(call, earlier, config.limits)):
-            return admission
+        is_gone = yield from check
     except GeneratorExit:
         raise
     except BaseException:
-        if isinstance(admission, Admitted):
-            yield Withdraw(admission)
+        yield withdrawal
         raise
+    if not is_gone:
+        return admission
     if isinstance(admission, Admitted):
-        yield Withdraw(admission)
-    refusal: NotMade = yield ReportStillGone(admission.step_id, admission.step_id, admit)
-    return refusal
+        yield withdrawal
+    answer: Admission = yield replace(admit, gone=step_id) if is_certain else ReportStillGone(step_id, step_id, admit)
+    return answer
 
 
 def _result_without_call(

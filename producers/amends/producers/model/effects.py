@@ -123,6 +123,7 @@ class Recorded(Record):
     step_id: str
     payload: bytes | None
     to_verify: repeats.Write | None = None  # a job's earlier try has made it, and its effect may be gone by now
+    is_certain: bool = False  # that call has succeeded, and no later one may have used its effect up
 
 
 class Pending(Record):
@@ -338,6 +339,13 @@ class ReportStillGone(Record):
     call: Admit
 
 
+class WithdrawReplay(Record):
+    """Take back the admission of a call that has not got its recorded result after all, so that a repeat finds it."""
+
+    call: Admit
+    step_id: str
+
+
 class ReadClock(Record):
     """Read the clocks. Result: `Instant`."""
 
@@ -463,6 +471,7 @@ Effect = (
     | Admit
     | AdmitAgain
     | ReportStillGone
+    | WithdrawReplay
     | ReadClock
     | ReadStatus
     | WriteEvent

@@ -120,6 +120,7 @@ class Call(SelectiveRecord):
         checks: What a pre-flight gate checks for the tool, by name.
         verify: Reads whether the call's effect is there.
         probe: Reads whether the call was ever made.
+        unavailable: The tools for which one of those two has met an outage. The scope's calls share this set.
         added: The sets of arguments that an earlier call of the tool lacks, and that have their default values.
         optional: The parameters that have defaults. Empty if no other scope has made a call.
         choices: The call's `IN_CHOICES`.
@@ -163,6 +164,7 @@ class Call(SelectiveRecord):
     choices: str = ""
     lines: str | None = None
     probe: Handler | None = None
+    unavailable: set[str] | None = None
 
     _NOT_SHOWN = ("secrets", "to_encrypt", "given", "searchable")
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, ItemsView, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from functools import cached_property
 from itertools import islice
@@ -80,7 +80,6 @@ class Write:
     contract: Contract
     started: StepEvent
     outcome: StepEvent | None = None
-    is_built_on: bool = field(default=False, kw_only=True)  # see `list_built_on`; set before `verify` is asked
 
     @property
     def has_succeeded(self) -> bool:

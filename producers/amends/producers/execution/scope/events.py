@@ -53,6 +53,7 @@ from amends.producers.model.effects import (
     ReportStillGone,
     StatusView,
     Withdraw,
+    WithdrawReplay,
     Write,
 )
 from amends.producers.model.ledger import History, Ledger, filter_by_run
@@ -299,6 +300,8 @@ class EventTracker:
             return self.call_log.withdraw(effect.admitted)
         if isinstance(effect, ReportStillGone):
             return self.call_log.judge_still_gone(effect)
+        if isinstance(effect, WithdrawReplay):
+            return self.call_log.withdraw_replay(effect.call, effect.step_id)
         if isinstance(effect, KnowsCall):
             return self.call_log.knows(effect.call_digest)
         if isinstance(effect, MatchSavepoint):

@@ -78,12 +78,14 @@ def answer_lost(
     call = new.call
     is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
     is_gone = False
-    if is_repeat and call.verify is not None:
+    if is_repeat and not write.is_doubted and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
         # Another request's call may have named the effect in order to cancel it.
         related = [each for each in lost if each.is_overtaking == write.is_overtaking]
-        write.is_built_on = write.started.step_id in list_built_on(related)
-        is_gone = not write.is_doubted and (yield from is_gone_flow(call, write))
+        if write.started.step_id in list_built_on(related):
+            is_gone = yield from is_cancelled_flow(call, write, handle.config.limits)
+        else:
+            is_gone = yield from is_gone_flow(call, write)
     if is_gone and not write.is_of_other_request:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
