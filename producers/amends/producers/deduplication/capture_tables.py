@@ -14,7 +14,7 @@ class CaptureTables:
     """The tables of one call with a capture."""
 
     def __init__(self) -> None:
-        self.is_capturing = False
+        self.is_capturing = False  # from the start of the capture to that of the tool
         self._read: set[str] = set()
         self.written: dict[object, set[str]] = defaultdict(set)  # by connection or session
 

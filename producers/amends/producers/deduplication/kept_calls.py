@@ -64,8 +64,8 @@ _CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that
 _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
 _STILL_GONE = (
     "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
-    "it, or verify may not see the job's open transaction. With fail_on=(OutcomeUnknown,), such a job is undone, and "
-    "its next try makes the call anew"
+    "it, or verify may not see the job's open transaction. To give such a job up at once, list OutcomeUnknown in its "
+    "fail_on, and do not deliver it again, because that would make the call anew"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 

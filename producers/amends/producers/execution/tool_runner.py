@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from amends.common.monitoring.tracing import Span
-from amends.producers.deduplication.capture_tables import noting_capture_tables
+from amends.producers.deduplication.capture_tables import capture_tables, noting_capture_tables
 from amends.producers.deduplication.kept_choices import choosing
 from amends.producers.deduplication.known_steps import STARTED
 from amends.producers.deduplication.open_writes import is_only_probed
@@ -351,6 +351,8 @@ class CallExecution:
         self._scope.events.queue(replace(end, attributes={**end.attributes, LATE: "true"}))
 
     def _running(self, effect: Invoke) -> RunningStep:
+        if (tables := capture_tables.get()) is not None:
+            tables.is_capturing = False
         if self._timeout_ms is not None:
             self._scope.heartbeats.may_take(effect.attempt, self._timeout_ms)
         return RunningStep(
@@ -518,6 +520,8 @@ def _as_recorded_before(bound: BoundCall, scope: Scope) -> BoundCall:
 
 def run_capture(effect: ReadImage) -> Any:
     """Run a capture handler in this thread."""
+    if (tables := capture_tables.get()) is not None:
+        tables.is_capturing = True
     return effect.capture.call(effect.arguments, key="")
 
 

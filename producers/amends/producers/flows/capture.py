@@ -16,7 +16,6 @@ import logging
 from collections.abc import Generator
 from typing import Any
 
-from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.model import error_messages
 from amends.producers.model.effects import Admitted, Effect, Raised, ReadImage, Result, Withdraw
 from amends.producers.model.outcome import Call, Limits, failure
@@ -45,11 +44,7 @@ def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -
     if why := _unannotated_id(call):
         yield Withdraw(admitted)
         raise error_messages.capture_not_recordable(subject, why)
-    if (tables := capture_tables.get()) is not None:
-        tables.is_capturing = True
     read: Result = yield ReadImage(call.capture, call.arguments)
-    if tables is not None:
-        tables.is_capturing = False
     if isinstance(read, Raised):
         yield Withdraw(admitted)
         if not isinstance(read.error, Exception):
