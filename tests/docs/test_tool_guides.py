@@ -203,7 +203,8 @@ def test_a_guarded_trip_passes_a_rehearsal(load):
 
 
 @pytest.mark.parametrize("down", ["amends", "the service"])
-def test_the_queued_undo_outlasts_an_outage_without_a_second_click(load, down):
+def test_the_queued_undo_outlasts_an_outage_without_a_second_click(load, down, monkeypatch):
+    monkeypatch.setattr("celery._state._on_app_finalizers", set())  # or Celery adds the task to every later app
     record = {"seat": "1A"}
     shown = []
 
