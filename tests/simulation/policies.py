@@ -14,6 +14,7 @@ from tests.simulation.violation import Violation
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Header, StoredRollback
 from amends.processors.model.step_queries import find_open_incident
+from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
@@ -42,8 +43,8 @@ def check_policies(case: Case, workflow_ids: Iterable[str]) -> list[Violation]:
 def _makes_progress(before: Header, event: Fact) -> bool:
     """Whether the event shows an agent making progress in the workflow's current epoch."""
     statuses = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
-    if isinstance(event, WorkflowEvent) and event.status not in statuses:
-        return False
+    if isinstance(event, WorkflowEvent) and (event.status not in statuses or QUEUED_BY in event.attributes):
+        return False  # a queued job announces itself, which says nothing of its parent's agent
     return isinstance(event, (StepEvent, WorkflowEvent)) and event.writer is Party.AGENT and event.epoch == before.epoch
 
 
