@@ -201,6 +201,7 @@ class Agent:
             kept.finish()
         has_diverged = scope.events.call_log.replay.misleading or (kept is not None and kept.divergence)
         if script.fails_at_the_end or has_diverged:
+            self._worker.has_failed_on_purpose = script.fails_at_the_end
             self._ended((yield from self._stop(RuntimeError("changed its mind"))))
         elif script.pauses and self._knowledge.processes == 1 and not self._pipeline.mix.retries_jobs:
             yield from self._pause()

@@ -46,6 +46,7 @@ class Worker:
     unsure: set[str] = field(default_factory=set)  # the tools whose calls it leaves to stand if they have landed
     accepted_keys: set[str] = field(default_factory=set)  # those of its requests that a service has answered with 202
     dropped: set[str] = field(default_factory=set)  # the ids that it got after a savepoint to which it then went back
+    has_failed_on_purpose: bool = False  # it has made all its calls, and its script then fails
     superseded: set[str] = field(default_factory=set)  # the ids that it held when it asked for another effect
     choice: str = ""  # what `once` has returned
     chose_ms: int = 0

@@ -544,9 +544,18 @@ class Oracle:
         return has_lost_result or has_lost_pending or self._diary.shown[worker.run].epoch > 0
 
     def _ended_on_dead_hold(self, job: str) -> bool:
-        """Whether a job's last run is undone, and its last try got as far as a keyed call whose effect had lapsed."""
-        run = max((each for each in self._diary.shown if each[0] == job), default=None)
-        if run is None or self._phase(run) is not Phase.COMPENSATED or not (workers := self._list_workers(run)):
+        """Whether a job's last run is undone, and its last try got as far as a keyed call whose effect had lapsed.
+
+        A late redelivery that fails on purpose does not count as that run.
+        """
+        runs = sorted(each for each in self._diary.shown if each[0] == job)
+        last = self._list_workers(runs[-1]) if runs else []
+        is_on_purpose = last and all(each.has_failed_on_purpose for each in last)
+        is_undone = is_on_purpose and self._phase(runs[-1]) is Phase.COMPENSATED
+        return any(map(self._has_dead_hold, runs[-2:] if is_undone else runs[-1:]))
+
+    def _has_dead_hold(self, run: tuple[str, int]) -> bool:
+        if self._phase(run) is not Phase.COMPENSATED or not (workers := self._list_workers(run)):
             return False
         last = max(workers, key=lambda each: each.ended_ms)
         missing = [each for each in self._effects.get(run, ()) if each.tool not in last.results]

@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    15800272768: "checker: a lapsed hold used up the deliveries, and a late redelivery failed on purpose",
     15700270909: "checker: took the start of a queued job for progress of its parent's agent",
     15600276876: "checker: an agent went back further than its savepoint, and asked for a second, different effect",
     15100276472: "limit: a late duplicate of a commit's report opened an incident, although the undo came later",
