@@ -65,7 +65,7 @@ _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may b
 _STILL_GONE = (
     "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
     "it, or verify may not see the job's open transaction. To give such a job up at once, list OutcomeUnknown in its "
-    "fail_on, and do not deliver it again, because that would make the call anew"
+    "fail_on, and do not deliver it again, because that would make a new call"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 

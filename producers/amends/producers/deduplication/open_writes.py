@@ -111,9 +111,10 @@ class OpenWrites:
         before = self._before_of.get((started.touches, started.captured))
         if before is None:
             before = digest_image(started.captured)
-        attributes = self._on_rollback[outcome.step_id] = {ROLLED_BACK_TO: before}
+        attributes = {ROLLED_BACK_TO: before}
         if (tables := capture_tables.get()) is not None and tables.overlap:
             attributes[CAPTURED_ROW] = "true"
+        self._on_rollback[outcome.step_id] = attributes
         self._before_of[started.touches, written] = before
 
     def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:

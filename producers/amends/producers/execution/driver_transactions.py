@@ -103,10 +103,14 @@ def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
         written.pop(connection, None)
         if tables is not None:
             tables.written.pop(connection, None)
-    elif not is_in_callers_flush() and ((is_certain := is_write(text)) or calls_function(text)):
-        _note_write(connection, _Write(is_open, is_certain))
+    elif is_in_callers_flush():
+        return
+    elif is_write(text):
+        _note_write(connection, _Write(is_open, is_certain=True))
         if tables is not None:
             tables.note_write(connection, text)
+    elif calls_function(text):
+        _note_write(connection, _Write(is_open, is_certain=False))
 
 
 def _note_write(connection: Any, write: _Write) -> None:

@@ -191,7 +191,8 @@ def _watch_sessions(begin: BeginCall, used: set[Any]) -> Iterator[None]:
         for session in _list_open():
             if changes := _list_unflushed(session) - before.get(session, set()):
                 written.add(session)
-                _note_changed(session, [each[0] for each in changes if isinstance(each, tuple)])
+                assignments = (each for each in changes if isinstance(each, tuple))  # a deletion is only an id
+                _note_changed(session, (state for state, _, _ in assignments))
         if (outer := _written.get()) is not None:  # a replay of the tool that has called this one would skip it
             outer.open.update(written)
             outer.connections.update(used)

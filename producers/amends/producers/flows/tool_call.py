@@ -263,7 +263,8 @@ def _verify_earlier(
         return admission
     if isinstance(admission, Admitted):
         yield withdrawal
-    answer: Admission = yield replace(admit, gone=step_id) if is_certain else ReportStillGone(step_id, step_id, admit)
+    request = replace(admit, gone=step_id) if is_certain else ReportStillGone(step_id, step_id, admit)
+    answer: Admission = yield request
     return answer
 
 

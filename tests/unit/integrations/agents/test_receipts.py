@@ -328,4 +328,4 @@ def test_a_tool_that_runs_to_its_end_after_stop_is_done(sandbox):
 
     with answering("first"):
         asyncio.run(stop())
-    eventually(lambda: receipt("first", thread="ada").text() == "Done: the payment.")
+    assert eventually(lambda: receipt("first", thread="ada").text() == "Done: the payment.")
