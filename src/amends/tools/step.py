@@ -44,7 +44,7 @@ class Step:
     written_known: bool = False
     unset: str = field(default="", repr=False)  # The unset fields of pydantic arguments, for a re-send.
     written_digest: str = field(default="", repr=False)  # Of an after-image that was too large to record.
-    rolled_back_to: str = field(default="", repr=False, kw_only=True)  # The digest of what a rollback has left.
+    rolled_back_to: str = field(default="", repr=False, kw_only=True)  # The digest of what a rollback leaves.
     captured_row: bool = field(default=False, repr=False, kw_only=True)  # The capture read a table of that rollback.
     started_at_ms: int = field(default=0, repr=False, compare=False)  # By the agent's clock.
 

@@ -59,8 +59,9 @@ _CHANGED = (
     "It was not restored, so that the newer value is kept"
 )
 _WRITTEN_AGAIN = (
-    "the call's transaction was rolled back, but the resource may hold what the call wrote. That is probably another "
-    "writer's change, so it was not restored. Restore it only if the tool also writes outside that transaction"
+    "no commit of the call's transaction is recorded, but the resource may hold what the call wrote. That is probably "
+    "another writer's change, so it was not restored. Restore it only if the tool also writes outside that "
+    "transaction, or if its worker was killed just after the commit"
 )
 _AFTER_IMAGE_UNKNOWN = (
     "the resource no longer holds its previous value, and what the call wrote is unknown (the call was interrupted, or "
@@ -91,11 +92,11 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
         )
 
     if digest(current) == step.rolled_back_to:
-        return MatchesBeforeImage("the call's transaction was rolled back, and the resource holds its earlier value")
+        return MatchesBeforeImage("no commit of the call is recorded, and the resource holds its earlier value")
     if step.captured_row and is_whole:
         if _holds_any_change(seen, written, step.captured):
             return describe(_WRITTEN_AGAIN)
-        return MatchesBeforeImage("the call's transaction was rolled back, and the resource lacks what it wrote")
+        return MatchesBeforeImage("no commit of the call is recorded, and the resource lacks what it wrote")
     if current == _as_stored(step.captured):
         if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)

@@ -8,6 +8,9 @@ call's result unfit for a replay, whether the transaction was rolled back or its
 A tool that has only called a stored function may just have read. Its call is marked only if it has a key, so that the
 doubt costs no undo. If its transaction is rolled back without an error, the mark stays, but this try goes on as before.
 
+An undo that compares has to know of a rollback too, and a killed process cannot report one. So the marked outcome of a
+call with a capture already says what a rollback would leave, and the commit writes that outcome again without it.
+
 A tool that is cut off has no outcome to mark. If it has a key, the retry sends it again anyway. If it has only a probe,
 which may find its other half, its STARTED is marked inside a transaction. That mark counts only without an outcome.
 """
@@ -59,7 +62,7 @@ class OpenWrites:
         self.open = Counter[str]()
         self._certain: set[str] = set()  # the steps whose tools are known to have written
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
-        self._on_rollback: dict[str, dict[str, str]] = {}  # for those, the attributes that their undos then need
+        self._compared: set[str] = set()  # those of them that say what a rollback would leave
         # by resources and after-image, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}
 
@@ -96,54 +99,56 @@ class OpenWrites:
         if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
         if not self._marked:  # a new transaction has begun
-            self._on_rollback.clear()
+            self._compared.clear()
             self._before_of.clear()
         self._marked[step_id] = outcome
-        if started is not None:
-            self._note_value_before(started, outcome)
-        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true"})
+        on_rollback = {} if started is None else self._describe_rollback(started, outcome)
+        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", **on_rollback})
 
-    def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
-        """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
+    def _describe_rollback(self, started: StepEvent, outcome: StepEvent) -> dict[str, str]:
+        """Return what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
         written = outcome.written or started.written  # a predicted after-image is only in STARTED
-        if started.captured is None or written is None:
-            return
+        if started.captured is None or written is None or outcome.status is not StepStatus.SUCCEEDED:
+            return {}
         before = self._before_of.get((started.touches, started.captured))
         if before is None:
             before = digest_image(started.captured)
         attributes = {ROLLED_BACK_TO: before}
         if (tables := capture_tables.get()) is not None and tables.overlap:
             attributes[CAPTURED_ROW] = "true"
-        self._on_rollback[outcome.step_id] = attributes
+        self._compared.add(outcome.step_id)
         self._before_of[started.touches, written] = before
+        return attributes
 
-    def end(self, step_id: str, *, is_committed: bool) -> WorkflowEvent | StepEvent | None:
-        """Note what has become of a write. Return the event that lifts or confirms the step's mark, if that is due."""
+    def end(self, step_id: str, *, is_committed: bool) -> list[WorkflowEvent | StepEvent]:
+        """Note what has become of a write. Return the events that lift the step's mark, if that is due."""
         self.open[step_id] -= 1
         if not self.open[step_id]:
             del self.open[step_id]
         if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
-            return None
+            return []
         if not is_committed:
-            outcome = self._marked.pop(step_id)
-            has_only_read = step_id not in self._certain and sys.exception() is None
-            return None if has_only_read else self._lose(outcome)
+            self._lose(step_id)
+            return []
         if step_id in self.open:
-            return None
+            return []
         outcome = self._marked.pop(step_id)
         self.lost.discard(step_id)
         beat = build_heartbeat((outcome.workflow_id, outcome.workflow_offset), outcome)
-        return replace(beat, attributes={COMMITTED: step_id})
+        commit = replace(beat, attributes={COMMITTED: step_id})
+        if step_id not in self._compared:
+            return [commit]
+        return [replace(outcome, attributes={**outcome.attributes, COMMITTED: step_id}), commit]
 
     def end_around(self, step_id: str, is_committed: bool) -> None:
         """Note the end of a transaction in which a tool has run without writing. It needs no lock."""
         if not is_committed and sys.exception() is not None:  # a rollback without an error may only end a read
             self.dropped.add(step_id)
 
-    def _lose(self, outcome: StepEvent) -> StepEvent | None:
-        self.dropped.add(outcome.step_id)
-        self.lost.add(outcome.step_id)
-        self.rolled_back[outcome.step_id] = None
-        if (attributes := self._on_rollback.get(outcome.step_id)) is None:  # only an undo that compares has to know
-            return None
-        return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", **attributes})
+    def _lose(self, step_id: str) -> None:
+        del self._marked[step_id]
+        if step_id not in self._certain and sys.exception() is None:  # it has probably only read
+            return
+        self.dropped.add(step_id)
+        self.lost.add(step_id)
+        self.rolled_back[step_id] = None

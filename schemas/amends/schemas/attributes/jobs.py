@@ -97,11 +97,14 @@ The HEARTBEAT that ends a failed try passes the latter on to the next try.
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""
 
-COMMITTED = declare("committed", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
-"""On a HEARTBEAT, a step with such an outcome whose transaction has now been committed."""
+COMMITTED = declare("committed", "StepEvent WorkflowEvent", TEXT, "0.9.0", IGNORED)
+"""On a HEARTBEAT, a step with such an outcome whose transaction has now been committed.
+
+An outcome that had `rolled_back_to` is then written again, with this attribute instead.
+"""
 
 ROLLED_BACK_TO = declare("rolled_back_to", "StepEvent", TEXT, "0.9.0", IGNORED)
-"""After a rollback, such an outcome is written again with the digest of the captured value from before the transaction.
+"""Beside `uncommitted`, the digest of the captured value from before the transaction, which a rollback would leave.
 
 An undo that finds that value blames no other writer.
 """

@@ -360,13 +360,13 @@ class EventTracker:
 
         def end(is_committed: bool) -> None:
             with self._lock:
-                event = writes.end(step_id, is_committed=is_committed)
+                events = writes.end(step_id, is_committed=is_committed)
             status = self._status.latest
             is_lost = is_certain and self.has_written_success and not is_committed
             if is_lost and status is not None and INTERRUPTION not in status.attributes:  # this opens an incident
                 beat = heartbeat(self._terms, status, self._terms.instance, clock.wall_ms())
-                event = replace(beat, status=WorkflowStatus.FAILED, reason=ROLLED_BACK_LATER)
-            if event is not None:
+                events = [replace(beat, status=WorkflowStatus.FAILED, reason=ROLLED_BACK_LATER)]
+            for event in events:
                 self.queue_untracked(event)
 
         with self._lock:

@@ -1,0 +1,101 @@
+"""A reversible tool sets the stock in its caller's transaction, and other jobs sell from the same stock."""
+
+import sqlite3
+from contextlib import closing, suppress
+from functools import partial
+
+import pytest
+
+from amends.integrations import answering
+from amends.integrations.tool_loop import protect
+from amends.producers import undo, workflow
+from amends.testing import AgentKilled, Sandbox
+from amends.tools import KEY, compensable, reversible
+
+
+class Shop:
+    def __init__(self, path):
+        self.path = path
+        self.db = sqlite3.connect(path)
+        self.query("create table stock as select 10 as left_over")
+
+        @reversible("set_stock", resources=["'stock'"], idempotency="natural")
+        def set_stock(number: int) -> None:
+            self.db.execute("update stock set left_over = ?", [number])
+
+        @compensable("mail")
+        def mail(key: str = KEY) -> None:
+            pass
+
+        set_stock.capture(writes="input.number")(self.count)
+        set_stock.restore(arguments={"number": "captured"})(self.write)
+        mail.undo()(lambda key=KEY: None)
+        self.set_stock = set_stock
+        self.mail = mail
+
+    def query(self, sql):
+        with closing(sqlite3.connect(self.path)) as db, db:
+            return db.execute(sql).fetchall()
+
+    def count(self):
+        return self.query("select left_over from stock")[0][0]
+
+    def write(self, number):
+        self.query(f"update stock set left_over = {number}")
+
+
+@pytest.fixture
+def shop(tmp_path):
+    opened = Shop(tmp_path / "shop.db")
+    yield opened
+    opened.db.close()
+
+
+@pytest.mark.parametrize(
+    ("is_committed", "sold_by_others", "left", "kinds"),
+    [
+        (False, 0, 10, []),
+        (False, 1, 9, ["changed_since"]),
+        (False, 2, 8, []),
+        (True, 0, 10, []),
+        (True, 1, 8, ["changed_since"]),
+    ],
+)
+def test_the_undo_of_a_killed_job_keeps_what_others_have_sold(shop, is_committed, sold_by_others, left, kinds):
+    with Sandbox() as sandbox:
+        sandbox.kill_in(shop.mail, after_effect=False)
+        with suppress(AgentKilled), workflow("job", retry_within="30m"), shop.db:
+            shop.set_stock(9)
+            if is_committed:
+                shop.db.commit()
+            shop.mail()
+        shop.write(shop.count() - sold_by_others)
+        sandbox.advance("1h")
+        assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
+
+
+def run_job(shop):
+    with workflow("job", retry_within="30m", undo_for="1d"):
+        shop.set_stock(9)
+    return partial(undo, "job")
+
+
+def run_turn(shop):
+    tools = protect([shop.set_stock], chat="keep", undo_for="1d")
+    with answering("message"), tools.task(thread="chat") as task:
+        task.call_tools([("set_stock", {"number": 9}, "call")])
+        task.finish("Done.")
+    return partial(undo, "message", thread="chat")
+
+
+@pytest.mark.parametrize("run", [run_job, run_turn])
+@pytest.mark.parametrize("pause", ["1s", "2h"])
+def test_a_write_that_is_committed_after_the_success_can_be_undone(shop, run, pause):
+    with Sandbox() as sandbox:
+        with shop.db:
+            press_undo = run(shop)
+        assert shop.count() == 9
+        sandbox.advance(pause)
+        press_undo()
+        sandbox.advance("1m")
+        assert (shop.count(), sandbox.incidents()) == (10, [])
