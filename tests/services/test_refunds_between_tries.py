@@ -22,11 +22,13 @@ from amends.tools import (
     NothingToUndo,
     OutcomeUnknown,
     Present,
+    Rejected,
     Step,
     StillThere,
     Undone,
     compensable,
     current_step,
+    irreversible,
 )
 
 
@@ -357,3 +359,27 @@ def test_a_chat_continues_if_nobody_has_refunded(sandbox, open_shop, how, has_pr
     assert '{"id": ' in shop.run_turn()
     sandbox.advance("1h")
     assert (len(shop.charged - shop.refunded), shop.count_rows(), sandbox.incidents()) == (has_provider, 1, [])
+
+
+@pytest.mark.parametrize(("agent_tool", "error"), [("void", Rejected), (None, OutcomeUnknown)])
+def test_a_job_that_voids_its_own_authorisation_is_told_to_declare_that(sandbox, agent_tool, error):
+    authorised = set()
+    voided = set()
+    authorise = compensable("authorise")(lambda key=KEY: authorised.add(key) or key)
+    authorise.undo(arguments={"id": "output"}, agent_tool=agent_tool)(lambda id, key=KEY: voided.add(id))
+    authorise.verify(lambda id: AlreadyUndone() if id in voided else StillThere())
+    void = irreversible("void")(lambda id: voided.add(id))
+
+    def check_card(*, fails=False):
+        with workflow("job", retry_within="30m"):
+            void(authorise())
+            if fails:
+                raise ConnectionError
+
+    with suppress(ConnectionError):
+        check_card(fails=True)
+    with pytest.raises(error, match="itself undone" if agent_tool else "agent_tool"):
+        check_card()
+    if agent_tool:
+        check_card()
+    assert (len(authorised), authorised - voided, sandbox.incidents()) == (2 if agent_tool else 1, set(), [])

@@ -65,7 +65,8 @@ _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may b
 _STILL_GONE = (
     "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
     "it, or verify may not see the job's open transaction. To give such a job up at once, list OutcomeUnknown in its "
-    "fail_on, and do not deliver it again, because that would make a new call"
+    "fail_on, and do not deliver it again, because that would make a new call. If the job itself cancels the call, "
+    "name the tool that does so as the undo's agent_tool"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
