@@ -1,14 +1,16 @@
 """A reversible tool sets the stock in its caller's transaction, and other jobs sell from the same stock."""
 
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 import pytest
 
+from amends.console.views.timeline import is_heartbeat
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import undo, workflow
+from amends.schemas.facts import StepStatus
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, compensable, reversible
 
@@ -17,11 +19,13 @@ class Shop:
     def __init__(self, path):
         self.path = path
         self.db = sqlite3.connect(path)
+        self.after_write = lambda: None
         self.query("create table stock as select 10 as left_over")
 
         @reversible("set_stock", resources=["'stock'"], idempotency="natural")
         def set_stock(number: int) -> None:
             self.db.execute("update stock set left_over = ?", [number])
+            self.after_write()
 
         @compensable("mail")
         def mail(key: str = KEY) -> None:
@@ -72,6 +76,66 @@ def test_the_undo_of_a_killed_job_keeps_what_others_have_sold(shop, is_committed
         shop.write(shop.count() - sold_by_others)
         sandbox.advance("1h")
         assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_retry_that_has_set_the_value_again_can_be_undone(shop, is_killed):
+    with Sandbox() as sandbox:
+        if is_killed:
+            sandbox.kill_in(shop.mail, after_effect=False)
+        for is_last in (False, True):
+            with suppress(AgentKilled, ConnectionError), workflow("job", retry_within="30m", undo_for="1d"), shop.db:
+                shop.set_stock(9)
+                shop.mail()
+                if not is_last:
+                    raise ConnectionError
+            sandbox.advance("2m")
+        assert shop.count() == 9
+        undo("job")
+        assert (shop.count(), sandbox.incidents()) == (10, [])
+
+
+@pytest.mark.parametrize("ending", ["error", "fail", "undo_to"])
+def test_a_commit_that_amends_does_not_see_blocks_no_undo(shop, ending):
+    with Sandbox() as sandbox:
+        with suppress(ValueError), workflow("job", retry_within="30m", fail_on=(ValueError,)) as wf:
+            wf.savepoint("start")
+            shop.set_stock(9)
+            shop.db.isolation_level = None  # this commits
+            if ending == "error":
+                raise ValueError
+            wf.fail("it is not wanted") if ending == "fail" else wf.undo_to("start")
+        assert (shop.count(), sandbox.incidents()) == (10, [])
+
+
+def test_a_rollback_after_the_try_is_reported(shop):
+    with Sandbox() as sandbox:
+        with suppress(ConnectionError), shop.db, workflow("job", retry_within="30m"):
+            shop.set_stock(9)
+            raise ConnectionError
+        shop.write(8)
+        sandbox.advance("1h")
+        assert (shop.count(), sandbox.incidents()) == (8, [])
+
+
+def test_an_outcome_that_was_queued_in_an_outage_allows_for_the_rollback_too(shop):
+    with Sandbox() as sandbox, ExitStack() as outage:
+        shop.after_write = lambda: outage.enter_context(sandbox.ledger_down())
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+            shop.set_stock(9)
+            outage.close()
+            raise ConnectionError
+        shop.write(8)
+        sandbox.advance("1h")
+        assert (shop.count(), sandbox.incidents()) == (8, [])
+
+
+def test_a_timeline_shows_a_committed_call_once(shop):
+    with Sandbox() as sandbox:
+        with workflow("job", retry_within="30m"), shop.db:
+            shop.set_stock(9)
+        outcomes = [it for it in sandbox.events("job") if getattr(it, "status", None) is StepStatus.SUCCEEDED]
+    assert [is_heartbeat(each) for each in outcomes] == [False, True]
 
 
 def run_job(shop):

@@ -9,7 +9,8 @@ A tool that has only called a stored function may just have read. Its call is ma
 doubt costs no undo. If its transaction is rolled back without an error, the mark stays, but this try goes on as before.
 
 An undo that compares has to know of a rollback too, and a killed process cannot report one. So the marked outcome of a
-call with a capture already says what a rollback would leave, and the commit writes that outcome again without it.
+call with a capture *presumes* a rollback, and says what that would leave. The outcome is written again without this at
+the commit, or when the scope ends or asks for an undo before then, because the commit may come late or go unseen.
 
 A tool that is cut off has no outcome to mark. If it has a key, the retry sends it again anyway. If it has only a probe,
 which may find its other half, its STARTED is marked inside a transaction. That mark counts only without an outcome.
@@ -25,7 +26,7 @@ from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import CAPTURED_ROW, COMMITTED, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
+from amends.schemas.attributes.jobs import CAPTURED_ROW, COMMITTED, REWRITTEN, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import digest_image
@@ -52,6 +53,7 @@ class OpenWrites:
             write in it, and which no call has repeated. The job has probably lost its record of them.
         repeated: The steps that were dropped until a call has repeated them. Their transaction may fail again.
         open: By step id, how many of its writes are in transactions that have not ended.
+        presumed: The steps with an open write whose last outcome presumes a rollback.
     """
 
     def __init__(self) -> None:
@@ -60,9 +62,10 @@ class OpenWrites:
         self.dropped: set[str] = set()
         self.repeated: set[str] = set()
         self.open = Counter[str]()
+        self.presumed: set[str] = set()
         self._certain: set[str] = set()  # the steps whose tools are known to have written
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
-        self._compared: set[str] = set()  # those of them that say what a rollback would leave
+        self._on_rollback: dict[str, dict[str, str]] = {}  # for those, the attributes that their undos then need
         # by resources and after-image, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}
 
@@ -99,46 +102,56 @@ class OpenWrites:
         if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
             return outcome
         if not self._marked:  # a new transaction has begun
-            self._compared.clear()
+            self._on_rollback.clear()
             self._before_of.clear()
         self._marked[step_id] = outcome
-        on_rollback = {} if started is None else self._describe_rollback(started, outcome)
+        if started is not None:  # it is None if the outcome was not acknowledged, and is now queued
+            self._note_value_before(started, outcome)
+        if on_rollback := self._on_rollback.get(step_id, {}):
+            self.presumed.add(step_id)
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", **on_rollback})
 
-    def _describe_rollback(self, started: StepEvent, outcome: StepEvent) -> dict[str, str]:
-        """Return what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
+    def stop_presuming(self) -> list[StepEvent]:
+        """Return the outcomes to write again, so that no undo takes an open transaction for one that has failed."""
+        outcomes = [_rewrite(self._marked[id], {UNCOMMITTED: "true"}) for id in sorted(self.presumed)]
+        self.presumed.clear()
+        return outcomes
+
+    def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
+        """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
         written = outcome.written or started.written  # a predicted after-image is only in STARTED
         if started.captured is None or written is None or outcome.status is not StepStatus.SUCCEEDED:
-            return {}
+            return
         before = self._before_of.get((started.touches, started.captured))
         if before is None:
             before = digest_image(started.captured)
         attributes = {ROLLED_BACK_TO: before}
         if (tables := capture_tables.get()) is not None and tables.overlap:
             attributes[CAPTURED_ROW] = "true"
-        self._compared.add(outcome.step_id)
+        self._on_rollback[outcome.step_id] = attributes
         self._before_of[started.touches, written] = before
-        return attributes
 
     def end(self, step_id: str, *, is_committed: bool) -> list[WorkflowEvent | StepEvent]:
-        """Note what has become of a write. Return the events that lift the step's mark, if that is due."""
+        """Note what has become of a write. Return the events that lift or confirm the step's mark, if any are due."""
         self.open[step_id] -= 1
         if not self.open[step_id]:
             del self.open[step_id]
         if step_id not in self._marked:  # the tool has ended the transaction itself, so its result allows for that
             return []
-        if not is_committed:
-            self._lose(step_id)
-            return []
-        if step_id in self.open:
+        if is_committed and step_id in self.open:
             return []
         outcome = self._marked.pop(step_id)
+        was_presumed = step_id in self.presumed
+        self.presumed.discard(step_id)
+        if not is_committed:
+            self._lose(step_id)
+            if was_presumed or step_id not in self._on_rollback:
+                return []
+            return [_rewrite(outcome, {UNCOMMITTED: "true", **self._on_rollback[step_id]})]
         self.lost.discard(step_id)
         beat = build_heartbeat((outcome.workflow_id, outcome.workflow_offset), outcome)
         commit = replace(beat, attributes={COMMITTED: step_id})
-        if step_id not in self._compared:
-            return [commit]
-        return [replace(outcome, attributes={**outcome.attributes, COMMITTED: step_id}), commit]
+        return [_rewrite(outcome, {}), commit] if was_presumed else [commit]
 
     def end_around(self, step_id: str, is_committed: bool) -> None:
         """Note the end of a transaction in which a tool has run without writing. It needs no lock."""
@@ -146,9 +159,12 @@ class OpenWrites:
             self.dropped.add(step_id)
 
     def _lose(self, step_id: str) -> None:
-        del self._marked[step_id]
         if step_id not in self._certain and sys.exception() is None:  # it has probably only read
             return
         self.dropped.add(step_id)
         self.lost.add(step_id)
         self.rolled_back[step_id] = None
+
+
+def _rewrite(outcome: StepEvent, attributes: dict[str, str]) -> StepEvent:
+    return replace(outcome, attributes={**outcome.attributes, REWRITTEN: "true", **attributes})

@@ -451,13 +451,16 @@ class Session:
         if self.live is not None and self.live.observe:
             status = scope.latest_status
             return None if status is None else observed_undo_flow(scope.terms, status, name, reason)
+        scope.events.stop_presuming_rollback()
         return undo_to_flow(scope.terms, name, reason, duration_ms(within))
 
     def undo_all(self, reason: str) -> AskFlow | None:
         """Return the flow that requests a full rollback, or None in observe and off mode."""
         scope = self._acting()
-        observed = self.live is not None and self.live.observe
-        return None if scope is None or observed else undo_all_flow(scope.terms, reason)
+        if scope is None or (self.live is not None and self.live.observe):
+            return None
+        scope.events.stop_presuming_rollback()
+        return undo_all_flow(scope.terms, reason)
 
     # --- deciding the outcome ---------------------------------------------------------------------------------------
 
@@ -537,6 +540,7 @@ class Session:
         if self.live.observe:
             drive(observed_end_flow(scope.terms, RuntimeError(self._failed.error)), scope.perform)
             return None
+        scope.events.stop_presuming_rollback()
         flow = fail_and_wait_flow(scope.terms, error, reason, within_ms)
         writes = scope.events.call_log.open_writes
         has_open_writes = scope.terms.retry_within_ms and writes.list_awaiting_commit(only_certain=False)
@@ -567,6 +571,8 @@ class Session:
         if scope.inherited():
             self.outcome = LeftOpen("the scope belongs to the process that opened it")
             return None
+        if scope.events.call_log.open_writes.presumed and isinstance(error, Exception | None):
+            scope.events.stop_presuming_rollback()
         if self._failed and self._postponed_failure:
             if error is None or isinstance(error, Exception):
                 return ending_as(self._failed, self._postponed_failure)

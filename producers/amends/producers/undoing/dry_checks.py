@@ -69,7 +69,8 @@ def _choose_single_checks(prints: list[Footprint], *, can_tell: bool) -> dict[Fo
         later.remove(each)
         if not (each.looks_first and each.is_known):
             continue
-        building = later.find_on_record(each) if each.is_new_record else later.find_building_on(each)
+        has_no_own_value = each.is_new_record or each.step.rolled_back_to  # so no later capture can have seen one
+        building = later.find_on_record(each) if has_no_own_value else later.find_building_on(each)
         if each in allowed_for and each.contract.restores == COMPARE:
             building &= restoring  # a guard overlooks this call's field, so only its own check can see an edit
         if each.is_transaction:  # the database's joint check sees all but its unlogged writes

@@ -97,16 +97,16 @@ The HEARTBEAT that ends a failed try passes the latter on to the next try.
 UNCOMMITTED = declare("uncommitted", "StepEvent", FLAG, "0.9.0", IGNORED)
 """In a job or a chat, the tool has written in a transaction that is still open. On STARTED, it may be about to."""
 
-COMMITTED = declare("committed", "StepEvent WorkflowEvent", TEXT, "0.9.0", IGNORED)
-"""On a HEARTBEAT, a step with such an outcome whose transaction has now been committed.
+COMMITTED = declare("committed", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
+"""On a HEARTBEAT, a step with such an outcome whose transaction has now been committed."""
 
-An outcome that had `rolled_back_to` is then written again, with this attribute instead.
-"""
+REWRITTEN = declare("rewritten", "StepEvent", FLAG, "0.9.0", IGNORED)
+"""An attempt's SUCCEEDED is written again, only to add or remove `rolled_back_to`. The last one counts."""
 
 ROLLED_BACK_TO = declare("rolled_back_to", "StepEvent", TEXT, "0.9.0", IGNORED)
-"""Beside `uncommitted`, the digest of the captured value from before the transaction, which a rollback would leave.
+"""Beside `uncommitted`, the digest of the captured value from before a transaction that counts as rolled back.
 
-An undo that finds that value blames no other writer.
+An undo that finds that value blames no other writer. The first outcome has it too, in case its process is killed.
 """
 
 CAPTURED_ROW = declare("captured_row", "StepEvent", FLAG, "0.9.0", IGNORED)

@@ -35,7 +35,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CallStatus, Step, UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident, undo_arguments_for
 from amends.schemas.attributes.calls import OWN_KEY
-from amends.schemas.attributes.jobs import COMMITTED
+from amends.schemas.attributes.jobs import REWRITTEN
 from amends.schemas.attributes.undos import CALLBACK
 from amends.schemas.contract import Contract, Effect, UndoTerms
 from amends.schemas.facts import (
@@ -227,7 +227,7 @@ def _apply_step_event(call: _Call, event: StepEvent) -> None:
     if event.status is StepStatus.SUCCEEDED:
         call.origin = event.origin
         call.output = event.output_payload
-    is_news = COMMITTED not in event.attributes  # which only repeats an outcome
+    is_news = REWRITTEN not in event.attributes
     if event.status in (StepStatus.STARTED, StepStatus.SUCCEEDED) and call.undos and is_news:
         call.is_made_after_undo = True
     if event.contract is not None:

@@ -21,7 +21,7 @@ from amends.console.views.waits import Obstacles, describe_step_wait, describe_w
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.output.summaries import find_awaited_step
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
-from amends.schemas.attributes.jobs import CHOICE
+from amends.schemas.attributes.jobs import CHOICE, REWRITTEN
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.workflows import OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL
 from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
@@ -171,9 +171,10 @@ def _belongs(item: LedgerEntry, begin: int) -> bool:
 
 
 def is_heartbeat(event: Fact | None) -> bool:
+    """Return whether an event has no news for a timeline. An outcome that is written again counts too."""
     if isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
         return event.attributes.keys().isdisjoint((PAUSED, UNDO_REQUEST, CHOICE))
-    return isinstance(event, StepEvent) and event.status is StepStatus.HEARTBEAT
+    return isinstance(event, StepEvent) and (event.status is StepStatus.HEARTBEAT or REWRITTEN in event.attributes)
 
 
 def _moment(item: LedgerEntry, tools: dict[str, str]) -> TimelineEntry:

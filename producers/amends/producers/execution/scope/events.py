@@ -385,6 +385,13 @@ class EventTracker:
             attempt = self._heartbeats.attempts.get(outcome.attempt)
             return self.call_log.open_writes.mark(outcome, None if attempt is None else attempt.started)
 
+    def stop_presuming_rollback(self) -> None:
+        """See `OpenWrites.stop_presuming`."""
+        with self._lock:
+            outcomes = self.call_log.open_writes.stop_presuming()
+        for outcome in outcomes:
+            self.queue_untracked(outcome)
+
     def read_others(self, effect: ReadOthers) -> History:
         """Read what other agents of this workflow have written, if there may be any. Blocks."""
         others = self.others
