@@ -308,6 +308,7 @@ class Agent:
     def _roll_back_to(self, to: int, number: int) -> Generator[Any, Any, int]:
         """Roll back to a savepoint, and return the next call's number."""
         name = f"s{to}"
+        self._worker.rollback_offset = None
         for _ in range(WAITS_MAX):
             try:
                 report = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
@@ -332,7 +333,8 @@ class Agent:
         """Note what a program would now believe: the calls since the savepoint are gone, and so may be those listed."""
         worker, now_ms = self._worker, self._pipeline.schedule.now_ms
         left = frozenset(each.step_id for each in report.steps if each.fate not in GONE)
-        self._pipeline.diary.reports.append(Report(worker, self._saved_ms.get(to, now_ms), now_ms, left))
+        since_ms = self._saved_ms.get(to, now_ms)
+        self._pipeline.diary.reports.append(Report(worker, since_ms, now_ms, left, worker.rollback_offset))
         listed = {each.tool_name for each in report.steps}
         for number, tool in enumerate(self._script.tools):
             if number >= to and tool.name in worker.results:

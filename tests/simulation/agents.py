@@ -384,6 +384,8 @@ class AgentProcess(LedgerReader):
                 | effects.AwaitApproval()
                 | effects.AwaitReport()
             ):
+                if isinstance(effect, effects.AwaitRollback):
+                    self.worker.rollback_offset = effect.offset
                 look, within_ms = scope._looked_for(effect)
                 strand.waiting = _Waiting(effect, look, pipeline.schedule.now_ms + within_ms)
                 pipeline.schedule.after(within_ms, self._look, self)
@@ -412,6 +414,7 @@ class AgentProcess(LedgerReader):
                 self._run_together(effect, answer)
             case effects.Invoke():
                 self._note_call(pipeline.diary.sent, effect.step_id, effect.workflow_offset)
+                self.worker.call_offsets[effect.attempt] = effect.started_offset
                 if scope.latest_status is not None and not scope.latest_status.is_foreign:
                     self.worker.calls_as_owner[effect.attempt] = effect.started_offset
                 self._agent.transaction.write_row(strand.agent.calling[0], effect.step_id)

@@ -52,6 +52,8 @@ class Worker:
     chose_ms: int = 0
     start_offset: int = -1  # the offset with which its latest start was acknowledged
     calls_as_owner: dict[str, int] = field(default_factory=dict)  # by attempt, offsets until it heard of a takeover
+    call_offsets: dict[str, int] = field(default_factory=dict)  # by attempt, the offset with which it was announced
+    rollback_offset: int | None = None  # the offset with which the request of its current `undo_to` was acknowledged
     row_writers: set[str] = field(default_factory=set)  # the tools whose rows it takes to be in its database
     reported_success_ms: int = 0
     has_given_up: bool = False  # it has failed for good, and no policy tolerates that
@@ -88,6 +90,7 @@ class Report(NamedTuple):
     since_ms: int  # when the agent took the savepoint
     at_ms: int
     left: frozenset[str]  # the steps that it lists as not undone
+    request_offset: int | None  # None if the rollback was replayed, or its request was not acknowledged
 
 
 class Receipt(NamedTuple):

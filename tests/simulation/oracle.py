@@ -18,7 +18,7 @@ from enum import Enum
 from itertools import combinations
 from typing import NamedTuple
 
-from tests.simulation.diary import Diary, Ending, Parent, RunId, Sent, Worker
+from tests.simulation.diary import Diary, Ending, Parent, Report, RunId, Sent, Worker
 from tests.simulation.external_services import BY_AGENT, BY_HAND, KEY, LAPSED, AppliedEffect, Tool, World
 from tests.simulation.violation import NO_PROGRESS, Violation
 
@@ -304,6 +304,8 @@ class Oracle:
         for report in self._diary.reports:
             listed[report.worker] |= report.left
             for effect in self._effects.get(report.worker.run, ()):
+                if self._is_later_call_of_rival(effect, report):
+                    continue
                 sent = self._sent(effect)
                 is_since = sent.worker is report.worker and report.since_ms < sent.at_ms <= report.at_ms
                 if is_since and sent.step_id not in listed[report.worker] and self._stood(effect, report.at_ms):
@@ -610,6 +612,18 @@ class Oracle:
             if is_outage or (incident.step_id in steps and incident.kind != "approval"):
                 return True
         return False
+
+    def _is_later_call_of_rival(self, effect: AppliedEffect, report: Report) -> bool:
+        """Whether an effect is only that of another process's try, which began after the request for this rollback.
+
+        Equal calls share a key, so `_sent` names the process that tried first, even if the service refused that try.
+        """
+        worker, step_id = report.worker, self._sent(effect).step_id
+        is_unanswered = any(each.step_id == step_id for each in self._diary.unanswered.values())
+        if report.request_offset is None or is_unanswered or effect.reference in worker.accepted_keys:
+            return False
+        rivals = (each for each in self._list_workers(worker.run) if each is not worker)
+        return any(each.call_offsets.get(effect.attempt, -1) > report.request_offset for each in rivals)
 
     def _has_gone_on_past(self, base: AppliedEffect, later: AppliedEffect) -> bool:
         """Whether the agent made a call after a report had told it that an earlier one's undo waits for an operator."""
