@@ -1,6 +1,7 @@
 """A reversible tool sets the stock in its caller's transaction, and other jobs sell from the same stock."""
 
 import sqlite3
+from asyncio import CancelledError
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 
@@ -55,7 +56,7 @@ def shop(tmp_path):
     opened.db.close()
 
 
-@pytest.mark.parametrize(
+OTHERS = pytest.mark.parametrize(
     ("is_committed", "sold_by_others", "left", "kinds"),
     [
         (False, 0, 10, []),
@@ -65,6 +66,9 @@ def shop(tmp_path):
         (True, 1, 8, ["changed_since"]),
     ],
 )
+
+
+@OTHERS
 def test_the_undo_of_a_killed_job_keeps_what_others_have_sold(shop, is_committed, sold_by_others, left, kinds):
     with Sandbox() as sandbox:
         sandbox.kill_in(shop.mail, after_effect=False)
@@ -106,6 +110,27 @@ def test_a_commit_that_amends_does_not_see_blocks_no_undo(shop, ending):
                 raise ValueError
             wf.fail("it is not wanted") if ending == "fail" else wf.undo_to("start")
         assert (shop.count(), sandbox.incidents()) == (10, [])
+
+
+@pytest.mark.parametrize("error", [ConnectionError, CancelledError])
+@OTHERS
+def test_the_undo_of_a_tool_that_has_raised_keeps_what_others_have_sold(
+    shop, error, is_committed, sold_by_others, left, kinds
+):
+    def raise_error():
+        raise error
+
+    shop.after_write = raise_error
+    with Sandbox() as sandbox:
+        with suppress(error), workflow("job", retry_within="30m"), shop.db:
+            try:
+                shop.set_stock(9)
+            finally:
+                if is_committed:
+                    shop.db.commit()
+        shop.write(shop.count() - sold_by_others)
+        sandbox.advance("1h")
+        assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
 
 
 def test_a_rollback_after_the_try_is_reported(shop):

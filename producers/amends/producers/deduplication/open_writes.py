@@ -119,8 +119,7 @@ class OpenWrites:
 
     def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
         """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
-        written = outcome.written or started.written  # a predicted after-image is only in STARTED
-        if started.captured is None or written is None or outcome.status is not StepStatus.SUCCEEDED:
+        if started.captured is None:
             return
         before = self._before_of.get((started.touches, started.captured))
         if before is None:
@@ -129,7 +128,8 @@ class OpenWrites:
         if (tables := capture_tables.get()) is not None and tables.overlap:
             attributes[CAPTURED_ROW] = "true"
         self._on_rollback[outcome.step_id] = attributes
-        self._before_of[started.touches, written] = before
+        if written := outcome.written or started.written:  # a predicted after-image is only in STARTED
+            self._before_of[started.touches, written] = before
 
     def end(self, step_id: str, *, is_committed: bool) -> list[WorkflowEvent | StepEvent]:
         """Note what has become of a write. Return the events that lift or confirm the step's mark, if any are due."""

@@ -101,7 +101,7 @@ COMMITTED = declare("committed", "WorkflowEvent", TEXT, "0.9.0", IGNORED)
 """On a HEARTBEAT, a step with such an outcome whose transaction has now been committed."""
 
 REWRITTEN = declare("rewritten", "StepEvent", FLAG, "0.9.0", IGNORED)
-"""An attempt's SUCCEEDED is written again, only to add or remove `rolled_back_to`. The last one counts."""
+"""An attempt's outcome is written again, only to add or remove `rolled_back_to`. The last one counts."""
 
 ROLLED_BACK_TO = declare("rolled_back_to", "StepEvent", TEXT, "0.9.0", IGNORED)
 """Beside `uncommitted`, the digest of the captured value from before a transaction that counts as rolled back.
