@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 import threading
 from asyncio import CancelledError
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from itertools import count
 from uuid import uuid4
@@ -13,7 +13,7 @@ import pytest
 
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
-from amends.producers import workflow
+from amends.producers import once, workflow
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import (
     KEY,
@@ -28,7 +28,6 @@ from amends.tools import (
     Undone,
     compensable,
     current_step,
-    irreversible,
 )
 
 
@@ -361,25 +360,28 @@ def test_a_chat_continues_if_nobody_has_refunded(sandbox, open_shop, how, has_pr
     assert (len(shop.charged - shop.refunded), shop.count_rows(), sandbox.incidents()) == (has_provider, 1, [])
 
 
-@pytest.mark.parametrize(("agent_tool", "error"), [("void", Rejected), (None, OutcomeUnknown)])
-def test_a_job_that_voids_its_own_authorisation_is_told_to_declare_that(sandbox, agent_tool, error):
+@pytest.mark.parametrize("agent_tool", ["void", None])
+@pytest.mark.parametrize("uses_once", [False, True])
+def test_a_card_check_that_voids_its_own_authorisation_continues_inside_once(sandbox, agent_tool, uses_once):
     authorised = set()
     voided = set()
     authorise = compensable("authorise")(lambda key=KEY: authorised.add(key) or key)
     authorise.undo(arguments={"id": "output"}, agent_tool=agent_tool)(lambda id, key=KEY: voided.add(id))
     authorise.verify(lambda id: AlreadyUndone() if id in voided else StillThere())
-    void = irreversible("void")(lambda id: voided.add(id))
+    void = compensable("void")(lambda id, key=KEY: voided.add(id))
+    void.undo(idempotency="natural", commutes=True)(lambda: None)
 
-    def check_card(*, fails=False):
+    def check_card() -> None:
+        void(authorise())
+
+    def run(*, fails=False):
         with workflow("job", retry_within="30m"):
-            void(authorise())
+            once("card check", check_card) if uses_once else check_card()
             if fails:
                 raise ConnectionError
 
     with suppress(ConnectionError):
-        check_card(fails=True)
-    with pytest.raises(error, match="itself undone" if agent_tool else "agent_tool"):
-        check_card()
-    if agent_tool:
-        check_card()
-    assert (len(authorised), authorised - voided, sandbox.incidents()) == (2 if agent_tool else 1, set(), [])
+        run(fails=True)
+    with nullcontext() if uses_once else pytest.raises(Rejected if agent_tool else OutcomeUnknown, match="`once`"):
+        run()
+    assert (len(authorised), authorised - voided, sandbox.incidents()) == (1, set(), [])

@@ -421,6 +421,7 @@ class workflow:  # noqa: N801 - lowercase because it is used like a function: `w
         undone or waiting for an operator, and the report says which. Until then, new calls are rejected. Calls already
         running in other threads or tasks are undone when they finish. In async code, use `undo_to_async`.
 
+        - A call that another process starts after the request is undone too, but the report may leave it out.
         - A resumed agent that repeats its calls since the savepoint gets the report, and nothing is undone again.
         - A workflow keeps 64 savepoints and can roll back 64 times; any further rollback undoes everything.
         - If an operator rolls the workflow back to a savepoint, the agent's next call raises `EpochEnded`. Call

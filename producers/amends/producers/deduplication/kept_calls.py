@@ -47,7 +47,7 @@ from amends.schemas.rules.repeats import Write, can_send_again, first_argument, 
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
-_REVERTED = "the job has itself undone its call of {}. Leave that clean-up to amends"
+_REVERTED = "the job has itself undone its call of {}. Leave clean-up to amends, or make both calls inside `once`"
 _NO_RESULT = (
     "the result of {} cannot be rebuilt. Return plain data or annotate its type, with a class that is imported at run "
     "time, or give the tool a key"
@@ -66,7 +66,7 @@ _STILL_GONE = (
     "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
     "it, or verify may not see the job's open transaction. To give such a job up at once, list OutcomeUnknown in its "
     "fail_on, and do not deliver it again, because that would make a new call. If the job itself cancels the call, "
-    "name the tool that does so as the undo's agent_tool"
+    "make both calls inside `once`"
 )
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 

@@ -197,7 +197,9 @@ def diverged(workflow_id: str) -> AmendsError:
         "resume, it has taken another path or started a child workflow, or its `undo_to` has left a call in effect.",
         which="savepoint",
     )
-    error.what_to_do = "Nothing further was called. When you resume, take the same path or skip that savepoint."
+    error.what_to_do = (
+        "When you resume, take the same path or skip that savepoint. In a batch, give each record a job of its own."
+    )
     return error
 
 
