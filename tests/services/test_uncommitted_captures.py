@@ -4,6 +4,7 @@ import sqlite3
 from asyncio import CancelledError
 from contextlib import ExitStack, closing, suppress
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
@@ -117,10 +118,7 @@ def test_a_commit_that_amends_does_not_see_blocks_no_undo(shop, ending):
 def test_the_undo_of_a_tool_that_has_raised_keeps_what_others_have_sold(
     shop, error, is_committed, sold_by_others, left, kinds
 ):
-    def raise_error():
-        raise error
-
-    shop.after_write = raise_error
+    shop.after_write = Mock(side_effect=error)
     with Sandbox() as sandbox:
         with suppress(error), workflow("job", retry_within="30m"), shop.db:
             try:
@@ -128,6 +126,27 @@ def test_the_undo_of_a_tool_that_has_raised_keeps_what_others_have_sold(
             finally:
                 if is_committed:
                     shop.db.commit()
+        shop.write(shop.count() - sold_by_others)
+        sandbox.advance("1h")
+        assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
+
+
+@pytest.mark.parametrize("raises_again", [False, True])
+@OTHERS
+def test_a_further_attempt_counts_as_rolled_back_only_if_the_first_does(
+    shop, raises_again, is_committed, sold_by_others, left, kinds
+):
+    with Sandbox() as sandbox:
+        for is_first in (True, False):
+            shop.after_write = Mock(side_effect=ConnectionError if is_first or raises_again else None)
+            with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+                with suppress(ConnectionError):
+                    shop.set_stock(9)
+                if is_first and is_committed:
+                    shop.db.commit()
+                raise ConnectionError
+            shop.after_write.assert_called_once()
+            sandbox.advance("2m")
         shop.write(shop.count() - sold_by_others)
         sandbox.advance("1h")
         assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)

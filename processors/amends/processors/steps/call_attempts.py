@@ -48,7 +48,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.attributes.calls import LATE, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INSIDE
-from amends.schemas.attributes.jobs import LASTING, ON_ERROR, REWRITTEN, ROLLED_BACK_TO, VALUES
+from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import holds_lost_value
@@ -337,8 +337,8 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
     elif LASTING in event.attributes:
         changes["has_lasting_error"] = True
-    if event.status is StepStatus.UNKNOWN and (ROLLED_BACK_TO in event.attributes or REWRITTEN in event.attributes):
-        changes["transaction_offset"] = offset
+    if succeeded or event.status is StepStatus.UNKNOWN:
+        changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
     if undo_arguments is None:
         return changes
     reads = contract is not None and contract.captures

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
+from collections.abc import Mapping
 
 from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
@@ -66,12 +67,15 @@ class OpenWrites:
         self._certain: set[str] = set()  # the steps whose tools are known to have written
         self._marked: dict[str, StepEvent] = {}  # by step id, the outcomes that await a commit
         self._on_rollback: dict[str, dict[str, str]] = {}  # for those, the attributes that their undos then need
+        self._lost_rows: set[str] = set()  # the steps of which each attempt so far has been rolled back with its row
         # by resources and after-image, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}
 
     def remember(self, event: Fact) -> None:
         """Note another scope's event."""
         follow_commits(self.lost, event)
+        if isinstance(event, StepEvent) and event.status in MAY_HAVE_EFFECT:
+            self._note_lost_row(event.step_id, event.attributes)
         if isinstance(event, WorkflowEvent) and event.error is not None:
             self.dropped = set(steps_in(event.attributes, UNANSWERED))
         elif isinstance(event, StepEvent) and event.status is StepStatus.STARTED and event.writer is Party.AGENT:
@@ -99,14 +103,19 @@ class OpenWrites:
         if outcome.status is StepStatus.SUCCEEDED:
             self.lost.discard(step_id)
             self.rolled_back.pop(step_id, None)
-        if step_id not in self.open or outcome.status not in MAY_HAVE_EFFECT:
+        if outcome.status not in MAY_HAVE_EFFECT:
+            return outcome
+        has_lost_row = step_id in self._lost_rows  # a further attempt runs no capture, so it has read no table
+        if has_lost_row:
+            self._lost_rows.remove(step_id)
+        if step_id not in self.open:
             return outcome
         if not self._marked:  # a new transaction has begun
             self._on_rollback.clear()
             self._before_of.clear()
         self._marked[step_id] = outcome
         if started is not None:  # it is None if the outcome was not acknowledged, and is now queued
-            self._note_value_before(started, outcome)
+            self._note_value_before(started, outcome, has_lost_row=has_lost_row)
         if on_rollback := self._on_rollback.get(step_id, {}):
             self.presumed.add(step_id)
         return replace(outcome, attributes={**outcome.attributes, UNCOMMITTED: "true", **on_rollback})
@@ -117,7 +126,7 @@ class OpenWrites:
         self.presumed.clear()
         return outcomes
 
-    def _note_value_before(self, started: StepEvent, outcome: StepEvent) -> None:
+    def _note_value_before(self, started: StepEvent, outcome: StepEvent, *, has_lost_row: bool) -> None:
         """Note what a rollback would leave. If a cursor moves from 0 to 1 and then to 2, that is 0 for both steps."""
         if started.captured is None:
             return
@@ -125,7 +134,7 @@ class OpenWrites:
         if before is None:
             before = digest_image(started.captured)
         attributes = {ROLLED_BACK_TO: before}
-        if (tables := capture_tables.get()) is not None and tables.overlap:
+        if has_lost_row or ((tables := capture_tables.get()) is not None and tables.overlap):
             attributes[CAPTURED_ROW] = "true"
         self._on_rollback[outcome.step_id] = attributes
         if written := outcome.written or started.written:  # a predicted after-image is only in STARTED
@@ -145,6 +154,7 @@ class OpenWrites:
         self.presumed.discard(step_id)
         if not is_committed:
             self._lose(step_id)
+            self._note_lost_row(step_id, self._on_rollback.get(step_id, {}))
             if was_presumed or step_id not in self._on_rollback:
                 return []
             return [_rewrite(outcome, {UNCOMMITTED: "true", **self._on_rollback[step_id]})]
@@ -157,6 +167,12 @@ class OpenWrites:
         """Note the end of a transaction in which a tool has run without writing. It needs no lock."""
         if not is_committed and sys.exception() is not None:  # a rollback without an error may only end a read
             self.dropped.add(step_id)
+
+    def _note_lost_row(self, step_id: str, attributes: Mapping[str, str]) -> None:
+        if CAPTURED_ROW in attributes:
+            self._lost_rows.add(step_id)
+        else:
+            self._lost_rows.discard(step_id)
 
     def _lose(self, step_id: str) -> None:
         if step_id not in self._certain and sys.exception() is None:  # it has probably only read
