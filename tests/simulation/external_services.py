@@ -346,6 +346,7 @@ class World:
     def __init__(self) -> None:
         self.effects: list[AppliedEffect] = []
         self.overwritten: list[str] = []  # undos that overwrote a newer value that they could see
+        self.other_writes_ms: dict[str, int] = {}  # by value, when a concurrent writer has set it
         self.on_set: Callable[[str], None] = lambda register: None
         self.asked: dict[str, dict[str, object]] = {}  # undo key -> the arguments of its first request
         self.key_conflicts: list[str] = []  # keys that were reused with other arguments
@@ -547,6 +548,7 @@ class World:
 
     def write_other(self, register: str, value: str, now_ms: int) -> None:
         """Set a register as a concurrent writer."""
+        self.other_writes_ms[value] = now_ms
         self._registers[register] = Written(now_ms, value)
 
     def _set_again(self, register: str, effect: AppliedEffect, now_ms: int) -> None:

@@ -43,6 +43,7 @@ class Limit(Enum):
         "one is lost."
     )
     LATE_UNDER_COVER = "If the service adds that item to the deleted cart late, it stays without an incident."
+    WRITE_DURING_CALL = "Another writer's change looks like the call's own if it comes during the call"
     RACE = (
         "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
         "protects against two processes that race."
@@ -418,6 +419,8 @@ class Oracle:
             return Limit.LATE_UNDER_COVER
         if self._was_restored_past_newer_value(effect):
             return Limit.LATE_OVERWRITE
+        if self._was_restored_past_other_writer(effect):
+            return Limit.WRITE_DURING_CALL
         return self._find_limit_of_run(self._sent(effect).run)
 
     def _has_lapsed_early(self, effect: AppliedEffect, retry: Worker) -> bool:
@@ -445,6 +448,19 @@ class Oracle:
         first = next(newer, effect)
         undos = (done for each in world.effects if each.overwrote == effect.id for done in each.undone)
         return first is not effect and any(done.restored == first.overwrote for done in undos)
+
+    def _was_restored_past_other_writer(self, effect: AppliedEffect) -> bool:
+        """Whether another writer has replaced this value during a parallel call, whose undo has then removed both."""
+        world = self._world
+        if not effect.register or world.read(effect.register) == effect.id:
+            return False
+        later = (each for each in world.effects if each.register == effect.register and each.number > effect.number)
+        parallel = next(later, None)
+        if parallel is None or parallel.overwrote not in world.other_writes_ms:
+            return False
+        began_ms = self._diary.announced[parallel.reference].at_ms
+        is_during_call = began_ms <= world.other_writes_ms[parallel.overwrote]
+        return is_during_call and any(done.restored == effect.overwrote for done in parallel.undone)
 
     def _find_limit_of_unanswered(self, effect: AppliedEffect) -> Limit | None:
         """Return why amends may keep a call that its agent has left out of its success."""
