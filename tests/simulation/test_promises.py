@@ -331,6 +331,7 @@ REGRESSION_SEEDS = {
     14100277879: "harness: ended the run while an operator's rollback request waited for a ledger outage",
     14100278824: "limit: two late writes landed on a newer value, and one undo restored the value from before all",
     16000273831: "limit: another writer set a value between two parallel calls, and one undo removed all three values",
+    16000275065: "a receipt said that nothing was changed, because a child with an accepted loss had no status left",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

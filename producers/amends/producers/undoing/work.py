@@ -336,16 +336,19 @@ class Work:
 def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: list[Call]) -> str:
     """Return the refusal for a child whose listed calls look undone although an earlier run is not, or "".
 
-    Only a child's newest run is listed, and a job that is delivered again may have begun a new one.
+    Only a child's newest run is listed, and a job that is delivered again may have begun a new one. No run is listed
+    once the child's status record has been deleted, so only its parent still knows of a loss.
 
     Args:
         starts: The state that the parent holds for each start of the child. The tries of one run share theirs.
     """
-    if len(starts) == 1 or any(each.state not in _SETTLED for each in listed):
+    if any(each.state not in _SETTLED for each in listed):
         return ""
+    has_loss = parent.phase in TURNED_PHASES and CallState.FINAL in starts
+    if len(starts) == 1:
+        return "missed" if has_loss and not listed else ""
     if CallState.PENDING in starts:
         return "unfinished"
-    has_loss = parent.phase in TURNED_PHASES and CallState.FINAL in starts
     is_loss_listed = any(each.task.phase is Phase.CLOSED_WITH_LOSS for each in listed)
     return "missed" if has_loss and not is_loss_listed else ""
 
