@@ -91,3 +91,18 @@ def test_few_checks_are_sent_at_once_and_a_lease_grows_with_the_transactions(san
     processor.on_command = sent.append
     processor.append(build_request(processor.statuses()["job"], INTEND, 0, **{CHECKS: json.dumps(checks)}))
     assert [it.lease_ms - sent[0].lease_ms for it in sent] == [0, 0, 199_800, 0]
+
+
+def test_checks_that_another_request_has_replaced_with_fewer_are_asked_again(sandbox):
+    contacts = Contacts(2)
+    contacts.cities[1] = "Bern"
+    processor = sandbox._parts.processor
+    stale_intents = [build_request(processor.statuses()["job"], INTEND, 0, **{CHECKS: "{}"})]
+
+    def deliver_stale_intent(contact):
+        if contact == 1 and stale_intents:
+            processor.append(stale_intents.pop())
+
+    contacts.on_read = deliver_stale_intent
+    assert undo("job").refusal == "changed"
+    assert contacts.cities == ["Oslo", "Bern"]

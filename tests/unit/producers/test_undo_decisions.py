@@ -21,6 +21,7 @@ AFTER = {
     "a colleague has also edited a record": (Checked(["unchecked", "changed"]), Refusal("changed")),
     "an undo is also refused for good": (Checked(["changed", "final"]), Refusal("final")),
     "another click has begun the rollback": (Checked(["changed"], has_other_tasks=True), Action.BEGIN_AGAIN),
+    "another click has replaced the checks": (Checked(has_lost_checks=True, has_open_job=True), Action.BEGIN_AGAIN),
     "a probe has found another call": (Checked(has_other_calls=True), Action.BEGIN_AGAIN),
     "a job has made another call": (Checked(has_other_calls=True, has_open_job=True), Action.CONFIRM),
     "a job has ended": (Checked(has_other_tasks=True, has_open_job=True), Action.BEGIN_AGAIN),

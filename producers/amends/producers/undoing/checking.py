@@ -37,10 +37,16 @@ PASSED_FOR_MS = 5 * 60_000
 
 
 class Checking:
-    """The dry checks of one request. `intents` has the offset of its latest intent for each workflow."""
+    """The dry checks of one request.
+
+    Attributes:
+        intents: The offset of its latest intent for each workflow.
+        has_lost_checks: Another request's intent has replaced one of those, and does not ask all that it asked.
+    """
 
     def __init__(self, work: Work, exchange: Exchange) -> None:
         self.intents: dict[str, int] = {}
+        self.has_lost_checks = False
         self._work = work
         self._exchange = exchange
 
@@ -52,6 +58,8 @@ class Checking:
         is_bulk = sum(1 + len(it.later_tags) for each in checks.values() for it in each.values()) > BULK_CALLS
         intents = filter(None, map(_find_intent, tasks.values()))
         earlier = {finding for intent in intents for finding in intent.findings.values()}
+        asked: dict[str, dict[str, str]] = {}
+        self.has_lost_checks = False
         for id, task in tasks.items():
             encoded = {step: it.encode(has_hints=work.has_hints) for step, it in checks.get(id, {}).items()}
             if is_bulk and earlier.isdisjoint((CHANGED, FINAL)):
@@ -59,6 +67,7 @@ class Checking:
                 if UNCHECKED in earlier:
                     passed = {step: it for step, it in passed.items() if not DryCheck.decode(it or "").later_tags}
                 encoded = {step: check for step, check in encoded.items() if passed.get(step) != check}
+            asked[id] = encoded
             self.intents[id] = yield from self._exchange.write(task, INTEND, {CHECKS: CHECKS_JSON.encode(encoded)})
         findings: dict[str, Finding] = {}
         for id, task in tasks.items():
@@ -68,6 +77,9 @@ class Checking:
                 raise RefusedError("busy")
             if intent is not None:
                 findings |= yield from self._read_findings(status, intent, checks.get(id, {}))
+                if intent.offset > self.intents[id]:
+                    asked_instead = yield from _read_checks(status, intent)
+                    self.has_lost_checks |= not asked[id].items() <= asked_instead.items()
         return findings
 
     def _read_findings(
@@ -92,6 +104,14 @@ class Checking:
     def _find_transaction(self, tag: str) -> str | None:
         starts = (each.started for each in self._work.calls)
         return next((each.step_id for each in starts if tag.encode() in (each.input_payload or b"")), None)
+
+
+def _read_checks(status: WorkflowEcho, intent: Intent) -> Flow[dict[str, str]]:
+    """Return all the checks that an intent has asked for. The status record has only the unanswered ones."""
+    for offset, event in (yield from _read_since(status, intent.offset)):
+        if offset == intent.offset:
+            return CHECKS_JSON.decode(event.attributes[CHECKS])
+    return {}
 
 
 def _read_answers(status: WorkflowEcho, intent: Intent) -> Flow[dict[str | None, Resolution]]:

@@ -32,6 +32,7 @@ class Checked(NamedTuple):
         has_other_calls: A call has been made, or has changed its state.
         has_open_job: A job runs. It may never stand still, so the calls that it has made meanwhile get no dry check.
         is_disturbed: Those calls could explain every finding.
+        has_lost_checks: A second click has replaced the checks with others, which may miss a conflict.
     """
 
     findings: Collection[str] = ()
@@ -39,6 +40,7 @@ class Checked(NamedTuple):
     has_other_calls: bool = False
     has_open_job: bool = False
     is_disturbed: bool = False
+    has_lost_checks: bool = False
 
 
 def decide_before_checks(phases: Collection[Phase], *, is_relied_on: bool) -> Action | Refusal:
@@ -52,7 +54,7 @@ def decide_before_checks(phases: Collection[Phase], *, is_relied_on: bool) -> Ac
 
 def decide_after_checks(checked: Checked) -> Action | Refusal:
     """Decide by the findings, unless they are out of date. The most lasting one names the refusal."""
-    if checked.has_other_tasks:
+    if checked.has_other_tasks or checked.has_lost_checks:
         return Action.BEGIN_AGAIN
     if checked.has_other_calls and not checked.has_open_job:
         return Action.BEGIN_AGAIN

@@ -132,6 +132,7 @@ class Undoing:
             has_other_calls=_list_states(work) != states,
             has_open_job=work.has_open_job,
             is_disturbed=bool(suspects) and all(may_have_disturbed(newer, each) for each in suspects),
+            has_lost_checks=self._checking.has_lost_checks,
         )
         return checked, findings
 
