@@ -533,6 +533,15 @@ class World:
         restores = (done for done in undos if done.at_ms <= at_ms and done.restored == effect.overwrote)
         return any(self._read_beneath_calls(effect.register, done.at_ms) == effect.overwrote for done in restores)
 
+    def was_restored_past_newer_value(self, effect: AppliedEffect, sent_ms: int) -> bool:
+        """Whether a queued write has landed on a newer call's value, and another's undo has then removed both."""
+        if effect.attempt not in self.late_senders or self.read(effect.register) == effect.id:
+            return False
+        newer = (each for each in self.effects if each.register == effect.register and each.landed_at_ms > sent_ms)
+        first = next(newer, effect)
+        undos = (done for each in self.effects if each.overwrote == effect.id for done in each.undone)
+        return first is not effect and any(done.restored == first.overwrote for done in undos)
+
     def _read_beneath_calls(self, register: str, since_ms: int) -> str:
         """Return the value that a register would hold without the calls that have set it after this time."""
         value = self.read(register)

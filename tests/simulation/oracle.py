@@ -417,7 +417,7 @@ class Oracle:
             return Limit.HIDDEN_FIRST_TRY
         if self._has_landed_after_its_cover(effect):
             return Limit.LATE_UNDER_COVER
-        if self._was_restored_past_newer_value(effect):
+        if self._world.was_restored_past_newer_value(effect, self._sent(effect).at_ms):
             return Limit.LATE_OVERWRITE
         if self._was_restored_past_other_writer(effect):
             return Limit.WRITE_DURING_CALL
@@ -437,17 +437,6 @@ class Oracle:
         gone = {each.number for each in covers if each.undone[0].at_ms < effect.landed_at_ms}
         tries = (each for each in self._world.effects if each.reference == effect.reference)
         return any(undo.of in gone for each in tries for undo in each.undone)
-
-    def _was_restored_past_newer_value(self, effect: AppliedEffect) -> bool:
-        """Whether a queued write has landed on a newer call's value, and another's undo has then removed both."""
-        world = self._world
-        if effect.attempt not in world.late_senders or world.read(effect.register) == effect.id:
-            return False
-        sent_ms = self._sent(effect).at_ms
-        newer = (each for each in world.effects if each.register == effect.register and each.landed_at_ms > sent_ms)
-        first = next(newer, effect)
-        undos = (done for each in world.effects if each.overwrote == effect.id for done in each.undone)
-        return first is not effect and any(done.restored == first.overwrote for done in undos)
 
     def _was_restored_past_other_writer(self, effect: AppliedEffect) -> bool:
         """Whether another writer has replaced this value during a parallel call, whose undo has then removed both."""

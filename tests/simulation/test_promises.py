@@ -334,6 +334,7 @@ REGRESSION_SEEDS = {
     14100278824: "limit: two late writes landed on a newer value, and one undo restored the value from before all",
     16000273831: "limit: another writer set a value between two parallel calls, and one undo removed all three values",
     16000275065: "a receipt said that nothing was changed, because a child with an accepted loss had no status left",
+    16100273892: "checker: did not know the limit that one undo removes two late writes and the newer value under them",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 
