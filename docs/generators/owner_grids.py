@@ -99,7 +99,10 @@ FOUND: Mapping[str, Fact | None] = {
     "the undo window is closing or has closed": Timeout("w", TimeoutKind.WINDOW, 0, 1, 1, step_id="s1"),
     "an operator decision on this undo": _ruling(Decision.ACCEPT_LOSS),
     "an operator decision on the whole plan": _ruling(Decision.REPLAY_PLAN, step=None),
-    "evidence from a probe": _ruling(Decision.PRESENT, Party.COMPENSATOR),
+    "a repeated probe found another step's effect": Resolution(
+        "w", Decision.PRESENT, Party.COMPENSATOR, "another", step_id="s9", probe_number=1
+    ),
+    "other evidence from a probe": _ruling(Decision.PRESENT, Party.COMPENSATOR),
 }
 
 

@@ -335,6 +335,7 @@ REGRESSION_SEEDS = {
     16000273831: "limit: another writer set a value between two parallel calls, and one undo removed all three values",
     16000275065: "a receipt said that nothing was changed, because a child with an accepted loss had no status left",
     16100273892: "checker: did not know the limit that one undo removes two late writes and the newer value under them",
+    16100277821: "an undo ran first, although a recheck had found a later call between its plan and its STARTED",
 }
 """Seeds that once failed, with the cause. "checker" and "harness" mark bugs in the simulation itself."""
 

@@ -14,6 +14,7 @@ writing RELEASED for a running attempt would let the next attempt run concurrent
 The attempt is **released** if it belongs to this compensator but the plan may be stale, because:
 
 - a step or child workflow has started, and may depend on this step;
+- a repeated probe has found another call, which may have landed late and have to be undone first;
 - more steps may have been marked for compensation, and would have to be undone first;
 - the undo window is closing or has closed;
 - an operator has decided on this undo, or has retried or marked as undone another that may cover it;
@@ -135,6 +136,8 @@ def _stale_plan_reason(event: Fact | None, command: UndoCommand, entry: UndoEntr
             return "more steps may have been marked for compensation after the undo was planned"
         case Resolution() if _is_operator_decision_on(event, entry.step_id):
             return f"{event.by} decided {event.decision.value} after the undo was planned"
+        case Resolution() if _may_be_late_finding(event, command, entry):
+            return f"a probe found the effect of step {event.step_id} after the undo was planned"
         case UndoEvent(step_id=entry.step_id, status=UndoStatus.UNDONE):
             return f"generation {event.generation} turned out to be undone after the undo was planned"
         case UndoEvent(step_id=entry.step_id, status=UndoStatus.UNKNOWN) if not entry.polls and _is_accepted(event):
@@ -205,6 +208,16 @@ def _may_widen_rollback(event: WorkflowEvent | StepEvent | Timeout, command: Und
             return is_current
         case _:
             return False
+
+
+def _may_be_late_finding(event: Resolution, command: UndoCommand, entry: UndoEntry) -> bool:
+    """Return whether a probe has found another call, which the plan may have left out as absent.
+
+    A call's first probe does not count, because the plan has allowed for a call whose outcome was still unknown.
+    """
+    is_other_call = event.step_id != entry.step_id and _same_run(event.workflow_offset, command.workflow_offset)
+    was_probed_before = (event.probe_number or 0) > 0
+    return event.decision is Decision.PRESENT and is_other_call and was_probed_before
 
 
 def _is_accepted(event: UndoEvent) -> bool:

@@ -54,6 +54,10 @@ def ruling(decision: Decision, *, step: str | None = "s1", writer: Party = Party
     return Resolution("w", decision, writer, "ada", step_id=step)
 
 
+def probed(decision: Decision, *, number: int = 1, step: str = "s2", instance: int = WORKFLOW_OFFSET) -> Resolution:
+    return replace(ruling(decision, step=step, writer=Party.COMPENSATOR), probe_number=number, workflow_offset=instance)
+
+
 def undo_timeout(attempt: int, generation: int = 1) -> Timeout:
     return Timeout(
         "w", TimeoutKind.UNDO, 0, 1, 1, step_id="s1", generation=generation, undo_attempt=attempt
@@ -94,6 +98,7 @@ RELEASES: list[Fact | None] = [
     announced(),
     announced(instance=-1),
     *(ruling(decision) for decision in Decision),
+    probed(Decision.PRESENT),
     ruling(Decision.REPLAY_PLAN, step=None),
     *(ruling(decision, step="s2") for decision in (Decision.RETRY, Decision.EDIT_ARGS, Decision.MARK_UNDONE)),
     undo_event(UndoStatus.UNDONE, attempt=5, generation=0),
@@ -111,6 +116,10 @@ HARMLESS: list[Fact | None] = [
     announced(instance=WORKFLOW_OFFSET + 1),
     ruling(Decision.ACCEPT_LOSS, step="s2"),
     ruling(Decision.ABSENT, writer=Party.COMPENSATOR),
+    probed(Decision.ABSENT),
+    probed(Decision.PRESENT, number=0),
+    probed(Decision.PRESENT, step="s1"),
+    probed(Decision.PRESENT, instance=WORKFLOW_OFFSET + 1),
     undo_timeout(1),
     Timeout("w", TimeoutKind.WINDOW, 0, 1, 1, step_id="s2"),
     undo_timeout(9, generation=0),
