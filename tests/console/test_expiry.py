@@ -165,13 +165,15 @@ def test_no_store_quotes_a_closed_workflow_after_the_retention(broker, redis_url
         with workflow(f"done-{marker}", runtime=runtime):
             enrol(str(tmp_path), f"other-{marker}")
         fail_with_locked(marker)
+        topics = settings.topics
+        for topic in (topics.undo(LANE), topics.undo_dead_letters(LANE)):  # on a slow machine, these soon expire
+            wait_for(lambda topic=topic: any(marker in repr(each.value) for each in read_whole(settings, topic)))
         wait_for(pager.taken)
         amends("pause", "--lane", LANE, "--reason", f"asked by {marker}", "--yes")
         amends("resume", "--lane", LANE, "--reason", f"asked by {marker}", "--yes")
-        topics = settings.topics
         expected = {topics.ledger, topics.workflows, topics.incidents, topics.pages, topics.changelog(engine)}
         wait_for(lambda: topics.changelog(engine) in topics_with(marker, settings, engine))  # the next checkpoint
-        assert expected | {topics.undo(LANE), topics.undo_dead_letters(LANE)} <= (found := search())
+        assert expected <= (found := search())
         assert any("console.db" in name for name in found)
         retry(marker)
         keys = list(registry.scan_iter(f"{prefix}:*"))
