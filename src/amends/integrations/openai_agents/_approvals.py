@@ -12,11 +12,17 @@ from types import SimpleNamespace
 from typing import Any
 
 from agents import FunctionTool, FunctionToolResult, ToolApprovalItem
-from agents._tool_identity import get_function_tool_lookup_key_for_tool
 from agents.agent_tool_state import get_agent_tool_state_scope, record_agent_tool_run_result
 from agents.tool import get_function_tool_origin
 
 from amends.integrations.agents import Run
+
+try:
+    from agents._tool_identity import get_function_tool_lookup_key_for_tool
+except ModuleNotFoundError:  # the SDK has moved it by 0.32
+    from agents.tool_internal.identity import (  # type: ignore[import-not-found,no-redef]
+        get_function_tool_lookup_key_for_tool,
+    )
 
 
 def interrupt(context: Any, tool: FunctionTool) -> FunctionToolResult:
