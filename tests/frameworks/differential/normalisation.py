@@ -25,7 +25,7 @@ def _pydantic_ai(request):
 
 def _crewai(messages):
     """Hide the id that replaces an empty one, which is random or a memory address, and a stored result's name."""
-    return re.sub(r"call_[0-9a-f]{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
+    return re.sub(r"(?:call|tooluse)_[0-9a-f]{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
 
 
 def _llama_index(messages):
