@@ -408,7 +408,8 @@ def succeed_flow(
             f"the report of success is in the ledger, but no processor confirmed it "
             f"within {config.confirm_within_ms} ms"
         )
-    return Succeeded() if end.phase is Phase.SUCCEEDED else Turned(end)
+    is_own = end.epoch == status.epoch  # otherwise another agent has gone back to a savepoint, and has succeeded
+    return Succeeded() if end.phase is Phase.SUCCEEDED and is_own else Turned(end)
 
 
 def _has_lost_call(status: StatusView) -> Generator[Effect, Any, bool]:
