@@ -65,6 +65,10 @@ class Limit(Enum):
         "If a rollback to a savepoint leaves an undo waiting, that undo may run after the agent's next calls. "
         "`undo_to` reports it as waiting, but a resumed agent can make calls without having seen that report."
     )
+    UNDONE_BY_BOTH = (
+        "If `undo_to` reports a call as not undone and the agent then undoes it itself, an unanswered undo may also "
+        "take effect."
+    )
     STARTED_DURING_ROLLBACK = "A call that starts just as the rollback begins is undone too, but possibly out of order"
     COVERED_ONLY = "If only an earlier step's undo can still revert a call, the call is undone together with that step."
     FROZEN_TURN = (
@@ -160,11 +164,22 @@ class Oracle:
         for effect in (*self._world.effects, *self._world.first_tries.values()):
             if len(effect.undone) > 1:
                 relies_on_timing = self._setup.tools[effect.tool].kind.verify and not self._setup.keeps_a1
-                limit = Limit.FROZEN_SENDER if relies_on_timing else None
+                limit = Limit.FROZEN_SENDER if relies_on_timing else self._find_limit_of_second_undo(effect)
                 yield Finding(2, f"{effect} was undone by {' and '.join(done.by for done in effect.undone)}", limit)
         for payment in self._world.next_payments.values():
             if payment.undone:
                 yield Finding(4, f"the user's next payment {payment.number} was undone", Limit.NEXT_PAYMENT)
+
+    def _find_limit_of_second_undo(self, effect: AppliedEffect) -> Limit | None:
+        """Excuse an agent's own undo after a report, if the incident of the unanswered undo was left to an operator."""
+        own = [done for done in effect.undone if done.key == BY_AGENT]
+        if len(effect.undone) != 2 or len(own) != 1:
+            return None
+        step_id = self._sent(effect).step_id
+        was_reported = any(step_id in each.left and each.at_ms <= own[0].at_ms for each in self._diary.reports)
+        records = [each for each in self._diary.incidents if (each.step_id, each.kind) == (step_id, "undo_failed")]
+        has_stayed_open = records and not any("agent itself" in (each.closed_by or "") for each in records)
+        return Limit.UNDONE_BY_BOTH if was_reported and has_stayed_open else None
 
     def _check_approvals(self) -> Iterator[Finding]:
         for effects in self._effects.values():

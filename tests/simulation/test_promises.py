@@ -14,6 +14,8 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    16200273972: "an agent's own refund closed the incident of an unanswered undo, which had taken effect too",
+    16200274950: "a replaced agent took a later epoch's success for its own, although its call was undone",
     16100279409: "checker: a request that named the Undo reached a child once its placeholder had been evicted",
     16100271363: "a stalled click's intent replaced another's dry checks with none, which then counted as passed",
     15900277557: "checker: took a rival's call, begun after the rollback request, for the agent's own refused call",

@@ -34,6 +34,7 @@ from amends.processors.model.state import (
 )
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
+from amends.schemas.contract import Idempotency
 from amends.schemas.later_updates import NO_WARNINGS
 from amends.schemas.rules.data_flow import UndoTargetIds, id_digest
 
@@ -131,6 +132,8 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
         ids = workflow.coverage.target_of(step).names
         if spent and digest_target(workflow.coverage.target_of(step)) in spent:
             continue
+        if _may_be_undone_twice(workflow, step):
+            continue
         if certainly_targets(workflow, canceller, step) and ids not in closed and can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
@@ -139,6 +142,15 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
         evidence = "the agent undid earlier steps with it"
         workflow.put(close_step(canceller, UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
     return list(closed.values())
+
+
+def _may_be_undone_twice(workflow: WorkflowView, step: Step) -> bool:
+    """Whether an undo that awaits an operator may have worked too. Its incident must then stay open."""
+    undo = step.undo
+    contract = workflow.contract_of(step)
+    if undo is None or undo.state is not UndoState.DEAD or undo.done_from_attempt == NOWHERE:
+        return False
+    return contract is not None and contract.undo is not None and contract.undo.idempotency is Idempotency.NEITHER
 
 
 def digest_target(target: UndoTargetIds) -> str:
