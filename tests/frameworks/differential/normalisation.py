@@ -25,7 +25,7 @@ def _pydantic_ai(request):
 
 def _crewai(messages):
     """Hide the id that replaces an empty one, which is random or a memory address, and a stored result's name."""
-    return re.sub(r"(?:call|tooluse)_[0-9a-f]{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
+    return re.sub(r"call_[0-9a-f]{10,}|tool-result-[\w-]{22}", "<random>", str(messages))
 
 
 def _llama_index(messages):
@@ -34,4 +34,9 @@ def _llama_index(messages):
     return [sorted(map(str, group)) if is_result else list(group) for is_result, group in groups]
 
 
-_BY_FRAMEWORK = {"crewai": _crewai, "pydantic_ai": _pydantic_ai, "llama_index": _llama_index}
+def _strands(request):
+    """Hide the random id that replaces one that a response has repeated."""
+    return re.sub(r"tooluse_[0-9a-f]{24}", "<random>", str(request))
+
+
+_BY_FRAMEWORK = {"crewai": _crewai, "pydantic_ai": _pydantic_ai, "llama_index": _llama_index, "strands": _strands}
