@@ -18,11 +18,9 @@ from agents.tool import get_function_tool_origin
 from amends.integrations.agents import Run
 
 try:
-    from agents._tool_identity import get_function_tool_lookup_key_for_tool
-except ModuleNotFoundError:  # the SDK has moved it by 0.32
-    from agents.tool_internal.identity import (  # type: ignore[import-not-found,no-redef]
-        get_function_tool_lookup_key_for_tool,
-    )
+    from agents.tool_internal.identity import get_function_tool_lookup_key_for_tool
+except ModuleNotFoundError:  # as in openai-agents 0.30
+    from agents._tool_identity import get_function_tool_lookup_key_for_tool  # type: ignore[import-not-found,no-redef]
 
 
 def interrupt(context: Any, tool: FunctionTool) -> FunctionToolResult:
