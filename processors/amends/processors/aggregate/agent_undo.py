@@ -31,6 +31,7 @@ from amends.processors.model.state import (
     Undo,
     UndoState,
     replace,
+    truncate_text,
 )
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
@@ -132,12 +133,14 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
         ids = workflow.coverage.target_of(step).names
         if spent and digest_target(workflow.coverage.target_of(step)) in spent:
             continue
-        if _may_be_undone_twice(workflow, step):
-            continue
         if certainly_targets(workflow, canceller, step) and ids not in closed and can_be_closed(workflow, step):
             closed[ids] = step
             evidence = f"undone by the agent itself with {canceller.tool_name} (step {canceller.step_id})"
-            workflow.put(close_step(step, undone_span(canceller), evidence, at_ms))
+            undone = close_step(step, undone_span(canceller), evidence, at_ms)
+            if _may_be_undone_twice(workflow, step):
+                reason = f"the call was {evidence}. Its own undo got no answer, and may have taken effect too"
+                undone = call_attempts.with_incident(undone, "contradiction", truncate_text(reason), offset, at_ms)
+            workflow.put(undone)
     if closed:
         evidence = "the agent undid earlier steps with it"
         workflow.put(close_step(canceller, UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
@@ -145,7 +148,7 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
 
 
 def _may_be_undone_twice(workflow: WorkflowView, step: Step) -> bool:
-    """Whether an undo that awaits an operator may have worked too. Its incident must then stay open."""
+    """Whether an undo that awaits an operator may have worked, and a second one would do harm."""
     undo = step.undo
     contract = workflow.contract_of(step)
     if undo is None or undo.state is not UndoState.DEAD or undo.done_from_attempt == NOWHERE:
