@@ -152,6 +152,21 @@ def test_a_further_attempt_counts_as_rolled_back_only_if_the_first_does(
         assert (shop.count(), [each.kind for each in sandbox.incidents()]) == (left, kinds)
 
 
+def test_a_further_attempt_that_commits_and_is_killed_is_undone(shop):
+    shop.after_write = Mock(side_effect=ConnectionError)
+    with Sandbox() as sandbox:
+        with suppress(ConnectionError), workflow("job", retry_within="30m"), shop.db:
+            shop.set_stock(9)
+        sandbox.advance("2m")
+        shop.after_write = shop.db.commit
+        sandbox.kill_in(shop.set_stock)
+        with suppress(AgentKilled), workflow("job", retry_within="30m"):
+            shop.set_stock(9)
+        assert shop.count() == 9
+        sandbox.advance("1h")
+        assert (shop.count(), sandbox.incidents()) == (10, [])
+
+
 def test_a_rollback_after_the_try_is_reported(shop):
     with Sandbox() as sandbox:
         with suppress(ConnectionError), shop.db, workflow("job", retry_within="30m"):

@@ -289,7 +289,7 @@ class Step(Record, array_like=True, gc=False):
     may_stand_for: str = ""  # the earlier step that `DOUBLED` pairs it with
     has_lasting_error: bool = False  # an outcome has had `LASTING`
     is_taken_for_failed: bool = False  # its job has succeeded without its result (`caught_errors`)
-    transaction_offset: int = NOWHERE  # its last outcome, if that tells of a rollback. It need not hold an output.
+    transaction_offset: int = NOWHERE  # its last attempt's outcome, if that tells of a rollback
 
     @property
     def awaits_review(self) -> bool:

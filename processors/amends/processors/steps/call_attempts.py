@@ -337,7 +337,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
     elif LASTING in event.attributes:
         changes["has_lasting_error"] = True
-    if succeeded or event.status is StepStatus.UNKNOWN:
+    if succeeded or event.status in (StepStatus.UNKNOWN, _STARTED):  # a new attempt may commit, and leave no outcome
         changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
     if undo_arguments is None:
         return changes

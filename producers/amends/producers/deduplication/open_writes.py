@@ -74,7 +74,7 @@ class OpenWrites:
     def remember(self, event: Fact) -> None:
         """Note another scope's event."""
         follow_commits(self.lost, event)
-        if isinstance(event, StepEvent) and event.status in MAY_HAVE_EFFECT:
+        if isinstance(event, StepEvent) and event.status in (*MAY_HAVE_EFFECT, StepStatus.STARTED):
             self._note_lost_row(event.step_id, event.attributes)
         if isinstance(event, WorkflowEvent) and event.error is not None:
             self.dropped = set(steps_in(event.attributes, UNANSWERED))
@@ -107,7 +107,7 @@ class OpenWrites:
             return outcome
         has_lost_row = step_id in self._lost_rows  # a further attempt runs no capture, so it has read no table
         if has_lost_row:
-            self._lost_rows.remove(step_id)
+            self._lost_rows.remove(step_id)  # until `end` sees this attempt rolled back too
         if step_id not in self.open:
             return outcome
         if not self._marked:  # a new transaction has begun

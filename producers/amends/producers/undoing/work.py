@@ -334,7 +334,7 @@ class Work:
 
 
 def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: list[Call]) -> str:
-    """Return the refusal for a child whose listed calls look undone although an earlier run is not, or "".
+    """Return the refusal for a child that looks undone although one of its runs is not, or "".
 
     Only a child's newest run is listed, and a job that is delivered again may have begun a new one. No run is listed
     once the child's status record has been deleted, so only its parent still knows of a loss.
