@@ -278,7 +278,8 @@ _KINDS = {
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "
         "error, or after its undo. A refused call opens it if its probe finds that an earlier try has landed. "
         "So does an undo that finds nothing, if the undo of a later call may have given its record a new id. "
-        "Or a workflow was undone, and its own tables may still call its work done.",
+        "Or a workflow was undone, and its own tables may still call its work done. "
+        "Or an agent has undone a call itself, after an undo that got no answer, so it may be undone twice.",
         at_stake="If that is wrong, an effect remains. A refund that bounced is an example.",
         check="Look at the service, or at the tables that are named, to see what really happened.",
         press=_NOTED,
