@@ -29,6 +29,7 @@ RELEASES = {
     "0.6.0": "f17e0e4e7dac08f422e667cf0f7d36ce6f4f227d",
     "0.7.0": "3dd15d6b9c194f464cd17e9a945a90c4a9f111c1",
     "0.8.0": "6fe5c93613ad1996b92cdeaf7700791321888f58",
+    "0.9.0": "d6f857f1c3ff04a759078b396bc3671cd050b5f5",
 }
 """The commit of each release. A tag such as `v0.1.0` takes precedence."""
 
