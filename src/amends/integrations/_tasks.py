@@ -1,1 +1,0 @@
-"""This module is empty. Its path stays, because earlier releases had it."""
