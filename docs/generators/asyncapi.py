@@ -41,7 +41,7 @@ DESCRIPTION = [
     "the value is the byte `00`, the schema id as 4 big-endian bytes, and the same body. The subject is the record's "
     f"full name, such as `amends.StepEvent`, and the `{SCHEMA_HEADER}` header holds the fingerprint.",
     "**Versions.** Schemas only gain fields with defaults. amends reads the schema of every release "
-    "(`x-released-fingerprints`); they are in schemas/amends/schemas/avro/released/. A record with an unknown "
+    "(`x-released-fingerprints`); they are in schemas/avro/released/. A record with an unknown "
     "fingerprint, or a status outside its field's `x-allowed-values`, is unreadable. Never guess its meaning.",
     "**Common fields.** `workflow_offset` names the run: it is the ledger offset of the workflow's first STARTED, or "
     "-1 for the newest run. `epoch` starts at 0, and each rollback increments it. `timestamp_ms` is informational, "

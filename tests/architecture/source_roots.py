@@ -1,4 +1,4 @@
-"""The source roots of amends, and which of their packages are pure or belong to the engine."""
+"""The source folders of amends, and which of their packages are pure or belong to the engine."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "src" / "amends"
 PIPELINE = ("producers", "processors", "compensators", "schemas")
-"""The packages that have a source root of their own. The others are in `src`."""
+"""The packages at the top of the repository, to which `src/amends` has links. The others are in that folder."""
 SOURCE_ROOTS = (*PIPELINE, "src")
 PARTS = (*PIPELINE, "common", "tools", "kafka", "console", "integrations", "inspection", "gateway", "local", "testing")
 
@@ -24,5 +25,5 @@ EXTENSIONS = tuple(_BOUNDARY["forbidden_modules"])
 
 
 def portion(part: str) -> Path:
-    """Return the folder of `amends.<part>`."""
-    return ROOT / (part if part in PIPELINE else "src") / "amends" / part
+    """Return the real folder of `amends.<part>`."""
+    return ROOT / part if part in PIPELINE else PACKAGE / part

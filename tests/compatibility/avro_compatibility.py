@@ -10,7 +10,7 @@ from typing import Any
 import avro.schema
 from avro.compatibility import ReaderWriterCompatibilityChecker, SchemaCompatibilityType
 
-SCHEMAS = Path(__file__).parents[2] / "schemas" / "amends" / "schemas" / "avro"
+SCHEMAS = Path(__file__).parents[2] / "schemas" / "avro"
 RELEASED = SCHEMAS / "released"
 
 

@@ -108,11 +108,8 @@ def public_names(path: str) -> list[str]:
 
 def source_modules() -> list[str]:
     """Return the path of every module that has a file in this checkout."""
-    found = []
-    for package in ROOT.glob("*/amends"):
-        if any(package.glob("*/__init__.py")):
-            for file in package.rglob("*.py"):
-                found.append(".".join(file.relative_to(package.parent).with_suffix("").parts))
+    files = (ROOT / "src").rglob("*.py", recurse_symlinks=True)
+    found = [".".join(file.relative_to(ROOT / "src").with_suffix("").parts) for file in files]
     return sorted(path.removesuffix(".__init__") for path in found if not path.startswith(SEPARATE_ADAPTERS))
 
 

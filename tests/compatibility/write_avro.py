@@ -17,7 +17,7 @@ from typing import Any
 from amends.schemas.serialization.codec import RECORDS
 
 NAMESPACE = "amends"
-SCHEMAS = Path(__file__).parents[2] / "schemas/amends/schemas/avro"
+SCHEMAS = Path(__file__).parents[2] / "schemas/avro"
 
 
 def schema(record: type) -> dict[str, Any]:

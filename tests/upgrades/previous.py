@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tarfile
 import tomllib
-import zipfile
 from collections.abc import Callable, Mapping
 from io import BytesIO
 from pathlib import Path
@@ -60,10 +60,10 @@ def take_out(version: str, folder: Path) -> Path:
     commit = commit_of(version)
     checkout = folder / f"amends-{version}"
     archive = subprocess.run(
-        ["git", "-C", str(REPOSITORY), "archive", "--format=zip", commit], capture_output=True, check=True, timeout=120
+        ["git", "-C", str(REPOSITORY), "archive", "--format=tar", commit], capture_output=True, check=True, timeout=120
     )
-    with zipfile.ZipFile(BytesIO(archive.stdout)) as files:
-        files.extractall(checkout)
+    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:  # unlike zipfile, it restores the links in src/amends
+        files.extractall(checkout, filter="data")
     _write_distribution(checkout)
     return checkout
 

@@ -42,7 +42,7 @@ def names(records: tuple[type[Record], ...]) -> list[str]:
 
 @pytest.mark.parametrize("record", RECORDS, ids=names(RECORDS))
 def test_each_model_matches_its_schema(record: type[Record]) -> None:
-    told = "after adding a field: .venv/bin/python tests/compatibility/write_avro.py schemas/amends/schemas/avro"
+    told = "after adding a field: .venv/bin/python tests/compatibility/write_avro.py schemas/avro"
     assert schema_of(record) == schema(record), told
 
 
