@@ -15,8 +15,10 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.admin._config import AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin._resource import ResourceType
 
-from amends.kafka import KafkaSettings, PartitionReader, Publisher
+from amends.kafka import KafkaSettings
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Outgoing, Record
 from amends.processors.engines.transactional.disk_storage import DiskStorage
 from amends.processors.model.config import PartitionConfig

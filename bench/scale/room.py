@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from amends.kafka import Publisher
+from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Outgoing
 from amends.processors.model.state import Header
 from amends.processors.store.ended_jobs import ID_BYTES, EndedJobs

@@ -25,11 +25,14 @@ from amends.console.operations.cluster import existing_lanes
 from amends.console.rewind.model import Member, Rewind
 from amends.console.store import Page
 from amends.integrations.postgres.checks import Report
-from amends.kafka import Ack, KafkaSettings, PartitionReader, Publisher, Record, TopicPartition
+from amends.kafka import KafkaSettings
 from amends.kafka.access.connection_check import require_connection_once
 from amends.kafka.access.reachability import why_unreachable
 from amends.kafka.admin.cluster_facts import TopicLister
 from amends.kafka.admin.topics import TopicsReport, connect_with_acls, create_topics, examine_topics
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Ack, Record, TopicPartition
 from amends.kafka.schema_registry.subjects import Subject, examine, register
 from amends.kafka.signing.check import cluster_id
 from amends.kafka.signing.processors import Verification, compare_processors

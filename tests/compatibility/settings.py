@@ -13,7 +13,8 @@ from pydantic import BaseModel, SecretStr, create_model
 from pydantic.fields import FieldInfo
 
 from amends.console.commands.config import sections
-from amends.kafka import SettingsWrong, load_settings
+from amends.kafka.errors import SettingsWrong
+from amends.kafka.settings import load_settings
 
 
 @dataclass(frozen=True)

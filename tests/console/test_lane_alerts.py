@@ -6,7 +6,7 @@ import pytest
 from tests.console.paging import notifier, pages, receivers, wait_for
 from tests.console.shop import LANE
 
-from amends.kafka import Publisher
+from amends.kafka.produce.publisher import Publisher
 from amends.tools import compensable
 
 __all__ = ["notifier", "receivers"]

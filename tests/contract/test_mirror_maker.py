@@ -17,8 +17,9 @@ from tests.integration.undo_tools import lines_of
 from tests.support.failover import REFUSAL, create_installation, read_records, run_workflows
 from tests.support.kafka_helpers import ROOT, eventually
 
-from amends.kafka import KafkaSettings, create_topics
+from amends.kafka import KafkaSettings
 from amends.kafka.access.connection_check import ConnectionCheck
+from amends.kafka.admin.topics import create_topics
 from amends.local.servers import kafka_jars
 from amends.local.servers.java import run_maven
 from amends.local.servers.kafka import KafkaServer

@@ -8,8 +8,10 @@ from collections.abc import Iterator
 import pytest
 from tests.support.kafka_helpers import with_topics
 
-from amends.kafka import Publisher, RecordGone, TopicPartition
 from amends.kafka.consume.offset_reader import OffsetReader
+from amends.kafka.errors import RecordGone
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import TopicPartition
 from amends.local.servers.kafka import KafkaServer
 
 RECORDS = 3_000

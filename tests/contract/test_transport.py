@@ -15,30 +15,17 @@ from confluent_kafka import TopicPartition as ClientPartition
 from confluent_kafka.admin import AdminClient
 from tests.support.kafka_helpers import eventually, settings_of, take, with_topics, write_all
 
-from amends.kafka import (
-    HEAD,
-    TAIL,
-    Ack,
-    Checkpointer,
-    CheckpointFenced,
-    GroupConsumer,
-    KafkaSettings,
-    LedgerFollower,
-    NotWritten,
-    Outgoing,
-    PartitionConsumer,
-    PartitionReader,
-    Publisher,
-    ReadTimedOut,
-    RecordGone,
-    TopicPartition,
-    WriteError,
-    check_topics,
-    examine_topics,
-)
-from amends.kafka.admin.topics import create_topics
-from amends.kafka.ledger_cache.follower import REST_MS
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import check_topics, create_topics, examine_topics
+from amends.kafka.consume.base import HEAD, TAIL
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.consume.partition_reader import PartitionConsumer, PartitionReader
+from amends.kafka.errors import CheckpointFenced, NotWritten, ReadTimedOut, RecordGone, WriteError
+from amends.kafka.ledger_cache.follower import REST_MS, LedgerFollower
 from amends.kafka.ledger_cache.tail_or_seek import SEEK_COST_RECORDS
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.produce.transactions import Checkpointer
+from amends.kafka.records import Ack, Outgoing, TopicPartition
 from amends.local.servers.kafka import KafkaServer
 from amends.schemas.keys import partition_for
 

@@ -6,7 +6,7 @@ from tests.deploy.rendered import environment
 
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.settings import ConsoleSettings
-from amends.kafka import load_settings
+from amends.kafka.settings import load_settings
 
 BASE = {
     "kafka": {"bootstrapServers": "kafka-1:9092"},

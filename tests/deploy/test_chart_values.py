@@ -4,7 +4,8 @@ import pytest
 from tests.deploy.rendered import environment
 
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka import KafkaSettings, load_settings
+from amends.kafka import KafkaSettings
+from amends.kafka.settings import load_settings
 
 URL = "https://crm.example/api"
 

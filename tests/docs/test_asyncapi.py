@@ -21,7 +21,7 @@ from amends.processors.output.outbox import dead_record
 from amends.schemas.contract import Contract
 from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, UnreadableRecord, decode, encode
 from amends.schemas.serialization.headers import headers_of
-from amends.tools.described import contract_from
+from amends.tools.overrides.from_data import contract_from
 
 API = json.loads(DOCUMENT.read_text("utf-8"))
 SCHEMAS, MESSAGES = API["components"]["schemas"], API["components"]["messages"]

@@ -20,7 +20,8 @@ from tests.frameworks import travel
 from tests.frameworks.world import VARIABLE
 
 from amends.common.config.dev_server import READY_LOCK, DevServer
-from amends.kafka import KafkaSettings, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
 from amends.local.servers.kafka import start_kafka
 from amends.local.servers.redis import start_redis
 from amends.local.supervision.child_process import free_port

@@ -20,8 +20,9 @@ from tests.support import typescript
 from tests.support.http_server import served
 from tests.support.kafka_helpers import DEADLINE_S, eventually
 
-from amends.kafka import KafkaSettings, PartitionReader
+from amends.kafka import KafkaSettings
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
 from amends.local.servers.readiness import answers
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses, environment

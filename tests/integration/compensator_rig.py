@@ -17,8 +17,12 @@ from tests.support.kafka_helpers import DEADLINE_S, ROOT, eventually, settings_o
 from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka import GroupConsumer, KafkaSettings, PartitionReader, Publisher, Record, check_topics, create_topics
-from amends.kafka.records import TopicPartition
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import check_topics, create_topics
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Record, TopicPartition
 from amends.local.servers.kafka import KafkaServer
 from amends.schemas.commands import Command, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency

@@ -5,8 +5,8 @@ import uuid
 
 from tests.support.kafka_helpers import eventually, settings_of
 
-from amends.kafka import Publisher
 from amends.kafka.admin.topics import create_topics
+from amends.kafka.produce.publisher import Publisher
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.model.config import PartitionConfig
 from amends.processors.settings import ProcessorSettings

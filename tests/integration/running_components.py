@@ -13,8 +13,9 @@ from pathlib import Path
 
 from tests.support.kafka_helpers import ROOT, eventually
 
-from amends.kafka import KafkaSettings, PartitionReader
+from amends.kafka import KafkaSettings
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord

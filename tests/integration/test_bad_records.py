@@ -12,7 +12,12 @@ import pytest
 from tests.contract.engine_kafka import until
 from tests.support.kafka_helpers import settings_of
 
-from amends.kafka import HEAD, KafkaSettings, PartitionReader, Publisher, Record, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Record
 from amends.local.servers.kafka import KafkaServer
 from amends.local.supervision.components import environment
 from amends.schemas.commands import Phase, WorkflowEcho

@@ -10,8 +10,8 @@ from tests.integration.running_components import compensator
 from tests.integration.undo_tools import charge, lines_of
 from tests.support.kafka_helpers import eventually
 
-from amends.kafka import PartitionReader
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
 from amends.processors.model.config import BreakerConfig
 from amends.producers import workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime

@@ -14,7 +14,10 @@ from tests.integration.running_components import compensator, environment, phase
 from tests.integration.undo_tools import lines_of
 from tests.support.kafka_helpers import ROOT, eventually, settings_of
 
-from amends.kafka import KafkaSettings, PartitionReader, Publisher, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import TopicPartition
 from amends.local.servers.kafka import KafkaServer
 from amends.producers import Runtime, workflow

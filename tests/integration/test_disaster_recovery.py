@@ -36,13 +36,13 @@ from amends.compensators.settings import CompensatorSettings
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.store.follower import Follower
 from amends.console.store.store import Store
-from amends.kafka import KafkaSettings, Record, create_topics
+from amends.kafka import KafkaSettings
 from amends.kafka.access.connection_check import ConnectionCheck
-from amends.kafka.admin.topics import check_topics, expected_topics
+from amends.kafka.admin.topics import check_topics, create_topics, expected_topics
 from amends.kafka.consume.offset_check import MORE_RECORDS, require_known_offsets
 from amends.kafka.errors import LedgerReplaced
 from amends.kafka.produce.publisher import Publisher
-from amends.kafka.records import Outgoing
+from amends.kafka.records import Outgoing, Record
 from amends.local.servers.kafka import KafkaServer
 from amends.processors.engines.faust.progress import ProgressReporter
 from amends.processors.engines.faust.recovery import FaustRecovery

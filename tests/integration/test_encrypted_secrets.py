@@ -13,7 +13,9 @@ from tests.integration.undo_tools import lines_of
 from tests.support.kafka_helpers import eventually, settings_of
 from tests.support.key_pairs import key_pair
 
-from amends.kafka import PartitionReader, TopicPartition, create_topics
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.records import TopicPartition
 from amends.local.servers.kafka import KafkaServer
 from amends.producers import ProducerSettings, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime

@@ -3,7 +3,8 @@
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from amends.kafka import KafkaSettings, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
 from amends.producers import ProducerSettings, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 

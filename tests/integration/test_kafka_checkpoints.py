@@ -12,18 +12,14 @@ import pytest
 from confluent_kafka import KafkaError, KafkaException
 from tests.support.kafka_helpers import ROOT, eventually, with_topics
 
-from amends.kafka import (
-    HEAD,
-    CheckpointAborted,
-    Checkpointer,
-    CheckpointFenced,
-    GroupConsumer,
-    KafkaSettings,
-    Outgoing,
-    PartitionReader,
-    TopicPartition,
-)
+from amends.kafka import KafkaSettings
 from amends.kafka.client.fork_safety import Producer
+from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.errors import CheckpointAborted, CheckpointFenced
+from amends.kafka.produce.transactions import Checkpointer
+from amends.kafka.records import Outgoing, TopicPartition
 from amends.local.servers.kafka import KafkaServer
 
 pytestmark = pytest.mark.kafka
@@ -31,7 +27,11 @@ pytestmark = pytest.mark.kafka
 # It stops inside a transaction, with records sent, and goes on to commit when it is woken.
 FREEZING = """
 import os, signal, sys
-from amends.kafka import CheckpointFenced, Checkpointer, GroupConsumer, KafkaSettings, Outgoing
+from amends.kafka import KafkaSettings
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.errors import CheckpointFenced
+from amends.kafka.produce.transactions import Checkpointer
+from amends.kafka.records import Outgoing
 
 class Freezing:
     topic, key, value, headers = sys.argv[2], b"k", b"frozen", ()

@@ -13,15 +13,22 @@ from collections.abc import Iterator
 import pytest
 from tests.support.kafka_helpers import ROOT, eventually, settings_of, with_topics
 
-from amends.kafka import HEAD, Ack, KafkaSettings, MaybeWritten, NotWritten, PartitionReader, Publisher, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.errors import MaybeWritten, NotWritten
 from amends.kafka.monitoring.broker_check import MetadataPing
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Ack
 from amends.local.servers.kafka import KafkaServer, start_kafka
 
 DEADLINE_MS = 2_000
 
 FORKING = """
 import json, os, sys
-from amends.kafka import KafkaSettings, Publisher
+from amends.kafka import KafkaSettings
+from amends.kafka.produce.publisher import Publisher
 
 settings = KafkaSettings.model_validate_json(sys.argv[1])
 publisher = Publisher(settings)

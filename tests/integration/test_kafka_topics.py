@@ -10,17 +10,13 @@ from confluent_kafka.admin._config import AlterConfigOpType, ConfigEntry, Config
 from confluent_kafka.admin._resource import ResourceType
 from tests.support.kafka_helpers import eventually, take, with_topics
 
-from amends.kafka import (
-    GroupConsumer,
-    KafkaSettings,
-    Publisher,
-    TopicPartition,
-    TopicsWrong,
-    check_topics,
-    create_topics,
-    require_topics,
-)
+from amends.kafka import KafkaSettings
 from amends.kafka.admin.cleanup import delete_groups, delete_topics
+from amends.kafka.admin.topics import check_topics, create_topics, require_topics
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.errors import TopicsWrong
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import TopicPartition
 from amends.local.servers.kafka import KafkaServer
 
 pytestmark = pytest.mark.kafka

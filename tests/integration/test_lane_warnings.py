@@ -8,7 +8,7 @@ from tests.support.kafka_helpers import eventually, settings_of
 
 from amends.inspection.check.lanes import report_on_lanes
 from amends.inspection.check.report import ToolReport
-from amends.kafka import create_topics
+from amends.kafka.admin.topics import create_topics
 from amends.producers import workflow
 from amends.producers.execution import lane_watch
 from amends.producers.execution.kafka_ledger import kafka_runtime

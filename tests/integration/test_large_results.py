@@ -10,7 +10,7 @@ from tests.integration.running_components import compensator, phases, two_proces
 from tests.integration.undo_tools import large, lines_of
 from tests.support.kafka_helpers import eventually, settings_of
 
-from amends.kafka import create_topics
+from amends.kafka.admin.topics import create_topics
 from amends.local.servers.kafka import KafkaServer
 from amends.producers import workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime

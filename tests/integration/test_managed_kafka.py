@@ -6,10 +6,12 @@ import pytest
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, ConfigResource
 
-from amends.kafka import KafkaSettings, TopicsWrong, check_topics, create_topics, require_topics
+from amends.kafka import KafkaSettings
 from amends.kafka.access.acls import AclRole, required_acls
 from amends.kafka.admin.cleanup import delete_topics
+from amends.kafka.admin.topics import check_topics, create_topics, require_topics
 from amends.kafka.client import fork_safety
+from amends.kafka.errors import TopicsWrong
 
 pytestmark = pytest.mark.kafka
 

@@ -15,7 +15,7 @@ from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka import KafkaSettings
 from amends.local.servers.kafka import KafkaServer
-from amends.tools import HandlerRegistry
+from amends.tools.registry import HandlerRegistry
 
 
 @pytest.fixture

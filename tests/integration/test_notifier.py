@@ -22,8 +22,9 @@ from amends.console.notifier import consumer
 from amends.console.notifier.service import serve
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.notifier.sinks import Slack
-from amends.kafka import KafkaSettings, Publisher
+from amends.kafka import KafkaSettings
 from amends.kafka.consume.group_consumer import GroupConsumer, PartitionReader
+from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.local.servers.kafka import KafkaServer
 from amends.schemas.commands import Incident

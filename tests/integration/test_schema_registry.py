@@ -20,8 +20,12 @@ from tests.integration.undo_tools import lines_of
 from tests.support.kafka_helpers import ROOT, eventually, settings_of
 from tests.support.record_samples import avro_body
 
-from amends.kafka import KafkaSettings, PartitionReader, Publisher, Record, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Record
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
 from amends.kafka.schema_registry.subjects import register, schema_json

@@ -24,9 +24,9 @@ from amends.compensators.redis.registry import RedisRegistry, connect
 from amends.compensators.service import lane_reports
 from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.compensators.service.worker import Worker
-from amends.kafka import Publisher
 from amends.kafka.errors import InstanceIdTaken, SettingsWrong, TopicsWrong
 from amends.kafka.produce.dead_letters import compressed_dead_letter_settings
+from amends.kafka.produce.publisher import Publisher
 from amends.local.servers.kafka import KafkaServer
 from amends.local.servers.redis import RedisServer
 from amends.processors.model.config import PartitionConfig

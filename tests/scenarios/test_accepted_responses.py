@@ -15,19 +15,10 @@ from amends.compensators.core.handler_results import accepted_failure
 from amends.compensators.execution.handler_input import Invocation
 from amends.compensators.execution.invocation import invoke_in_loop
 from amends.producers import workflow
-from amends.tools import (
-    Absent,
-    Accepted,
-    HandlerRegistry,
-    NotUndone,
-    Present,
-    Role,
-    RunningStep,
-    StillThere,
-    Undone,
-    compensable,
-    current_step,
-)
+from amends.tools import Absent, Accepted, NotUndone, Present, StillThere, Undone, compensable, current_step
+from amends.tools.definition.handlers import Role
+from amends.tools.registry import HandlerRegistry
+from amends.tools.runner import RunningStep
 
 
 @pytest.mark.parametrize("arrives", [True, False])

@@ -29,7 +29,6 @@ from amends.schemas.serialization.codec import encode
 from amends.tools import (
     KEY,
     ContractError,
-    HandlerRegistry,
     NotUndone,
     Present,
     Rejected,
@@ -41,6 +40,7 @@ from amends.tools import (
     reversible,
     secret,
 )
+from amends.tools.registry import HandlerRegistry
 
 TOKEN = "tok/of the customer 4711"
 

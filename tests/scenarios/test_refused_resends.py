@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from amends.schemas.facts import Decision, Party, Resolution, StepStatus
-from amends.tools import KEY, HandlerRegistry, compensable
+from amends.tools import KEY, compensable
+from amends.tools.registry import HandlerRegistry
 
 
 def shop(held):

@@ -8,10 +8,11 @@ from amends.compensators.declarative.connections import Connection
 from amends.console.decisions.incidents import IncidentDecision, build_resolutions
 from amends.producers import default_runtime, recorder
 from amends.schemas.facts import Decision
-from amends.tools import KEY, Accepted, HandlerRegistry, NotUndone, StillThere, Undone, compensable, current_step
+from amends.tools import KEY, Accepted, NotUndone, StillThere, Undone, compensable, current_step
 from amends.tools.errors import ContractError
 from amends.tools.overrides.from_data import contract_from
 from amends.tools.overrides.precedence import ContractSources
+from amends.tools.registry import HandlerRegistry
 
 UNDO = {
     "http": {"method": "POST", "url": "{base}/refunds", "headers": {"Idempotency-Key": "{key}"}},

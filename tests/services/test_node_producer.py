@@ -14,9 +14,9 @@ from tests.architecture.source_roots import ROOT
 from tests.services.npm_packages import install
 from tests.support.kafka_helpers import eventually, settings_of
 
-from amends.kafka import PartitionReader
 from amends.kafka.admin.topics import check_topics, create_topics
 from amends.kafka.consume.base import HEAD
+from amends.kafka.consume.partition_reader import PartitionReader
 from amends.local.supervision.components import AMENDS, ManagedProcesses, environment
 from amends.schemas.commands import Phase
 from amends.schemas.facts import StepEvent

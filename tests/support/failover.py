@@ -14,7 +14,10 @@ from tests.integration.undo_tools import lines_of, plain
 from tests.support.kafka_helpers import eventually
 
 from amends.console.operations.read_topics import read_topics
-from amends.kafka import KafkaSettings, Publisher, Record, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Record
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.service.run import state_machine_factory
 from amends.processors.settings import ProcessorSettings

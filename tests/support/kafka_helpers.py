@@ -6,7 +6,11 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from amends.kafka import GroupConsumer, KafkaSettings, Publisher, Record, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.produce.publisher import Publisher
+from amends.kafka.records import Record
 from amends.local.servers.kafka import KafkaServer
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -32,7 +32,7 @@ from amends.schemas.commands import Command
 from amends.schemas.facts import Decision, Fact, Party, Resolution
 from amends.schemas.serialization.codec import decode
 from amends.testing._executor import CommandExecutor
-from amends.tools import HandlerRegistry
+from amends.tools.registry import HandlerRegistry
 
 SECRET = "of the tokens of this test"
 TICK_MS = 500

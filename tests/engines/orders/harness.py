@@ -19,7 +19,8 @@ from pathlib import Path
 from tests.engines.orders import warehouse
 from tests.engines.orders.warehouse import query
 
-from amends.kafka import KafkaSettings, create_topics
+from amends.kafka import KafkaSettings
+from amends.kafka.admin.topics import create_topics
 from amends.local.supervision.child_process import Child
 from amends.producers import look_up
 from amends.producers.execution.kafka_ledger import kafka_runtime

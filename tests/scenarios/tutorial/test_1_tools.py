@@ -16,9 +16,7 @@ from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.tools import (
     KEY,
     Absent,
-    BoundCall,
     ContractError,
-    HandlerRegistry,
     OutsideWorkflow,
     Present,
     Step,
@@ -29,7 +27,8 @@ from amends.tools import (
     read_only,
 )
 from amends.tools.arguments.expressions import Resolved, Unresolved
-from amends.tools.runner import active_runner
+from amends.tools.registry import HandlerRegistry
+from amends.tools.runner import BoundCall, active_runner
 
 WORLD: dict[str, dict[str, Any]] = {}
 """The payment service: charges by idempotency key. A real one is somebody else's, and remembers keys."""

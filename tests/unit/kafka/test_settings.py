@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from amends.kafka import KafkaSettings, SettingsWrong, load_settings
+from amends.kafka import KafkaSettings
 from amends.kafka.client.options import FORBIDDEN_OPTIONS
+from amends.kafka.errors import SettingsWrong
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
+from amends.kafka.settings import load_settings
 from amends.processors.settings import ProcessorSettings
 
 

@@ -11,7 +11,8 @@ from amends.compensators.settings import CompensatorSettings
 from amends.kafka.settings import KafkaSettings
 from amends.producers.execution import lane_watch
 from amends.testing import Sandbox
-from amends.tools import HandlerRegistry, compensable
+from amends.tools import compensable
+from amends.tools.registry import HandlerRegistry
 
 
 def declare(name, **options):

@@ -14,9 +14,10 @@ from amends.integrations.agents import EarlierTaskOpen
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Decision, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import UnreadablePayload, encode_payload
-from amends.tools import AmendsError, errors, step_from_facts
+from amends.tools import AmendsError, errors
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import CallEffect, Fault
+from amends.tools.step import step_from_facts
 
 
 def _all(kind: type[AmendsError]) -> list[type[AmendsError]]:

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from amends.tools import ContractError, HandlerRegistry, Role, Step, Undone, compensable, needs_step, read_only
+from amends.tools import ContractError, Step, Undone, compensable, read_only
+from amends.tools.definition.handlers import Role
 from amends.tools.errors import NoHandler
+from amends.tools.registry import HandlerRegistry, needs_step
 
 TOOLS = """
 from amends.tools import KEY, Absent, Step, Undone, compensable, irreversible

@@ -20,10 +20,8 @@ from pydantic import SecretStr
 from amends.schemas.payload.codec import SecretDigest, encode_payload
 from amends.tools import (
     KEY,
-    BoundCall,
     ContractError,
     OutsideWorkflow,
-    RunningStep,
     Secret,
     compensable,
     current_step,
@@ -35,7 +33,7 @@ from amends.tools import (
     set_testing,
 )
 from amends.tools.errors import CannotResend
-from amends.tools.runner import NO_OPTIONS, active_runner, running
+from amends.tools.runner import NO_OPTIONS, BoundCall, RunningStep, active_runner, running
 
 
 class Recorder:

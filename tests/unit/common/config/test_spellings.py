@@ -9,7 +9,9 @@ import pytest
 from amends.common.config.names import IN_SEVERAL_SECTIONS
 from amends.compensators.redis.config import parse_redis_address
 from amends.console.commands.config import effective_settings, sections
-from amends.kafka import KafkaSettings, SettingsWrong, load_settings
+from amends.kafka import KafkaSettings
+from amends.kafka.errors import SettingsWrong
+from amends.kafka.settings import load_settings
 
 MODELS = sections()
 SASL = {

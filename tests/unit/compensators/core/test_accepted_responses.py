@@ -29,8 +29,11 @@ from amends.schemas.facts import (
     UndoStatus,
     WorkflowStatus,
 )
-from amends.tools import Accepted, ContractError, HandlerRegistry, Role, RunningStep, compensable, current_step
+from amends.tools import Accepted, ContractError, compensable, current_step
 from amends.tools.arguments.expressions import is_accepted
+from amends.tools.definition.handlers import Role
+from amends.tools.registry import HandlerRegistry
+from amends.tools.runner import RunningStep
 from amends.tools.step import Step
 
 TAKEN = Failure(ACCEPTED, "the remote took it and does it later")

@@ -15,7 +15,9 @@ from amends.compensators.core.handler_inventory import (
 )
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
-from amends.tools import KEY, HandlerRegistry, Role, Step, Unknown, compensable
+from amends.tools import KEY, Step, Unknown, compensable
+from amends.tools.definition.handlers import Role
+from amends.tools.registry import HandlerRegistry
 
 
 @compensable("pay.charge")

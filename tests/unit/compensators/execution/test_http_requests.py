@@ -32,11 +32,13 @@ from amends.producers import default_runtime, recorder
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Decision, Resolution, UndoEvent
-from amends.tools import Absent, HandlerRegistry, Role, Unknown, compensable, unclassified
+from amends.tools import Absent, Unknown, compensable, unclassified
+from amends.tools.definition.handlers import Role
 from amends.tools.errors import ContractError
 from amends.tools.overrides.from_data import contract_from
 from amends.tools.overrides.precedence import ContractSources
 from amends.tools.overrides.request_spec import parse_request_spec
+from amends.tools.registry import HandlerRegistry
 
 DELETE = {"method": "DELETE", "url": "{base}/orders/{output.id}"}
 UNDO = {"http": DELETE, "credentials": "shop", "attempts": 1}

@@ -10,7 +10,8 @@ from amends.compensators.clock import lease_clock_ms
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.declarative.responses import interpret_exchange
 from amends.compensators.execution.mcp_transport import call_mcp_tool
-from amends.tools import NotUndone, Role, Undone, Unknown
+from amends.tools import NotUndone, Undone, Unknown
+from amends.tools.definition.handlers import Role
 from amends.tools.overrides.request_spec import parse_request_spec
 
 pytestmark = pytest.mark.usefixtures("no_public_certificates")

@@ -20,7 +20,8 @@ from amends.compensators.declarative.connections import Connection
 from amends.compensators.declarative.responses import NoReply, NotSent, Reply, interpret_exchange
 from amends.compensators.execution import mcp_transport
 from amends.producers import default_runtime, recorder, workflow
-from amends.tools import AlreadyUndone, Role, Unknown
+from amends.tools import AlreadyUndone, Unknown
+from amends.tools.definition.handlers import Role
 from amends.tools.overrides.precedence import ContractSources
 from amends.tools.overrides.request_spec import parse_request_spec
 

@@ -14,7 +14,8 @@ from amends.compensators.execution.process_pool import ModulesBroken
 from amends.compensators.service.startup import loaded_tools, opened_registry, started_processes
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import ReadTimedOut, SettingsWrong, TopicsWrong
-from amends.tools import HandlerRegistry, compensable
+from amends.tools import compensable
+from amends.tools.registry import HandlerRegistry
 
 
 @pytest.mark.parametrize("url", ["http://redis:6379/0", "redis:6379", "redis://:ge/heim@redis:6379/0"])

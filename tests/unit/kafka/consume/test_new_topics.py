@@ -9,7 +9,10 @@ import pytest
 from tests.support.kafka_helpers import DEADLINE_S
 from tests.support.mock_cluster import MockCluster
 
-from amends.kafka import GroupConsumer, PartitionConsumer, PartitionReader, ReadTimedOut, TopicPartition
+from amends.kafka.consume.group_consumer import GroupConsumer
+from amends.kafka.consume.partition_reader import PartitionConsumer, PartitionReader
+from amends.kafka.errors import ReadTimedOut
+from amends.kafka.records import TopicPartition
 
 NEW = TopicPartition("new", 0)
 REQUESTS: dict[str, tuple[Callable[[PartitionReader, int], object], object]] = {

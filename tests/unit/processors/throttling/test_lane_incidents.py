@@ -11,7 +11,8 @@ from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, Workfl
 from amends.schemas.rules import operator_actions as actions
 from amends.schemas.rules.lane_reports import build_busy_report, build_unreadable_report, lane_report_key
 from amends.schemas.serialization.codec import decode
-from amends.tools import KEY, HandlerRegistry, compensable
+from amends.tools import KEY, compensable
+from amends.tools.registry import HandlerRegistry
 
 ANN = {"by": "ann", "reason": "outage", "now_ms": 1}
 OPEN, CLOSED = {"lane_unserved": "OPEN"}, {"lane_unserved": "CLOSED"}

@@ -34,8 +34,9 @@ from amends.producers.model.ledger import History, HistoryGone
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Failure, Resolution, StepStatus, UndoEvent, UndoStatus, WorkflowStatus
 from amends.schemas.serialization.codec import decode
-from amends.tools import Absent, ContractError, NotUndone, Present, RunningStep, Undone
+from amends.tools import Absent, ContractError, NotUndone, Present, Undone
 from amends.tools.errors import LedgerUnavailable
+from amends.tools.runner import RunningStep
 from amends.tools.signing import standard_webhooks
 from amends.tools.signing.callback_tokens import (
     BASE_URL_VARIABLE,

@@ -21,8 +21,9 @@ from amends.producers.model.effects import Admit, Admitted, Recorded
 from amends.producers.testing import memory_runtime
 from amends.schemas.contract import RESULT, CallTerms, Idempotency, UndoTerms
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowStatus
-from amends.tools import KEY, BoundCall, CallOptions, RunningStep, compensable
+from amends.tools import KEY, CallOptions, compensable
 from amends.tools.arguments.expressions import Resolved, Unresolved, resolve
+from amends.tools.runner import BoundCall, RunningStep
 
 
 @compensable("shortcuts.book")

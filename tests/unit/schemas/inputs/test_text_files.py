@@ -7,7 +7,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from amends.compensators.declarative.connections import Connection
 from amends.compensators.execution.transport import build_auth_headers
 from amends.compensators.settings import CompensatorSettings
-from amends.kafka import SettingsWrong, load_settings
+from amends.kafka.errors import SettingsWrong
+from amends.kafka.settings import load_settings
 from amends.producers.execution.overlay_file import read_overlay
 from amends.tools.errors import ContractError, NoHandler
 from amends.tools.signing.callback_tokens import token_secrets

@@ -16,10 +16,12 @@ from tests.support.pipeline import memory_pipeline
 from amends.producers import workflow
 from amends.schemas.contract import Effect, lane_of
 from amends.schemas.payload.codec import decode_payload
-from amends.tools import CallOptions, ContractError, HandlerRegistry, Rejected, Role, compensable, contract
+from amends.tools import CallOptions, ContractError, Rejected, compensable, contract
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.contracts.catalog import Catalog
+from amends.tools.definition.handlers import Role
 from amends.tools.overrides.precedence import ContractSources
+from amends.tools.registry import HandlerRegistry
 
 HANDLERS = """
     from amends.tools import Absent, Present, Step

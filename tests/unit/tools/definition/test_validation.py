@@ -19,7 +19,6 @@ from amends.tools import (
     Absent,
     ContractError,
     DeclaredTool,
-    HandlerRegistry,
     Present,
     Secret,
     Step,
@@ -34,6 +33,7 @@ from amends.tools import (
     secret,
     unclassified,
 )
+from amends.tools.registry import HandlerRegistry
 
 
 def _charge() -> DeclaredTool[[str, int], dict[str, object]]:
