@@ -25,12 +25,13 @@ from amends.producers.model.ledger import History, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
 from amends.schemas.attributes.calls import FENCE, RESOLVE
-from amends.schemas.attributes.workflows import ON_EXISTING, PAUSED, SCOPE
+from amends.schemas.attributes.workflows import ON_EXISTING, PAUSED, RULES, SCOPE
 from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
 from amends.schemas.facts import Decision, Fact, Party, Resolution, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules import approvals
 from amends.schemas.rules.approvals import Approval
 from amends.schemas.rules.jobs import RETRY
+from amends.schemas.rules.versions import CURRENT_RULES
 from amends.schemas.serialization.codec import decode, encode
 from amends.tools.errors import LedgerUnavailable
 
@@ -300,6 +301,7 @@ class MemoryLedger:
                 state.phase,
                 folded_to=last,
                 answers_offset=state.asked_offset,
+                attributes={RULES: str(CURRENT_RULES)},
                 savepoint=state.savepoint,
                 turns=state.turns,
                 scope=state.scope,

@@ -74,7 +74,7 @@ def _is_resolved_soon(workflow: Workflow, step: Step) -> bool:
         return False
     if step.undo is not None:
         return step.undo.state is not UNDO_DEAD and step.undo.attempt == 0
-    # A probe that has met an outage is not counted. Under 0.8.0 the success waited for it, and a replay keeps that.
+    # A probe that has met an outage is not counted among the step's probes.
     is_down = step.overdue_at_ms > 0 and workflow.header.finishes_calls
     has_tried = step.resends > 0 or step.probes > step.probes_before or is_down
     is_marked = step.number in workflow.marked

@@ -60,7 +60,7 @@ def _was_caught(workflow: Workflow, step: Step) -> bool:
 def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
     """Whether a job's success stands although these calls had no effect."""
     header = workflow.header
-    if not header.finishes_calls:  # a replay keeps what 0.8.0 has decided
+    if not header.finishes_calls:
         return False
     if any(step.is_request or step.may_repeat or any(each.accepted for each in step.attempts) for step in failed):
         return False  # the job got a response, and may have taken it for a success

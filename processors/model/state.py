@@ -26,6 +26,7 @@ from amends.schemas.rules.interrupted_turns import HELD_MS, TOLD, UNCONTINUED
 from amends.schemas.rules.lookups import Skips
 from amends.schemas.rules.shared_work import Verdict
 from amends.schemas.rules.undo_requests import Intent
+from amends.schemas.rules.versions import RULES_OF_0_8, RULES_OF_0_9
 
 NOWHERE = -1
 """An unknown or unset offset. Also used for unset step and attempt numbers."""
@@ -273,7 +274,6 @@ class Step(Record, array_like=True, gc=False):
     loss_accepted_by: str = ""  # an operator who accepted, before its rollback, that this irreversible call remains
     recheck_at_ms: int = 0  # when to probe again although no effect was found; 0: never (`late_findings`)
     reply_at_ms: int = 0  # what a probe finds after this may be the next try of the agent's caller; 0: no reply yet
-    # These two describe incidents, but older releases cannot read a `StoredIncident` with more fields.
     is_report_withdrawn: bool = False  # its `abandoned_call` incident closed because the call had no effect
     edit_rejections: tuple[EditRejection, ...] = ()  # for the incidents that were open at the last rejected edit
     overdue_at_ms: int = 0  # when to report that its service is unavailable; 0 if it is not (`steps.outages`)
@@ -466,11 +466,21 @@ class Header(Record, array_like=True, gc=False):
     undone_by: str = ""
     objection: str = ""
     is_edited: bool = False
-    finishes_calls: bool = False  # its STARTED has `FINISHES_CALLS`
+    rules: int = RULES_OF_0_8  # from its first STARTED (`schemas.rules.versions`)
     undone_items: str = ""  # the `UNDONE_ITEMS` of its job's earlier runs
     has_choices: bool = False  # its job uses `once`
     unsure_child: str = ""  # its `UNSURE_CHILD`, only for its status
     own_tables: tuple[tuple[str, bool], ...] = ()  # each `OWN_TABLE`, and whether it last came with `ON_ERROR`
+
+    @property
+    def finishes_calls(self) -> bool:
+        """Whether a later try may continue its work, so that the open calls of a silent owner are probed at once.
+
+        A turn's cut-off call is then also finished if it has begun, and a job may succeed without a call whose error it
+        has caught.
+        """
+        is_continued = self.keeps_finished or self.retry_within_ms > 0
+        return is_continued and self.rules >= RULES_OF_0_9
 
     @property
     def grace_from_ms(self) -> int:
@@ -497,8 +507,7 @@ class Header(Record, array_like=True, gc=False):
     def with_stop(self, stop: AgentStop | None) -> Header:
         """Return the header with another stop, or with none.
 
-        Layout 2 stores a stop in place of `rollback_reason`. The copy of that reason in `rollbacks`, which may be
-        shorter, therefore takes over, so that the header is the same whether or not it has been restored.
+        A header of layout 2 has its stop in place of `rollback_reason`, so the copy in `rollbacks` takes over.
         """
         return replace(self, stop=stop, rollback_reason=self.rollbacks[-1].reason if self.rollbacks else "")
 

@@ -24,22 +24,23 @@ from amends.schemas.attributes.jobs import (
 )
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, UNDONE_BY
 from amends.schemas.attributes.undos import PROVISIONAL, UNCHANGED
-from amends.schemas.attributes.workflows import BLOCKED, OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL
+from amends.schemas.attributes.workflows import BLOCKED, OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL, RULES
 from amends.schemas.commands import Phase
 from amends.schemas.rules.abandoned_calls import Finding
 from amends.schemas.rules.jobs import LATER, UNDONE_IDS_LENGTH_MAX, name_undone_call
 from amends.schemas.rules.undo_requests import CALLS_MAX, encode_offer, shorten
+from amends.schemas.rules.versions import CURRENT_RULES
 
 _TOOLS_MAX = 10
 
 
 def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer: bool = True) -> dict[str, str]:
-    """Return the attributes of the workflow's status record. Most workflows have none."""
+    """Return the attributes of the workflow's status record."""
     header = workflow.header
-    found = dict[str, str]()
+    found = {RULES: str(CURRENT_RULES)} if header.phase is Phase.RUNNING else {}
     if header.stop is not None and (pause := header.pause) is not None:
         until_ms = header.armed_at_ms + header.lease_ms
-        found = {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
+        found |= {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
         if header.pause_kind:
             found[PAUSE_KIND] = header.pause_kind
         if tools := _outlasted_tools(workflow, until_ms):

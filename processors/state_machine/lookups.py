@@ -27,11 +27,14 @@ from amends.schemas.rules.lookups import (
     with_skip,
 )
 from amends.schemas.rules.threads import THREAD_TASKS, Task, parse_report
+from amends.schemas.rules.versions import CURRENT_RULES, RULES_HEADER
 from amends.schemas.serialization.codec import UnreadableRecord, decode, encode_value
 from amends.schemas.serialization.headers import headers_of
 
 ANSWER_WITHIN_MS = 60_000
 """An older lookup, which the processor meets when it catches up or rebuilds its state, has no reader any more."""
+
+_OWN_RULES = (RULES_HEADER, b"%d" % CURRENT_RULES)
 
 
 class Lookups:
@@ -82,9 +85,9 @@ class Lookups:
         topic = self._config.topics.status
         if lookup.thread:
             tasks = self._threads.find(lookup.thread)
-            return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, ((THREAD_TASKS, b"true"),))
+            return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, (_OWN_RULES, (THREAD_TASKS, b"true")))
         key = record_key(lookup.workflow_id)
-        found: list[tuple[str, bytes]] = []
+        found = [_OWN_RULES]
         if ending := self._find_ending(lookup.workflow_id, folded_to, now_ms):
             found.append((ENDED, ending.name.encode()))
         if (early_ms := self._ended.forgotten_until_ms - now_ms) > 0:

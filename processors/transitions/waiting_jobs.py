@@ -108,7 +108,7 @@ def keep_earlier_calls(workflow: Workflow) -> None:
 
 def _is_sent_since_takeover(workflow: Workflow, step: Step) -> bool:
     header = workflow.header
-    if not (header.finishes_calls and header.resumptions):  # a replay keeps what 0.8.0 has decided
+    if not (header.finishes_calls and header.resumptions):
         return False
     _, resumed_at_ms = header.resumptions[-1]
     return any(attempt.armed_at_ms >= resumed_at_ms for attempt in step.attempts)

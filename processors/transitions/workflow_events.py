@@ -51,7 +51,6 @@ from amends.schemas.attributes.calls import DOUBLED, RESOLVE, UNDO_ABANDONED
 from amends.schemas.attributes.chats import (
     BOOKMARK,
     BUILT_ON,
-    FINISHES_CALLS,
     INTERRUPTION,
     KEEPS_ANSWER,
     KEEPS_FINISHED,
@@ -86,6 +85,7 @@ from amends.schemas.rules.ownership import ACQUIRE
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.threads import find_thread
 from amends.schemas.rules.undo_requests import UNDO_FOR_MAX_MS
+from amends.schemas.rules.versions import CURRENT_RULES, read_rules
 
 AGENT: Final = Party.AGENT
 RESUMPTIONS_MAX = 16
@@ -145,7 +145,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             thread=find_thread(event) if UNDO_ABANDONED in event.attributes else "",
             keeps_answer=KEEPS_ANSWER in event.attributes,
             keeps_finished=KEEPS_FINISHED in event.attributes,
-            finishes_calls=FINISHES_CALLS in event.attributes,
+            rules=min(read_rules(event.attributes), CURRENT_RULES),
         )
     )
     if UNDO_FOR in event.attributes:

@@ -9,9 +9,11 @@ from amends.kafka.consume.group_consumer import TAIL, PartitionConsumer
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
+from amends.schemas.attributes.workflows import RULES
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import record_key
+from amends.schemas.rules.versions import CURRENT_RULES
 from amends.schemas.serialization.codec import decode, encode
 
 
@@ -80,7 +82,8 @@ class Answerer:
 
     def _echo(self, workflow_id: str, folded_to: int) -> None:
         offset, epoch, phase = self._state[workflow_id]
-        echo = WorkflowEcho(workflow_id, offset, epoch, phase, folded_to, answers_offset=folded_to)
+        rules = {RULES: str(CURRENT_RULES)}
+        echo = WorkflowEcho(workflow_id, offset, epoch, phase, folded_to, answers_offset=folded_to, attributes=rules)
         self._publisher.send(
             self._settings.topics.workflows, key=record_key(workflow_id), value=encode(echo), on_done=lambda _: None
         )

@@ -93,7 +93,7 @@ class FaultMix:
     has_application: bool = False  # it takes finished work back
     keeps_later_turns: bool = False  # a click without `later` passes `keep_later`
     thread: str = ""  # the key of the thread whose turns the root workflows are
-    is_beside_0_5: bool = False  # agents and compensators write what they do during an upgrade from 0.5.0
+    is_beside_0_5: bool = False  # agents and compensators write what those of 0.5.0 did
     compacts: bool = False  # the compacted topics lose all but the last record of each key, again and again
     remember_for_ms: int = 0  # of the retried jobs, which then ask the processor before they begin
     fail_on: tuple[type[Exception], ...] = ()  # the errors for which a job is given up at once

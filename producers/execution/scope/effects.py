@@ -279,7 +279,7 @@ class Scope:
 
     def _looked_for(self, effect: Look) -> tuple[Callable[[], Any], int]:
         if isinstance(effect, AwaitStatus):
-            return (lambda: self.status.latest), self.standing_within_ms
+            return self.status.if_confirmed, self.standing_within_ms
         if isinstance(effect, AwaitPendingWrites):
             return (lambda: True if not self.events.outbox else None), effect.within_ms or self.terms.owed_within_ms
         if isinstance(effect, AwaitProcessed):

@@ -9,7 +9,7 @@ from amends.producers.flows.approval import is_about
 from amends.producers.flows.child_workflows import with_parent_rollback
 from amends.producers.flows.lifecycle import Opening
 from amends.producers.model.effects import AwaitApproval, AwaitReport, StatusView
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import TURNED_PHASES, older_processor
 from amends.producers.model.rollback_report import is_rollback_over, with_unread_calls
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
@@ -18,6 +18,7 @@ from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.approvals import ApprovalState
+from amends.schemas.rules.versions import CURRENT_RULES, read_rules
 
 EARLY_STATUSES_MAX = 64
 
@@ -42,6 +43,7 @@ class StatusTracker:
         self.announced: LedgerPosition | None = None
         self.changed = SharedCondition()
         self._opening = opening
+        self._is_processor_older = False
         self._lock = lock
         self._early: tuple[WorkflowEcho, ...] = ()  # records that arrived before STARTED was acknowledged
         self._known_epoch: int | None = None  # the latest epoch that the agent knows about
@@ -85,7 +87,15 @@ class StatusTracker:
         return record.workflow_offset == self.latest.workflow_offset
 
     def apply(self, record: WorkflowEcho) -> None:
-        """Make an admitted record the current status. Call `notify` after releasing the lock."""
+        """Make an admitted record the current status. Call `notify` after releasing the lock.
+
+        If an older processor has applied STARTED, the run lacks this release's rules even after that one is replaced.
+        The scope then stays unconfirmed, as during an outage, and its waits raise.
+        """
+        if self.latest is None and record.phase is Phase.RUNNING and not self._opening.observe:
+            self._is_processor_older |= read_rules(record.attributes) < CURRENT_RULES
+        if self._is_processor_older:
+            return
         self.folded_to = record.folded_to
         view = self._build_view(record)
         self.latest = self._with_parent_status(with_unread_calls(view) if self.folded_to < self._called_to else view)
@@ -170,10 +180,17 @@ class StatusTracker:
                 child.latest = child.latest and child._with_parent_status(child.latest)
             child.notify()
 
+    def if_confirmed(self) -> StatusView | None:
+        """A processor has confirmed STARTED. Raises `LedgerUnavailable` if it is older than this process."""
+        if self._is_processor_older:
+            raise older_processor(self._opening.terms.workflow_id)
+        return self.latest
+
     def if_processed(self, offset: int) -> StatusView | None:
         """The processor has applied the ledger up to `offset`."""
         with self._lock:
-            return self.latest if self.folded_to >= offset else None
+            status = self.if_confirmed()
+            return status if self.folded_to >= offset else None
 
     def if_decided(self, effect: AwaitApproval) -> StatusView | None:
         """An approval request has been answered, or the workflow has moved on."""

@@ -8,7 +8,7 @@ from tests.support.partition_ledger import Ledger, contract_of
 from amends.processors.model.state import STORED_TEXT_MAX
 from amends.schemas.attributes.chats import FINISHES_CALLS, KEEPS_FINISHED
 from amends.schemas.attributes.jobs import RETRY_WITHIN
-from amends.schemas.attributes.workflows import PAUSED
+from amends.schemas.attributes.workflows import PAUSED, RULES
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import Decision, Failure, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy, encode_policy
@@ -53,7 +53,9 @@ def test_a_jobs_success_waits_for_an_earlier_workers_unknown_call_only_if_it_has
     assert ledger.phase == phase
 
 
-@pytest.mark.parametrize(("release", "phase"), [({FINISHES_CALLS: "true"}, "FINISHING"), ({}, "SUCCEEDED")])
+@pytest.mark.parametrize(
+    ("release", "phase"), [({RULES: "2"}, "FINISHING"), ({FINISHES_CALLS: "true"}, "FINISHING"), ({}, "SUCCEEDED")]
+)
 def test_a_jobs_success_waits_for_an_unknown_call_that_a_replaced_worker_has_sent_since(release, phase):
     ledger = Ledger()
     options = {"on_existing": "retry", RETRY_WITHIN: "60000", **release}

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from amends.integrations.agents.conversation.notes import Note, read_note
 from amends.producers.extension.model import TURNED_PHASES, History, is_rollback_over
 from amends.schemas.attributes.calls import UNDO_ABANDONED
-from amends.schemas.attributes.chats import FINISHES_CALLS, KEEPS_FINISHED
+from amends.schemas.attributes.chats import KEEPS_FINISHED
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.attributes.workflows import ON_EXISTING, PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -24,6 +24,7 @@ from amends.schemas.rules.interrupted_turns import is_interrupted
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.ownership import ACQUIRE, RESUME
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
+from amends.schemas.rules.versions import RULES_OF_0_9, read_rules
 
 CLAIM_LASTS_MS = 30_000
 """A claim lapses, because its process may have died before it resumed the task."""
@@ -147,7 +148,7 @@ class TaskEvents:
             self.has_only_talked = True
             self.may_have_paused = False
             self.keeps_finished = KEEPS_FINISHED in event.attributes
-            self._finishes_calls = FINISHES_CALLS in event.attributes
+            self._finishes_calls = self.keeps_finished and read_rules(event.attributes) >= RULES_OF_0_9
             self._policy = _read_policy(event)
             self._is_task = UNDO_ABANDONED in event.attributes
         if event.status is WorkflowStatus.STARTED:
