@@ -64,7 +64,7 @@ def test_the_pod_is_probed_and_confined_like_a_compensators(helm):
     gateway, compensator = container_of(made), container_of(made, "compensator")
     for field in ("startupProbe", "livenessProbe", "securityContext"):
         assert gateway[field] == compensator[field]
-    assert gateway["readinessProbe"]["httpGet"]["path"] == "/livez", "agents must be able to talk without Kafka"
+    assert gateway["readinessProbe"]["httpGet"]["path"] == "/readyz", "/healthz fails while agents can still talk"
     first, second = (found["spec"]["template"]["spec"] for found in made.of("Deployment"))
     for field in ("securityContext", "automountServiceAccountToken", "enableServiceLinks"):
         assert first[field] == second[field]
@@ -101,6 +101,7 @@ def test_the_reused_values_of_an_older_chart_still_render(helm, tmp_path, values
     chart = shutil.copytree(CHART, tmp_path / "amends")
     defaults = yaml.safe_load((chart / "values.yaml").read_text("utf-8"))
     del defaults["gateway"], defaults["networkPolicy"]["gatewayTo"], defaults["networkPolicy"]["gatewayFrom"]
+    defaults["kafka"]["recordsOf"] = ""
     (chart / "values.yaml").write_text(yaml.safe_dump(defaults), "utf-8")
     done = helm.run("template", RELEASE, str(chart), values=merged(values, WATCHED))
     assert done.returncode == 0, done.stderr

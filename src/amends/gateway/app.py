@@ -32,15 +32,18 @@ OPERATIONS: dict[str, tuple[type[Body], Callable[..., Any]]] = {
 
 
 class App:
-    """Serves a gateway. `/healthz`, `/livez` and `/metrics` need no token, and show no data of any task.
+    """Serves a gateway. The health checks and `/metrics` need no token, and show no data of any task.
 
     Args:
         find_outage: Returns why the ledger cannot be reached, or "". It may block.
+        why_unready: Returns why this gateway should not replace an older one yet, or "". It may block.
     """
 
-    def __init__(self, gateway: Gateway, find_outage: Callable[[], str] = str) -> None:
+    def __init__(
+        self, gateway: Gateway, find_outage: Callable[[], str] = str, why_unready: Callable[[], str] = str
+    ) -> None:
         self._gateway = gateway
-        self._find_outage = find_outage
+        self._checks = {"/healthz": find_outage, "/readyz": why_unready, "/livez": None}
         self._tokens = [token.encode() for token in gateway.settings.tokens]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -49,10 +52,11 @@ class App:
             status = 200
             body = generate_latest(self._gateway.registry)
             kind = CONTENT_TYPE_LATEST
-        elif scope["path"] in ("/healthz", "/livez"):  # a restart does not help against an outage
-            outage = await asyncio.to_thread(self._find_outage) if scope["path"] == "/healthz" else ""
-            status = 503 if outage else 200
-            body = json.dumps({"healthy": not outage, "reason": outage}).encode()
+        elif scope["path"] in self._checks:
+            check = self._checks[scope["path"]]
+            problem = await asyncio.to_thread(check) if check else ""
+            status = 503 if problem else 200
+            body = json.dumps({"healthy": not problem, "reason": problem}).encode()
         else:
             status, reply = await self._answer(scope, receive)
             body = reply.model_dump_json(exclude_unset=True, fallback=str).encode()

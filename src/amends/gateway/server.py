@@ -18,6 +18,7 @@ from amends.common.listener import listen
 from amends.common.monitoring.gc_tuning import tune_garbage_collector
 from amends.compensators.settings import CompensatorSettings
 from amends.gateway.app import App
+from amends.gateway.readiness import Readiness
 from amends.gateway.service import Gateway
 from amends.gateway.settings import GatewaySettings
 from amends.kafka.access.reachability import why_unreachable
@@ -39,8 +40,9 @@ def serve(settings: GatewaySettings, *, sandbox: bool = False) -> None:
             stack.enter_context(Sandbox(connections=load_settings(CompensatorSettings, "compensator").connections))
             app = App(gateway := Gateway(settings))
         else:
-            brokers = load_settings(KafkaSettings, "kafka").bootstrap_servers
-            app = App(gateway := Gateway(settings), partial(why_unreachable, brokers))
+            kafka = load_settings(KafkaSettings, "kafka")
+            find_outage = partial(why_unreachable, kafka.bootstrap_servers)
+            app = App(gateway := Gateway(settings), find_outage, Readiness(kafka).why_unready)
         config = uvicorn.Config(
             app,
             log_config=None,

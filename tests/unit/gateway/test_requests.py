@@ -259,7 +259,7 @@ async def test_an_outage_of_the_ledger_can_be_waited_out(start, sandbox):
         assert (await client.open(options={"requires": ["book"]}))["error"] == "unavailable"
     assert "workflow_id" in await client.open()
     http = Client(client.gateway, find_outage=lambda: "no broker answers").http
-    assert [(await http.get(path)).status_code for path in ("/healthz", "/livez")] == [503, 200]
+    assert [(await http.get(path)).status_code for path in ("/healthz", "/livez", "/readyz")] == [503, 200, 200]
 
 
 async def test_a_task_without_side_effects_succeeds_in_an_outage(start, sandbox):

@@ -41,7 +41,7 @@ spec:
           ports:
             - name: health
               containerPort: {{ .Values.health.port }}
-          {{- include "amends.probes" (dict "startupSeconds" 120 "readiness" "/livez") | nindent 10 }}
+          {{- include "amends.probes" (dict "startupSeconds" 120 "readiness" "/readyz") | nindent 10 }}
           {{- include "amends.containerSecurity" . | nindent 10 }}
           resources:
             {{- toYaml ($own.resources | default dict) | nindent 12 }}

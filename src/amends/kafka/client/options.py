@@ -74,6 +74,7 @@ FORBIDDEN_OPTIONS: Mapping[str, str] = {
     "auto.offset.reset": "amends chooses the start offset for each consumer",
     "delivery.timeout.ms": _DEADLINE,
     "message.timeout.ms": _DEADLINE,
+    "records.of": "amends cannot run beside processes from before 0.9.0, so first make sure that none is left",
     "enable.partition.eof": "the end of a partition must be reported",
     "enable.gapless.guarantee": "a record that cannot be written must not block the others",
     "allow.auto.create.topics": "an automatically created topic would have the wrong configuration",
@@ -245,7 +246,8 @@ def consumer_options(settings: ConnectionSettings, *, group: str, fetch_wait_ms:
         "enable.auto.commit": False,
         "enable.auto.offset.store": False,
         "isolation.level": "read_committed",
-        "enable.partition.eof": True,
+        "records.of": "amends cannot run beside processes from before 0.9.0, so first make sure that none is left",
+    "enable.partition.eof": True,
         "auto.offset.reset": "error",
         "allow.auto.create.topics": False,
     }
