@@ -8,36 +8,36 @@ import enum
 import functools
 import importlib
 import inspect
+import pkgutil
 import re
 import sys
 import textwrap
 import types
 import typing
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from pydantic import BaseModel
-from tests.compatibility.modules import CREATED_BY_AMENDS, DEPLOYED, DOCUMENTED, EXPORTING, public_names
+from tests.compatibility.modules import CREATED_BY_AMENDS, DEPLOYED, DOCUMENTED, RECEIVED, public_names
 
 from amends.producers.testing import memory_runtime
 from amends.tools import KEY, Absent, Step, Undone, compensable
+from amends.tools.definition.handlers import qualified_name
 
-AGENT_PACKAGES = ("amends.tools.", "amends.producers.", "amends.kafka.", "amends.schemas.", "amends.local.story.")
+AGENT_PACKAGES = ("amends.tools.", "amends.producers.", "amends.kafka.", "amends.schemas.", "amends.local.")
 """Code that runs in an agent's process. Any of its exceptions may end a workflow and be recorded by name."""
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def public_objects(released: Iterable[str] = ()) -> dict[str, object]:
-    """Return the public objects by their dotted names, including the `released` names that still resolve."""
-    listed = {**DOCUMENTED, **DEPLOYED, **EXPORTING}
-    names = {f"{path}.{name}" for path in listed for name in public_names(path)}
-    found: dict[str, object] = dict(attribute_methods())
-    for dotted in sorted({*names, *released} - set(found)):
-        path, _, name = dotted.rpartition(".")
-        if path in listed and hasattr(module := importlib.import_module(path), name):
-            found[dotted] = getattr(module, name)
-    return found
+def public_objects() -> dict[str, object]:
+    """Return the public objects by their dotted names."""
+    found = {
+        f"{path}.{name}": getattr(importlib.import_module(path), name)
+        for path in (*DOCUMENTED, *DEPLOYED)
+        for name in public_names(path)
+    }
+    return found | attribute_methods()
 
 
 def attribute_methods() -> dict[str, object]:
@@ -51,6 +51,16 @@ def collect_names(objects: Mapping[str, object]) -> dict[str, Any]:
     for name, value in objects.items():
         if classes := [path for path, cls in objects.items() if cls is type(value)]:
             found[name]["instance_of"] = classes
+    return found
+
+
+def collect_received() -> dict[str, Any]:
+    """Return the public members of the classes that users only receive, by the name of the class."""
+    found = {}
+    for path, names in RECEIVED.items():
+        cls = pkgutil.resolve_name(path)
+        members = describe(cls)["members"]
+        found[cls.__name__] = {name: members[name] for name in names}
     return found
 
 
@@ -76,13 +86,7 @@ def collect_tool_defaults() -> dict[str, Any]:
 
 def collect_exceptions(objects: Mapping[str, object]) -> dict[str, list[str]]:
     """Return the base classes of each exception whose name can reach the ledger, by that name."""
-    classes = {
-        value
-        for path, module in sys.modules.copy().items()
-        if path.startswith("amends.")
-        for value in vars(module).values()
-        if is_exception(value) and qualified_name(value).startswith(AGENT_PACKAGES) and value.__name__[0] != "_"
-    }
+    classes = {each for each in imported_exceptions() if _may_be_recorded(each)}
     classes |= {value for value in objects.values() if is_exception(value)}
     return {
         qualified_name(each): sorted(
@@ -90,6 +94,19 @@ def collect_exceptions(objects: Mapping[str, object]) -> dict[str, list[str]]:
         )
         for each in classes
     }
+
+
+def imported_exceptions() -> set[type[BaseException]]:
+    """Return the exception classes that the imported modules of amends define."""
+    modules = (module for path, module in sys.modules.copy().items() if path.startswith("amends."))
+    values = (value for module in modules for value in vars(module).values())
+    return {value for value in values if is_exception(value) and value.__module__.partition(".")[0] == "amends"}
+
+
+def _may_be_recorded(error: type[BaseException]) -> bool:
+    if "_recorded_module" in vars(error):
+        return True
+    return error.__module__.startswith(AGENT_PACKAGES) and not error.__name__.startswith("_")
 
 
 def describe(value: object) -> dict[str, Any]:
@@ -261,10 +278,6 @@ def is_exception(value: object) -> typing.TypeGuard[type[BaseException]]:
 
 def is_ours(cls: type) -> bool:
     return cls.__module__.startswith("amends.")
-
-
-def qualified_name(cls: type) -> str:
-    return f"{cls.__module__}.{cls.__qualname__}"
 
 
 def _our_bases(cls: type) -> list[type]:

@@ -1,43 +1,37 @@
 """Collects the public surface of amends from the code, without any server.
 
-    python -m tests.compatibility.surface 0.3.0    # record a release in tests/data/surface/0.3.0.json
-    python -m tests.compatibility.surface          # print the current surface
+    python -m tests.compatibility.surface    # print the current surface
 
-Record each release once, when it is made. `test_surface.py` compares the current code with every recorded release.
+`freeze_release.py` records it for a release. `test_surface.py` compares the current code with the last release.
 """
 
 from __future__ import annotations
 
-import argparse
 import functools
+import importlib
 import json
-import re
 import sys
-import warnings
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from tests.compatibility.isolation import isolated, replaced, stop_collecting_garbage, without_kafka_clients
-from tests.compatibility.modules import ROOT, collect_documented_modules, collect_public_modules
+from tests.compatibility.modules import ROOT, source_modules
 
 SNAPSHOTS = ROOT / "tests" / "data" / "surface"
 
 
-def released_surfaces() -> dict[str, dict[str, Any]]:
-    """Return the recorded surfaces by version."""
-    return {file.stem: json.loads(file.read_text("utf-8")) for file in sorted(SNAPSHOTS.glob("*.json"))}
+def last_release() -> tuple[str, dict[str, Any]]:
+    """Return the version and the recorded surface of the last release."""
+    (file,) = SNAPSHOTS.glob("*.json")
+    return file.stem, json.loads(file.read_text("utf-8"))
 
 
 def collect() -> dict[str, Any]:
-    """Return the current surface. Needs a process that has not imported amends yet."""
-    releases = released_surfaces().values()
-    with isolated(), warnings.catch_warnings():
-        documented = collect_documented_modules()
-        warnings.simplefilter("ignore", DeprecationWarning)
-        modules = collect_public_modules(path for release in releases for path in release["modules"])
+    """Return the current surface."""
+    with isolated():  # importing amends may read settings
+        for path in source_modules():  # the collectors look for exceptions and exit codes in every module
+            importlib.import_module(path)
 
-        # These import amends, so they have to wait until the first import of each module has been observed.
         from tests.compatibility import (
             command_line,
             deployment,
@@ -51,13 +45,12 @@ def collect() -> dict[str, Any]:
 
         from amends.console.cli import plugins
 
-        objects = python_api.public_objects(name for release in releases for name in release["names"])
+        objects = python_api.public_objects()
         # Each lookup of a command would read the entry points of every installed package.
         with without_kafka_clients(), replaced(plugins.commands, functools.cache(plugins.commands)):
             return {
-                "documented_modules": documented,
-                "modules": modules,
                 "names": python_api.collect_names(objects),
+                "received": python_api.collect_received(),
                 "tool_defaults": python_api.collect_tool_defaults(),
                 "exceptions": python_api.collect_exceptions(objects),
                 "commands": command_line.collect_commands(),
@@ -86,22 +79,13 @@ def to_json(value: Any, indent: str = "") -> str:
     return "{\n" + ",\n".join(items) + f"\n{indent}}}"
 
 
-def main(arguments: Sequence[str] | None = None, snapshots: Path = SNAPSHOTS) -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.compatibility.surface", description="Collect the surface.")
-    parser.add_argument("version", nargs="?", help="the release to record; without it, the surface is printed")
-    version = parser.parse_args(arguments).version
-    if version is None:
-        sys.stdout.write(to_json(collect()) + "\n")
-        return
-    if not re.fullmatch(r"\d+\.\d+\.\d+", version):
-        parser.error(f"{version!r} is not a version such as 0.3.0")
-    file = snapshots / f"{version}.json"
-    if file.exists():
-        parser.error(f"{file} already exists, and the snapshot of a release is never rewritten")
-    file.write_text(to_json(collect()) + "\n", "utf-8")
-    print(f"wrote {file}")
+def write(version: str, surface: dict[str, Any], snapshots: Path = SNAPSHOTS) -> None:
+    """Record the surface of a release in place of the previous release's."""
+    for file in snapshots.glob("*.json"):
+        file.unlink()
+    (snapshots / f"{version}.json").write_text(to_json(surface) + "\n", "utf-8")
 
 
 if __name__ == "__main__":
     stop_collecting_garbage()
-    main()
+    sys.stdout.write(to_json(collect()) + "\n")

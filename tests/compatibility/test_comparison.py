@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from tests.compatibility.comparison import breaking_changes
 from tests.compatibility.python_api import describe
-from tests.compatibility.surface import released_surfaces
+from tests.compatibility.surface import last_release
 
-RELEASE = released_surfaces()["0.2.0"]
+VERSION, RELEASE = last_release()
 
 
 def charge(customer: str, amount: int = 100, *, currency: str = "EUR") -> None:
@@ -57,7 +57,7 @@ def test_parameters_that_callers_cannot_name_may_be_renamed() -> None:
 def changes_after(edit: Callable[[Any], object]) -> list[str]:
     current = copy.deepcopy(RELEASE)
     edit(current)
-    return breaking_changes(RELEASE, current, "0.2.0")
+    return breaking_changes(RELEASE, current, VERSION)
 
 
 def rename(mapping: dict[str, Any], old: str, new: str) -> None:
@@ -69,7 +69,10 @@ def rename(mapping: dict[str, Any], old: str, new: str) -> None:
     [
         (lambda s: s["names"].pop("amends.tools.compensable"), "amends.tools.compensable was removed"),
         (lambda s: s["names"]["amends.tools.compensable"]["options"].pop("lease"), "lease was removed"),
-        (lambda s: s["modules"].remove("amends.processors.saga"), "amends.processors.saga was removed"),
+        (lambda s: s["commands"].pop("amends incidents resolve"), "amends incidents resolve was removed"),
+        (lambda s: s["metrics"]["console"].pop("amends_money_at_risk"), "amends_money_at_risk was removed"),
+        (lambda s: s["console_api"].pop("POST /api/v1/actions"), "POST /api/v1/actions was removed"),
+        (lambda s: s["helm_values"]["values.yaml"].remove("image.tag"), "image.tag was removed"),
         (lambda s: s["json_keys"]["amends approvals show"].remove("told"), "told was removed"),
         (lambda s: rename(s["names"]["amends.producers.workflow"]["members"], "undo_to", "x"), "undo_to was removed"),
         (
@@ -79,7 +82,6 @@ def rename(mapping: dict[str, Any], old: str, new: str) -> None:
         (lambda s: s["settings"]["kafka"]["partitions"].update(default="4"), "default: changed from 8 to 4"),
         (lambda s: s["settings"]["kafka"].update(region={"required": True}), "region is new and required"),
         (lambda s: s["commands"]["amends acls"]["options"].update({"--x": {"required": True}}), "is new and required"),
-        (lambda s: s["documented_modules"]["amends.tools"].update(warns=True), "warns: changed from False to True"),
     ],
 )
 def test_a_breaking_change_of_the_surface_is_reported(edit: Callable[[Any], object], expected: str) -> None:
@@ -91,7 +93,7 @@ def test_a_breaking_change_of_the_surface_is_reported(edit: Callable[[Any], obje
     "edit",
     [
         lambda s: s["names"].update({"amends.tools.new": describe(charge)}),
-        lambda s: s["modules"].append("amends.tools.new"),
+        lambda s: s["helm_values"]["values.yaml"].append("region"),
         lambda s: s["settings"]["kafka"].update(region={"default": "None"}),
         lambda s: s["commands"].update({"amends new": {"options": {"--reason": {"required": True}}}}),
         lambda s: s["commands"]["amends contain"]["options"]["--reason"].pop("required"),

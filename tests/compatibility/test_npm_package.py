@@ -1,4 +1,4 @@
-"""Programs for a release's npm package compile with this version's, and that package works with this gateway."""
+"""Programs for the last release's npm package compile with this version's, and that package works with this gateway."""
 
 import json
 import re
@@ -6,18 +6,16 @@ import shutil
 import subprocess
 
 import pytest
-from tests.compatibility.surface import released_surfaces
+from tests.compatibility.surface import last_release
 from tests.support import typescript
-from tests.support.repetitions import last_in_ci
 from tests.upgrades.history import release
 
-RELEASES = [version for version, surface in released_surfaces().items() if "gateway_api" in surface]
 
-
-@pytest.fixture(params=last_in_ci(RELEASES))
-def released(request, tmp_path, tmp_path_factory):
-    """A copy of a release's package, with this version's development tools, and this version's source in `current`."""
-    checkout = release(request.param, tmp_path_factory.mktemp("releases"))
+@pytest.fixture
+def released(tmp_path, tmp_path_factory):
+    """A copy of the release's package, with this version's development tools, and its source in `current`."""
+    version, _ = last_release()
+    checkout = release(version, tmp_path_factory.mktemp("releases"))
     package = shutil.copytree(checkout / "clients" / "typescript", tmp_path / "package")
     shutil.copytree(typescript.PACKAGE / "src", package / "current")
     with typescript.installed():
