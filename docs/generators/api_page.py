@@ -6,8 +6,9 @@ import dataclasses
 import enum
 import importlib
 import inspect
+import pkgutil
 import typing
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from docs.generators import everyday
@@ -26,7 +27,7 @@ from docs.generators.markdown import (
 from docs.generators.source import class_assignments, docstring, module_assignment
 from pydantic import BaseModel
 from tests.architecture.source_roots import ENGINE, EXTENSIONS
-from tests.compatibility.modules import DEPLOYED, DOCUMENTED, public_names
+from tests.compatibility.modules import DEPLOYED, DOCUMENTED, RECEIVED, public_names
 from tests.compatibility.python_api import (
     attribute_methods,
     classification,
@@ -42,7 +43,6 @@ PURPOSES = {
     "amends.integrations": "`intercept`, and the options, results and errors of `protect` for every framework.",
     "amends.integrations.langchain": "`protect` for LangChain. Each [framework](frameworks.md) has such a module.",
     "amends.integrations.tool_loop": "`protect` for a [plain loop](../guide/tool-loops.md) on a model's SDK.",
-    "amends.integrations.agents": "The classes with which you [add a framework](frameworks.md#adding-a-framework).",
     "amends.integrations.gate": "Check a workflow before its first effect.",
     "amends.integrations.web": "Show a chat's turns in a browser, each with its Undo button.",
     "amends.integrations.asgi": "Run each request of an ASGI application as a child of its caller's workflow.",
@@ -55,18 +55,22 @@ PURPOSES = {
     "amends.testing": "A sandbox that runs your real undos in one process.",
     "amends.tools": "Declare tools and their undos, probes and verifications.",
     "amends.tools.errors": "The errors that tool calls and workflows raise.",
-    "amends.tools.described": "Build a contract from data.",
     "amends.producers": "Run workflows and record their steps.",
-    "amends.producers.testing": "Test agents against an in-memory ledger.",
     "amends.producers.callbacks": "The ASGI endpoint that receives callbacks from external services.",
-    "amends.producers.callback_start": "Record a callback's result without the endpoint.",
     "amends.schemas.contract": "A tool's contract, as it is stored in the ledger.",
     "amends.schemas.policy": "What counts as a failure of a workflow, and what follows from it.",
     "amends.schemas.facts": "Ledger events.",
     "amends.schemas.commands": "Workflow phases, and the steps of a rollback report.",
-    "amends.kafka": "The Kafka clients, settings loader and topic checks that the components use.",
+    "amends.kafka": "The settings with which the components connect to Kafka.",
     "amends.processors.faust_app": "The processor as an app for the `faust` command.",
 }
+
+SOURCES = {
+    "RunningStep": "The running tool call or handler, as [`current_step`](#amendstoolscurrent_step) returns it.",
+    "Run": "One invocation of a protected agent, as `on_end`, `agent.last_run` and `task.run` give it.",
+    "Protection": "What all runs of a protected agent share, as `agent.protection` gives it.",
+}
+"""Where users get an instance of each class in `RECEIVED`."""
 
 ONLY_MAINTAINED = ("amends.processors.faust_app", "amends.integrations.restate", "amends.integrations.dbos")
 
@@ -96,8 +100,8 @@ def _blocks() -> Iterator[str]:
     yield "Most programs need only these names, and the first few [options of the decorators](#decorator-options)."
     yield everyday.overview(["To", "Use"], everyday.NAMES, known, _link)
     yield paragraph(
-        """This page lists the public Python API. **A name that is neither in the manual nor in a module's `__all__` is
-        internal** and may change in any release, even if it appears as a type in a signature.
+        """This page lists the public Python API. **A name that the manual does not show is internal** and may change in
+        any release, even if it appears as a type in a signature.
         [Compatibility](../compatibility.md) says what stays the same."""
     )
     yield paragraph(
@@ -130,7 +134,23 @@ def _blocks() -> Iterator[str]:
                     if dotted.startswith(f"{path}.{name}."):
                         yield f"#### {code(dotted.removeprefix(f'{path}.'))}"
                         yield from _function(dotted.rpartition(".")[2], method)
+    yield from _received()
     yield from _options(objects["amends.tools"])
+
+
+def _received() -> Iterator[str]:
+    yield "## Objects that you receive"
+    yield "You do not import or create these classes. Their other members are internal."
+    for path, members in RECEIVED.items():
+        cls = pkgutil.resolve_name(path)
+        yield f"### {code(cls.__name__)}"
+        yield SOURCES[cls.__name__]
+        if dataclasses.is_dataclass(cls):
+            written = class_assignments(cls)
+            fields = (name for name in members if name in written)
+            rows = ([code(name), code(written[name].annotation), escaped(written[name].description)] for name in fields)
+            yield table(["Field", "Type", "Description"], rows)
+        yield from _methods(cls.__name__, cls, [name for name in members if name in methods(cls)])
 
 
 def _sorted_names(path: str) -> list[str]:
@@ -284,7 +304,12 @@ def _members(name: str, cls: type, public: set[type]) -> Iterator[str]:
         yield f"Instances can be used in {' and '.join(usable_with)} statements."
     for base in public.intersection(cls.__mro__[1:]):
         members = {key: member for key, member in members.items() if methods(base).get(key) is not member}
-    for key, member in members.items():
+    yield from _methods(name, cls, members)
+
+
+def _methods(name: str, cls: type, keys: Collection[str]) -> Iterator[str]:
+    for key in keys:
+        member = methods(cls)[key]
         if key[0] == "_" and not (key == "__call__" and member.__doc__):
             continue
         yield f"#### `{name}.{key}`"

@@ -16,12 +16,14 @@ endpoint also needs the services' webhook secrets, separated by commas, in `AMEN
   callback URLs like passwords.
 - Duplicate callbacks are harmless. One that contradicts a recorded success, such as a bounced refund, opens an
   incident, and nothing is re-sent.
-- To report an outcome without a webhook, call `amends.producers.callback_start.settle_callback(token, Undone())`.
+- To report an outcome without a webhook, call `settle_callback(token, Undone())`.
 
 For a service with its own signature scheme, pass `check_signature`, which must return `True`. It replaces the whole
 check, including the age limit, and `SIGNING_SECRETS` is then not needed. If the service posts every event to one URL,
 register `/callbacks` there and pass `find_token`. Events without a token are answered with 204 and ignored.
 """
+
+from typing import TYPE_CHECKING
 
 from amends.producers.callbacks.app import (
     BodyUnreadable,
@@ -32,8 +34,14 @@ from amends.producers.callbacks.app import (
     TokenFinder,
     read_own,
 )
+from amends.schemas._lazy_exports import install_lazy_exports
 
-__all__ = ["BodyUnreadable", "CallbackDoor", "CallbackLedger", "from_environment", "read_own"]
+if TYPE_CHECKING:
+    from amends.producers.callbacks.bootstrap import settle_callback
+
+__all__ = ["BodyUnreadable", "CallbackDoor", "CallbackLedger", "from_environment", "read_own", "settle_callback"]
+
+install_lazy_exports(__name__, {"amends.producers.callbacks.bootstrap": ("settle_callback",)})  # it loads librdkafka
 
 
 def from_environment(

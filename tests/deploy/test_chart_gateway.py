@@ -10,7 +10,7 @@ from tests.deploy.rendered import CHART, RELEASE, Objects, environment
 from tests.deploy.values import DEFAULT, KUBERNETES, TLS, WATCHED, merged
 
 from amends.gateway.settings import GatewaySettings
-from amends.kafka import load_settings
+from amends.kafka.settings import load_settings
 from amends.producers.settings import ProducerSettings
 
 NAME = "try-amends-gateway"

@@ -70,7 +70,8 @@ print(*create.tool.shape.secrets)
 
 
 @pytest.mark.parametrize(
-    "package", ["amends.kafka", "amends.kafka.schema_registry", "amends.producers", "amends.tools"]
+    "package",
+    ["amends.kafka", "amends.kafka.schema_registry", "amends.producers", "amends.producers.callbacks", "amends.tools"],
 )
 def test_every_exported_name_is_listed_and_can_be_imported(package):
     program = f"""
@@ -82,5 +83,5 @@ from {package} import *
 
 
 def test_the_modules_of_lazy_exports_are_attributes_of_their_package():
-    program = "import amends.tools; print(amends.tools.registry.__name__, amends.tools.contracts.__name__)"
-    assert run(program) == "amends.tools.registry amends.tools.contracts\n"
+    program = "import amends.tools; print(amends.tools.contracts.__name__)"
+    assert run(program) == "amends.tools.contracts\n"
