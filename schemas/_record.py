@@ -1,8 +1,9 @@
-"""The base class of immutable records: a msgspec `Struct` that also behaves like a frozen dataclass.
+"""The base class of immutable records: a frozen msgspec `Struct` that has the fields of a dataclass.
 
 A `Struct` is constructed, compared and copied in C, which matters because one tool call creates about two dozen
-records. Users treat the exported records as dataclasses, so `dataclasses.replace`, `fields`, `asdict` and
-`is_dataclass` work on them too. On a hot path, use this module's `replace`, which is about 40 times faster.
+records. Records and dataclasses contain each other, and the Avro readers, the signatures and pydantic, which builds the
+console's API, read both by `dataclasses.fields`. `dataclasses.replace` works too, but on a hot path use this module's
+`replace`, which is about 40 times faster.
 
 A record cannot be extended with `@dataclass`, an `__init__` or an abstract base class. Public classes are therefore
 plain dataclasses, except for the few that are created or copied for every event.
@@ -13,11 +14,11 @@ from __future__ import annotations
 import dataclasses
 import functools
 import inspect
-from typing import TYPE_CHECKING, Any, NoReturn, dataclass_transform
+from typing import TYPE_CHECKING, Any, dataclass_transform
 
 import msgspec
 from msgspec import field
-from msgspec.structs import astuple, force_setattr, replace
+from msgspec.structs import replace
 
 __all__ = ["Record", "field", "replace"]
 
@@ -54,41 +55,19 @@ class _FromDataclass:
         return getattr(_build_dataclass(kind), self._name)
 
 
-if TYPE_CHECKING:
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+class Record(msgspec.Struct, frozen=True):
+    """An immutable record whose fields are declared by annotations."""
 
-    @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-    class Record(msgspec.Struct, frozen=True):
-        """An immutable record whose fields are declared by annotations."""
-
-else:
-
-    class Record(msgspec.Struct):
-        """An immutable record whose fields are declared by annotations."""
-
+    if not TYPE_CHECKING:
         __dataclass_fields__ = _FromDataclass()
         __dataclass_params__ = _FromDataclass()
 
-        def __init_subclass__(cls) -> None:
-            # orjson and ormsgpack recognise a dataclass by the class's own namespace, not by what it inherits.
-            cls.__dataclass_fields__ = vars(Record)["__dataclass_fields__"]
 
-        # msgspec's own `frozen=True` raises a plain AttributeError.
-        def __setattr__(self, name: str, value: object) -> NoReturn:
-            raise dataclasses.FrozenInstanceError(f"cannot assign to field {name!r}")
+def _allocate(kind: type[Record]) -> Record:
+    """Return a record with placeholder values. pydantic creates a dataclass this way and then fills it."""
+    return kind(**{each.name: None for each in dataclasses.fields(kind) if each.default is dataclasses.MISSING})
 
-        def __delattr__(self, name: str) -> NoReturn:
-            raise dataclasses.FrozenInstanceError(f"cannot delete field {name!r}")
 
-        def __hash__(self) -> int:
-            return hash(astuple(self))
-
-        def __setstate__(self, values: list[object]) -> None:
-            """Fill a record from the pickle of a dataclass with slots, as release 0.2.0 wrote it."""
-            for name, value in zip(self.__struct_fields__, values, strict=False):
-                force_setattr(self, name, value)
-
-    def _allocate(kind: type[Record]) -> Record:
-        """Return a record with placeholder values. pickle and pydantic create a dataclass this way and then fill it."""
-        return kind(**{each.name: None for each in dataclasses.fields(kind) if each.default is dataclasses.MISSING})
-
+if not TYPE_CHECKING:
     Record.__new__ = staticmethod(_allocate)  # msgspec rejects `__new__` in a class body and never calls it

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -31,19 +31,6 @@ class Money:
 
     def __str__(self) -> str:
         return f"{self.number} {self.currency}".rstrip()
-
-    # In 0.3.0, a gate's checks received a named tuple. They can still unpack, index and compare it like one.
-    def __iter__(self) -> Iterator[Decimal | str]:
-        return iter((self.amount, self.currency))
-
-    def __getitem__(self, index: int) -> Decimal | str:
-        return (self.amount, self.currency)[index]
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Money | tuple) and (self.amount, self.currency) == tuple(other)
-
-    def __hash__(self) -> int:
-        return hash((self.amount, self.currency))
 
     @property
     def number(self) -> str:

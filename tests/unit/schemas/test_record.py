@@ -1,4 +1,4 @@
-"""A `Record` behaves like a frozen dataclass with slots."""
+"""A `Record` is immutable, and has the fields of a dataclass."""
 
 import copy
 import dataclasses
@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 from tests.support.record_samples import full
 
 from amends.schemas._record import Record, field, replace
-from amends.schemas.facts import Failure, ShownUndo, StepEvent
+from amends.schemas.facts import ShownUndo, StepEvent
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -66,9 +66,9 @@ def test_it_rejects_wrong_arguments(positional, named):
 
 
 def test_it_is_frozen():
-    with pytest.raises(dataclasses.FrozenInstanceError):
+    with pytest.raises(AttributeError, match="immutable"):
         Compact("a").name = "b"
-    with pytest.raises(dataclasses.FrozenInstanceError):
+    with pytest.raises(AttributeError, match="immutable"):
         del Compact("a").name
 
 
@@ -86,19 +86,6 @@ def test_it_matches_by_position():
             assert (name, count) == ("a", 3)
         case _:
             pytest.fail("no match")
-
-
-def test_the_pickle_of_a_dataclass_loads():
-    written_by_0_2_0 = b"\x80\x02camends.schemas.facts\nFailure\n)\x81](X\x01\x00\x00\x00aX\x01\x00\x00\x00beb."
-    assert pickle.loads(written_by_0_2_0) == Failure("a", "b")
-    of_a_record = written_by_0_2_0.replace(b"Failure", b"ShownUndo").replace(b"X\x01\x00\x00\x00b", b"K\x02")
-    assert pickle.loads(of_a_record) == ShownUndo("a", 2)
-
-
-@pytest.mark.slow
-def test_a_serializer_that_knows_dataclasses_writes_it():
-    ormsgpack = pytest.importorskip("ormsgpack")
-    assert ormsgpack.packb([Compact("a")]) == ormsgpack.packb([Plain("a")])
 
 
 def test_pydantic_dumps_and_validates_it():

@@ -263,10 +263,9 @@ def test_an_intercepted_request_is_checked_with_its_own_credentials(shop):
         }
 
 
-def test_a_check_can_use_a_planned_amount_as_a_tuple(shop):
+def test_a_check_can_read_a_planned_amount(shop):
     def describe(plan):
-        amount, currency = plan.calls[0].amount
-        assert plan.calls[0].amount == (amount, plan.calls[0].amount[1]) != (amount, "USD")
-        return f"{currency} {amount}"
+        money = plan.calls[0].amount
+        return f"{money.currency} {money.amount}"
 
     assert shop.failures(shop.gate(checks=[describe]), shop.tool(), 250) == {"describe": "EUR 2.50"}

@@ -234,11 +234,11 @@ def _tenant(workflow_id: str, started_offset: int, context: Context) -> str | No
 
 def _amount(incident: Incident, context: Context) -> Money | None:
     money = money_of(incident.attributes)
-    if money is None and incident.step_id is not None:  # a processor of 0.2.0 does not copy it to the incident
+    if money is None and incident.step_id is not None:  # the stored incidents of 0.2.0 have no amount
         events = (entry.fact for entry in reversed(context.state.entries(incident.workflow_id)))
         calls = (event for event in events if isinstance(event, StepEvent) and event.step_id == incident.step_id)
         money = next(filter(None, (money_of(call.attributes) for call in calls)), None)
-    return None if money is None else Money(money.amount, money.currency)
+    return money
 
 
 def advance_member(action: Action, member: BulkMember, context: Context) -> BulkMember:
