@@ -246,7 +246,6 @@ def consumer_options(settings: ConnectionSettings, *, group: str, fetch_wait_ms:
         "enable.auto.commit": False,
         "enable.auto.offset.store": False,
         "isolation.level": "read_committed",
-        "records.of": "amends cannot run beside processes from before 0.9.0, so first make sure that none is left",
     "enable.partition.eof": True,
         "auto.offset.reset": "error",
         "allow.auto.create.topics": False,
