@@ -246,7 +246,7 @@ def consumer_options(settings: ConnectionSettings, *, group: str, fetch_wait_ms:
         "enable.auto.commit": False,
         "enable.auto.offset.store": False,
         "isolation.level": "read_committed",
-    "enable.partition.eof": True,
+        "enable.partition.eof": True,
         "auto.offset.reset": "error",
         "allow.auto.create.topics": False,
     }
