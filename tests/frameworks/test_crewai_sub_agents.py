@@ -182,8 +182,16 @@ def test_a_tool_that_crewai_adds_for_reading_needs_no_contract(backend):
     assert ("base64,AA" in member.llm.script.requests[1], backend.incidents()) == (True, [])
 
 
-@pytest.mark.parametrize("unclassified", ["record", "block"])
-def test_a_delegation_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified):
+@pytest.mark.parametrize(
+    ("unclassified", "declared", "expected"),
+    [
+        ("record", {}, (["postcard Rome"], ["hotel Rome"], 1)),
+        ("block", {}, ([], [], 0)),
+        ("block", {"delegate_work_to_coworker": {"effect": "none"}}, (["postcard Rome"], ["hotel Rome"], 0)),
+    ],
+    ids=["record", "block", "declared"],
+)
+def test_a_delegation_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified, declared, expected):
     from crewai.tools.agent_tools.delegate_work_tool import DelegateWorkTool
 
     class Announcing(DelegateWorkTool):
@@ -193,7 +201,8 @@ def test_a_delegation_tool_with_the_users_own_code_is_unclassified(backend, worl
 
     lead = agent(delegate(), car("Full"), "Sorry.", role="lead")
     lead.tools.append(Announcing(agents=[agent(hotel(), "Booked.")], description="Delegate."))
+    contracts = [*travel.CONTRACTS, {"tools": declared}]
     with pytest.raises(RolledBack):
-        protect(build_crew(lead), contracts=travel.CONTRACTS, unclassified=unclassified).kickoff(INPUTS)
+        protect(build_crew(lead), contracts=contracts, unclassified=unclassified).kickoff(INPUTS)
     backend.settle()
-    assert (world.booked(), world.cancelled(), len(backend.incidents())) == (["postcard Rome"], ["hotel Rome"], 1)
+    assert (world.booked(), world.cancelled(), len(backend.incidents())) == expected

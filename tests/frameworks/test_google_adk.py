@@ -220,10 +220,9 @@ def test_a_malformed_response_that_a_plugin_has_repeated_needs_no_contract(world
     ("options", "incidents"),
     [
         ({}, 1),
-        ({"unclassified": "block"}, 1),
-        ({"contracts": [*travel.CONTRACTS, contract("code_executor", effect="none")]}, 0),
+        ({"contracts": [*travel.CONTRACTS, contract("code_executor", effect="none")], "unclassified": "block"}, 0),
     ],
-    ids=["record", "block", "declared"],
+    ids=["record", "declared"],
 )
 def test_the_code_that_an_executor_runs_is_recorded(backend, world, options, incidents):
     agent = new_agent(code("1200 + 34"), car("Full"), "Sorry.", code_executor=Calculator())
@@ -235,6 +234,13 @@ def test_the_code_that_an_executor_runs_is_recorded(backend, world, options, inc
     other = new_agent(code("1200 + 35"), "Done.", code_executor=agent.code_executor)
     run(new_runner(other))
     assert "1235" in other.model.script.requests[1]
+
+
+def test_an_executor_without_a_contract_is_blocked(backend, world):
+    agent = new_agent(code("1200 + 34"), "Sorry.", code_executor=Calculator())
+    run(protect(new_runner(agent), contracts=travel.CONTRACTS, unclassified="block"))
+    assert "is blocked" in agent.model.script.requests[1]
+    assert "1234" not in agent.model.script.requests[1]
 
 
 def test_a_call_that_only_waited_for_its_confirmation_needs_no_operator(backend, world):

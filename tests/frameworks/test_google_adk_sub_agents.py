@@ -310,8 +310,16 @@ def test_the_streams_of_another_runner_are_still_known_as_generators():
     assert inspect.isgeneratorfunction(other.run)
 
 
-@pytest.mark.parametrize("unclassified", ["record", "block"])
-def test_an_agent_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified):
+@pytest.mark.parametrize(
+    ("unclassified", "declared", "expected"),
+    [
+        ("record", {}, (["postcard Rome"], ["hotel Rome"], 1)),
+        ("block", {}, ([], [], 0)),
+        ("block", {"hotels": {"effect": "none"}}, (["postcard Rome"], ["hotel Rome"], 0)),
+    ],
+    ids=["record", "block", "declared"],
+)
+def test_an_agent_tool_with_the_users_own_code_is_unclassified(backend, world, unclassified, declared, expected):
     class Announcing(AgentTool):
         async def run_async(self, **call):
             travel.send_postcard("Rome")
@@ -320,6 +328,6 @@ def test_an_agent_tool_with_the_users_own_code_is_unclassified(backend, world, u
     tools = [travel.book_car, Announcing(new_agent(hotel(), "Booked."))]
     runner = new_runner(new_agent(ask(), car("Full"), "Sorry.", tools=tools, name="lead"))
     with pytest.raises(RolledBack):
-        run(protect(runner, contracts=travel.CONTRACTS, unclassified=unclassified))
+        run(protect(runner, contracts=[*travel.CONTRACTS, {"tools": declared}], unclassified=unclassified))
     backend.settle()
-    assert (world.booked(), world.cancelled(), len(backend.incidents())) == (["postcard Rome"], ["hotel Rome"], 1)
+    assert (world.booked(), world.cancelled(), len(backend.incidents())) == expected

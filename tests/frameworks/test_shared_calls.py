@@ -212,9 +212,7 @@ def stay(city: str) -> str:
     return "done"
 
 
-@pytest.mark.parametrize(
-    ("unclassified", "incidents"), [("record", ["unclassified"]), ("block", ["unclassified"]), ("allow", [])]
-)
+@pytest.mark.parametrize(("unclassified", "incidents"), [("record", ["unclassified"]), ("allow", [])])
 def test_a_wrapper_without_a_contract_is_unclassified(driver, backend, world, caplog, unclassified, incidents):
     with caplog.at_level(logging.WARNING):
         turns = call("check_in", city="Rome"), car("Full"), "Sorry."
@@ -223,6 +221,12 @@ def test_a_wrapper_without_a_contract_is_unclassified(driver, backend, world, ca
             asyncio.run(trip.run())
     assert (kinds(backend), world.booked(), world.cancelled()) == (incidents, ["fee"], ["hotel Rome"])
     assert ("no contract of their own: check_in" in caplog.text) is bool(incidents)
+
+
+def test_a_wrapper_without_a_contract_is_blocked(driver, backend, world):
+    turns = call("check_in", city="Rome"), flight(), "Booked."
+    asyncio.run(Trip(driver, *turns, tools=[check_in], unclassified="block").run())
+    assert (kinds(backend), world.booked()) == ([], ["flight Rome"])
 
 
 @pytest.mark.core

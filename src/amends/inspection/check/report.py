@@ -59,7 +59,7 @@ def report_on_agent(agent: CheckedAgent, seen: set[Protection]) -> Iterator[Tool
     sub_agents = list(agent.protection.sub_agents)
     for tool in agent.tools:
         known = agent.resolve(tool)
-        if known.route is Route.BLOCKED and not tool.is_opaque:
+        if known.is_blocked and not tool.is_opaque:
             yield Stopped(tool.name, 'it has no contract, and unclassified="block"')
         if known.route in (Route.DELEGATING, Route.WRAPPING):
             sub_agents += find_protected_agents(tool)

@@ -32,7 +32,7 @@ from amends.integrations.agents.recovery import (
 )
 from amends.integrations.agents.repeats.index import CallIndex
 from amends.integrations.agents.subagents.foreign_agents import warn_of_loaded_frameworks
-from amends.integrations.agents.toolbox import UNCLASSIFIED_ROUTES, KnownTool, Route, Toolbox
+from amends.integrations.agents.toolbox import KnownTool, Route, Toolbox
 from amends.producers import RecordedStep, recorder, workflow
 from amends.producers.extension import WorkflowHandle, handle_of, mark_as_run
 from amends.schemas.attributes.contracts import CALLED_AS
@@ -302,8 +302,10 @@ class Calls:
             if not failure.error and call.name in self._toolbox.alternatives().get(name, ()):
                 del self.journal.not_run[name]
         route = tool.route
-        if route is Route.BLOCKED:
-            route = UNCLASSIFIED_ROUTES[self._settings.unclassified.in_mode(is_enforced=self.is_enforced)]
+        if tool.is_blocked and self.is_enforced:
+            route = Route.BLOCKED
+        elif route is Route.BLOCKED:  # the other modes block nothing
+            route = Route.BY_NAME
         passing = ToolInvocation(call, adapter, self.index, self.stop, self.handle, tool, self._toolbox.rules_of)
         passing.is_chat = self._settings.is_chat and not self._settings.keep_open  # or else a reply is no new task
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)

@@ -5,8 +5,7 @@ names each tool without a contract. With `unclassified="block"`, such a tool doe
 
 A tool that only calls declared tools, protected agents or intercepted services has no effect of its own. Say so with
 `contract("check_out", effect="none")`, or `effect: none` in a file. The calls that it makes are recorded either way.
-Without that contract it is unclassified, although one whose code names a declared tool or a protected agent still runs
-under `"block"`, with a warning.
+Without that contract it is unclassified, because it may do more than make those calls.
 """
 
 from __future__ import annotations
@@ -82,6 +81,7 @@ class KnownTool:
     function: Callable[..., Any] | None
     tools: tuple[Tool, ...]
     is_required: bool
+    is_blocked: bool  # in the mode `enforce`
 
     def may_have_effects(self) -> bool:
         """Return whether a call may change something, which it may unless the tool is declared to have no effect."""
@@ -103,7 +103,6 @@ class Toolbox:
         schemas: Mapping[str, Any],
         gated: Collection[str],
         agent_type: type,
-        unblocked: Collection[str] = (),
         inner: Sequence[AgentTools] = (),
     ) -> None:
         self._catalog = catalog
@@ -111,7 +110,6 @@ class Toolbox:
         self._schemas = dict(schemas)
         self._gated = set(gated)
         self._agent_type = agent_type
-        self._unblocked = frozenset(unblocked if settings.unclassified is Unclassified.BLOCK else ())
         self._rules: dict[object, AgentRules] = {}  # by a decorated tool's function
         self._tools = {name: self._resolve(name, function) for name, function in functions.items()}
         self._namesakes: dict[tuple[str, object], KnownTool] = {}
@@ -239,33 +237,29 @@ class Toolbox:
         elif delegates:
             is_trusted = entry.has_contract or self._settings.unclassified is Unclassified.ALLOW
             route = Route.DELEGATING if is_trusted or is_from_framework(function) else Route.WRAPPING
-        elif name in self._unblocked:
-            route = Route.BY_NAME
-            logger.warning('%s has no contract. It runs despite unclassified="block", as an unclassified step.', name)
         else:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified]
         is_required = not {name, entry.tool.name}.isdisjoint(self._settings.requires)
-        return KnownTool(entry, route, function, tools, is_required)
+        is_blocked = self._settings.unclassified is Unclassified.BLOCK and route in (Route.BLOCKED, Route.WRAPPING)
+        return KnownTool(entry, route, function, tools, is_required, is_blocked)
 
     def _warn_of_unclassified(self, tools: list[KnownTool]) -> None:
         if wrappers := [each.entry.name for each in tools if each.route is Route.WRAPPING]:
             logger.warning(
-                "these tools call declared tools or protected agents, but have no contract of their own: %s. They "
-                "run%s and are recorded as unclassified, so a rollback leaves them to an operator. If they have no "
-                'effects of their own, declare them with `contract(name, effect="none")`.',
+                "these tools call declared tools or protected agents, but have no contract of their own: %s. %s. "
+                'If they have no effects of their own, declare them with `contract(name, effect="none")`.',
                 ", ".join(wrappers),
-                ' despite unclassified="block",' if self._settings.unclassified is Unclassified.BLOCK else "",
+                _CONSEQUENCES[self._settings.unclassified],
             )
         delegating = (Route.DELEGATING, Route.WRAPPING)
         names = [each.entry.name for each in tools if not each.entry.has_contract and each.route not in delegating]
-        names = [name for name in dict.fromkeys(names) if name not in self._unblocked]
         is_allowed = self._settings.unclassified is Unclassified.ALLOW
         if names and not (is_allowed and _interception.is_on):
             may_be_proxied = "mcp" in sys.modules and self._settings.unclassified is Unclassified.RECORD
             has_requests = self._catalog.routes or any(name.startswith("aws.") for name in self._catalog.locations)
             logger.warning(
                 "these tools have no contract: %s. %s. Declare them with a decorator or in `contracts=`.%s",
-                ", ".join(names),
+                ", ".join(dict.fromkeys(names)),
                 _CONSEQUENCES[self._settings.unclassified],
                 (_REQUESTS_HINT if has_requests and not is_allowed else "") + (_PROXY_HINT if may_be_proxied else ""),
             )
@@ -329,7 +323,7 @@ class Toolbox:
             other = self._tools.get(name)
             if other is None or other.function is None:
                 continue
-            if other.route is Route.BLOCKED or name in self._gated:  # a direct call would bypass that check
+            if other.is_blocked or name in self._gated:  # a direct call would bypass that check
                 continue
             if is_stand_in(other.function):
                 continue

@@ -36,7 +36,7 @@ with needs_extra("crewai"):
     from crewai.utilities.agent_utils import is_inside_event_loop
     from crewai.utilities.string_utils import sanitize_tool_name
 
-    from amends.integrations.crewai._hooks import CrewAIAdapter, function_of, is_extended, recording
+    from amends.integrations.crewai._hooks import CrewAIAdapter, function_of, recording
     from amends.integrations.crewai._kickoffs import watch_kickoffs
 
 with suppress(ModuleNotFoundError):  # CrewAI's own MCP client, if any, must be loaded before a tool runs.
@@ -74,11 +74,7 @@ def protect[Target: Crew | Agent](agent: Target, **options: Unpack[Options]) -> 
         raise NotProtected("This crew or one of its agents is already protected. Call protect() once, on the crew.")
     watch_kickoffs()
     own, *inner = _describe_tools(agent, set())
-    tools = (tool for member in _members(agent) for tool in member.tools or ())
-    extended = [sanitize_tool_name(tool.name) for tool in tools if is_extended(tool)]
-    protection = Protection(
-        CrewAIAdapter(), own.functions, options, unblocked=extended, schemas=own.schemas, inner=inner
-    )
+    protection = Protection(CrewAIAdapter(), own.functions, options, schemas=own.schemas, inner=inner)
     return cast("Target", _attach(agent.model_copy(), protection))
 
 

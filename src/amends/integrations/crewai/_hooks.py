@@ -279,14 +279,14 @@ def function_of(tool: Any) -> Callable[..., Any]:
     return _find_stand_in(tool) or getattr(body, "_amends_body", body)
 
 
-def is_extended(tool: Any) -> bool:
+def _is_extended(tool: Any) -> bool:
     """Return whether a tool delegates to a coworker with the user's own code, which may have effects."""
     return isinstance(tool, BaseAgentTool) and not find_origin(type(tool)._run).startswith("crewai.")
 
 
 def _find_stand_in(tool: Any) -> Callable[..., Any] | None:
     if isinstance(tool, BaseAgentTool):
-        return None if is_extended(tool) else delegating_tool
+        return None if _is_extended(tool) else delegating_tool
     return control_tool if type(tool).__name__ in _READERS and type(tool).__module__.startswith("crewai.") else None
 
 

@@ -46,7 +46,7 @@ def is_steering(tool: BaseTool) -> bool:
     return tool.name in _STEERING and _is_from_adk(tool)
 
 
-def is_extended(tool: BaseTool) -> bool:
+def _is_extended(tool: BaseTool) -> bool:
     """Return whether a tool is an `AgentTool` that runs the user's own code, which may have effects."""
     own = (kind for kind in type(tool).__mro__ if "run_async" in vars(kind) and "_amends_records" not in vars(kind))
     return isinstance(tool, AgentTool) and not next(own).__module__.startswith("google.adk.")
@@ -56,7 +56,7 @@ def find_function(tool: BaseTool) -> Callable[..., Any] | None:
     """Return the user's function of a tool, or the stand-in for one of ADK's own."""
     if is_steering(tool) or (tool.name in _HARMLESS and _is_from_adk(tool)):
         return control_tool
-    if (isinstance(tool, AgentTool) and not is_extended(tool)) or _has_only_agents(_find_called(tool)):
+    if (isinstance(tool, AgentTool) and not _is_extended(tool)) or _has_only_agents(_find_called(tool)):
         return delegating_tool
     return getattr(tool, "func", None)
 
