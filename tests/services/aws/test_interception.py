@@ -47,9 +47,8 @@ def test_clients_from_before_and_after_are_intercepted_until_removal(connect, bu
     assert BaseClient._make_api_call is original
 
 
-def test_reads_dry_runs_and_other_services_pass_outside_a_workflow(sandbox, connect, bucket, name):
+def test_reads_and_dry_runs_pass_outside_a_workflow(sandbox, connect, bucket):
     connect("s3").list_objects_v2(Bucket=bucket)
-    connect("sqs").create_queue(QueueName=name)
     with pytest.raises(ClientError, match="DryRunOperation"):
         connect("ec2").run_instances(**LAUNCH, DryRun=True)
     with pytest.raises(OutsideWorkflow):

@@ -19,7 +19,7 @@ from amends.integrations.outgoing.boto.outcomes import had_no_effect
 from amends.local.supervision.child_process import free_port
 from amends.producers import workflow
 from amends.testing import Sandbox
-from amends.tools.errors import Rejected
+from amends.tools.errors import OutsideWorkflow, Rejected
 
 ONE_TRY = AioConfig(retries={"total_max_attempts": 1})
 
@@ -117,10 +117,22 @@ async def test_a_resumed_workflow_gets_the_recorded_response(sandbox, s3, bucket
     assert (tags[0], steps(sandbox)) == (tags[1], ["put_object SUCCEEDED"])
 
 
-async def test_a_write_outside_a_workflow_passes_with_a_warning(sandbox, s3, bucket, caplog):
+async def test_a_write_outside_a_workflow_is_not_sent(sandbox, s3, bucket):
     async with connect("s3") as client:
-        await client.put_object(Bucket=bucket, Key="k", Body=b"1")
-    assert (read_object(s3, bucket, "k"), "PutObject of s3 was sent outside a workflow" in caplog.text) == (b"1", True)
+        with pytest.raises(OutsideWorkflow):
+            await client.put_object(Bucket=bucket, Key="k", Body=b"1")
+    assert read_object(s3, bucket, "k") is None
+
+
+async def test_a_worker_polls_and_acknowledges_outside_a_workflow(bucket):
+    async with connect("sqs") as client:
+        queue = {"QueueUrl": (await client.create_queue(QueueName=bucket))["QueueUrl"]}
+        await client.send_message(**queue, MessageBody="a job")
+        with intercept(contracts=["aws"], unclassified="block"):
+            [message] = (await client.receive_message(**queue))["Messages"]
+            await client.change_message_visibility(**queue, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=0)
+            await client.delete_message(**queue, ReceiptHandle=message["ReceiptHandle"])
+            assert "Messages" not in await client.receive_message(**queue)
 
 
 async def test_a_write_without_a_contract_is_blocked(sandbox, bucket):

@@ -2,8 +2,10 @@
 
 import io
 import json
+import time
 from contextlib import closing, nullcontext
 
+import botocore.session
 import httpx
 import minio
 import pytest
@@ -15,12 +17,13 @@ from botocore.credentials import Credentials
 from tests.support.aws_checks import incident_kinds, read_object, steps
 
 from amends.integrations import intercept
+from amends.integrations.outgoing.boto import housekeeping
 from amends.integrations.outgoing.boto.signed_requests import find_service, is_write
 from amends.integrations.outgoing.routing import parse_target
 from amends.producers import workflow
 from amends.testing import Sandbox
 from amends.tools import contract
-from amends.tools.errors import Rejected
+from amends.tools.errors import OutsideWorkflow, Rejected
 
 POLICIES = pytest.mark.parametrize(("policy", "incidents"), [("record", 1), ("allow", 0), ("block", 0)])
 
@@ -44,13 +47,60 @@ def test_a_write_to_a_service_without_contracts_follows_the_policy(sqs, bucket, 
     assert ("Messages" in sqs.receive_message(QueueUrl=queue)) == (policy != "block")
 
 
-def test_such_a_write_outside_a_workflow_passes_with_one_warning(sqs, bucket, caplog):
+@pytest.mark.parametrize("policy", ["record", "block"])
+def test_such_a_write_outside_a_workflow_is_sent_only_if_it_is_declared(sqs, bucket, policy):
     queue = sqs.create_queue(QueueName=bucket)["QueueUrl"]
-    with intercept("aws", unclassified="block"):
-        for _ in range(2):
-            sqs.tag_queue(QueueUrl=queue, Tags={"team": "shop"})
-    assert sqs.list_queue_tags(QueueUrl=queue)["Tags"] == {"team": "shop"}
-    assert caplog.text.count("aws.sqs.tag_queue was sent outside a workflow") == 1
+    with intercept("aws", unclassified=policy), pytest.raises(OutsideWorkflow, match='effect="none"'):
+        sqs.send_message(QueueUrl=queue, MessageBody="undeclared")
+    with intercept(["aws", contract("aws.sqs.send_message", effect="none")], unclassified=policy):
+        sqs.send_message(QueueUrl=queue, MessageBody="declared")
+    messages = sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=2)["Messages"]
+    assert [each["Body"] for each in messages] == ["declared"]
+
+
+@pytest.mark.parametrize("name", ["aws.s3.put_object", "aws.sqs.send_message", "aws.sqs.*"])
+def test_a_worker_polls_and_acknowledges_outside_a_workflow(sqs, bucket, name, caplog):
+    queue = {"QueueUrl": sqs.create_queue(QueueName=bucket)["QueueUrl"]}
+    sqs.send_message(**queue, MessageBody="a job")
+    with Sandbox() as sandbox, intercept(contract(name, effect="irreversible"), unclassified="block"):
+        [message] = sqs.receive_message(**queue)["Messages"]
+        sqs.change_message_visibility(**queue, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=0)
+        sqs.delete_message(**queue, ReceiptHandle=message["ReceiptHandle"])
+        assert "Messages" not in sqs.receive_message(**queue)
+    assert (sandbox.events(), "outside a workflow" in caplog.text) == ([], False)
+
+
+def test_an_acknowledgement_is_a_write_in_a_workflow_or_under_a_contract_of_its_own(sqs, bucket):
+    message = {"QueueUrl": sqs.create_queue(QueueName=bucket)["QueueUrl"], "ReceiptHandle": "a"}
+    with Sandbox(), intercept("aws", unclassified="block"), workflow("w"), pytest.raises(Rejected):
+        sqs.delete_message(**message)
+    with intercept(contract("aws.sqs.delete_message", effect="irreversible")), pytest.raises(OutsideWorkflow):
+        sqs.delete_message(**message)
+
+
+def test_telemetry_and_credentials_pass_outside_a_workflow(moto, session, bucket):
+    stream = {"logGroupName": bucket, "logStreamName": "worker"}
+    with (
+        closing(session.client("logs")) as logs,
+        closing(session.client("cloudwatch")) as metrics,
+        closing(session.client("sts")) as sts,
+        intercept("aws", unclassified="block"),
+    ):
+        sts.assume_role(RoleArn="arn:aws:iam::123456789012:role/agent", RoleSessionName="test")
+        logs.create_log_group(logGroupName=bucket)
+        logs.create_log_stream(**stream)
+        logs.put_log_events(**stream, logEvents=[{"timestamp": int(time.time() * 1000), "message": "idle"}])
+        metrics.put_metric_data(Namespace=bucket, MetricData=[{"MetricName": "jobs", "Value": 0}])
+        assert len(logs.get_log_events(**stream)["events"]) == 1
+
+
+def test_housekeeping_names_operations_that_exist():
+    models = botocore.session.get_session()
+    for signing_name, operations in housekeeping._OPERATIONS.items():
+        service = {"states": "stepfunctions", "monitoring": "cloudwatch"}.get(signing_name, signing_name)
+        model = models.get_service_model(service)
+        assert model.signing_name == signing_name
+        assert {each for each in operations if not each.startswith("/")} <= set(model.operation_names)
 
 
 def test_aws_is_left_alone_if_no_contract_is_for_aws(sqs, bucket):

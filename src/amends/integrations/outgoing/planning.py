@@ -5,6 +5,8 @@
 - Any other GET, HEAD, OPTIONS or login passes, and any other write follows the `unclassified` option.
 - A request passes as part of the enclosing step inside a recorded tool, a recorder step, a check or a handler, and from
   a hook or authentication flow of a recorded request.
+- Outside a workflow, a request that would be a step raises `OutsideWorkflow`, whichever client sends it. The writes to
+  AWS that `boto/housekeeping.py` lists pass there, unless they match a contract.
 
 In observe mode and off mode, every request is sent.
 """
@@ -17,15 +19,19 @@ import sys
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.boto.coverage import find_unclassified_policy
-from amends.integrations.outgoing.boto.signed_requests import find_service, is_part_of_signature, is_write
+from amends.integrations.outgoing.boto.housekeeping import is_housekeeping
+from amends.integrations.outgoing.boto.signed_requests import (
+    find_operation,
+    find_service,
+    is_part_of_signature,
+    is_write,
+)
 from amends.integrations.outgoing.clients.layers import is_handled_above
-from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.exchange import Exchange, keep_out_of_errors
 from amends.integrations.outgoing.origins import build_key_prefix, is_chosen_by_caller
 from amends.integrations.outgoing.redaction import Redactor, find_credentials
@@ -61,6 +67,7 @@ _OWN_CALLERS = (
     "amends.inspection.discover.",
     "amends.inspection.doctor.",
     "opentelemetry.exporter.",
+    "sentry_sdk.transport",  # not its integrations, which wrap the program's own requests
 )
 _OAUTH_GRANT = re.compile(r"\w*(code|token|credentials?|password)|(urn|https?):.+")  # an extension is named by a URI
 _WARNED_MAX = 100
@@ -80,8 +87,7 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False, is_login: bool 
         return None
     if not (naming := [each for each in active() if target.host in each.router.hosts]):
         if _is_aws_write(transfer, method, target):
-            plan = partial(_plan_aws_write, transfer, method, target, asynchronous)
-            return plan_only_in_workflow(f"{method} {target.host}", plan)
+            return _plan_aws_write(transfer, method, target, asynchronous)
         if method not in READS and target.host not in _warned and len(_warned) < _WARNED_MAX:
             _warn_of_lookalike(method, target, transfer.url)
         return None
@@ -124,6 +130,8 @@ def plan_call(transfer: Transfer, *, asynchronous: bool = False, is_login: bool 
     is_oauth = method == "POST" and any(map(_OAUTH_GRANT.fullmatch, grants))
     if method in READS or is_login or is_oauth or find_propagator(transfer.url) is not None:
         return None
+    if _is_aws_housekeeping(transfer, target):  # a contract may name the host of an emulator for several services
+        return None
     return plan_unclassified(naming[0].unclassified)
 
 
@@ -138,14 +146,6 @@ def _find_earlier_call(plan: Callable[[Unclassified], OutgoingCall | None]) -> O
     call = plan(Unclassified.RECORD)
     assert call is not None
     return call if handle.has_earlier_call(call_digest(canonical_call(call.tool.name, call.arguments))) else None
-
-
-def plan_call_in_workflow(transfer: Transfer, *, asynchronous: bool = False) -> OutgoingCall | None:
-    """Like `plan_call`, but outside a workflow every request passes."""
-    if (target := parse_target(transfer.url)) is None:
-        return None
-    name = f"{transfer.method.upper()} {target.host}"
-    return plan_only_in_workflow(name, partial(plan_call, transfer, asynchronous=asynchronous))
 
 
 def _name_workflow_in_key(key_header: str, headers: Mapping[str, str]) -> str:
@@ -165,8 +165,15 @@ def _is_aws_write(transfer: Transfer, method: str, target: Target) -> bool:
     return service is not None and is_write(service, method, target, transfer.headers(), transfer.body())
 
 
+def _is_aws_housekeeping(transfer: Transfer, target: Target) -> bool:
+    headers = transfer.headers()
+    if (service := find_service(target, headers)) is None:
+        return False
+    return is_housekeeping(service, find_operation(target, headers, transfer.body()) or target.parts.path)
+
+
 def _plan_aws_write(transfer: Transfer, method: str, target: Target, asynchronous: bool) -> OutgoingCall | None:
-    if is_own_request() or find_propagator(transfer.url) is not None:
+    if is_own_request() or _is_aws_housekeeping(transfer, target) or find_propagator(transfer.url) is not None:
         return None
     policy = find_unclassified_policy()
     tool = None if policy is None else _unclassified_tool(policy, method, target, has_key=False)

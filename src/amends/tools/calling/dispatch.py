@@ -119,11 +119,11 @@ def mode() -> str:
     return value.lower()
 
 
-def runner_for(tool: NamedTool, *, warns: bool = True) -> AnyRunner | None:
+def runner_for(tool: NamedTool) -> AnyRunner | None:
     """Return the runner for a call of `tool` in this context, or None to call it without recording.
 
     Raises:
-        OutsideWorkflow: The tool has side effects and there is no runner. With `warns`, that is also logged.
+        OutsideWorkflow: The tool has side effects and there is no runner. That is also logged.
     """
     owner = find_owner()
     runner = owner[-1].runner if isinstance(owner, tuple) else owner
@@ -138,8 +138,7 @@ def runner_for(tool: NamedTool, *, warns: bool = True) -> AnyRunner | None:
         return None
     if _outside_runner is not None:
         return _outside_runner
-    if warns:
-        _warn_of_refusal(tool.name)
+    _warn_of_refusal(tool.name)
     raise outside_workflow(f"{tool.name} was called outside a workflow, where nothing would undo it; it was not run.")
 
 

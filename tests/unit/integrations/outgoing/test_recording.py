@@ -104,21 +104,11 @@ def test_the_response_is_classified_and_reaches_the_caller(rig, fault, status):
 
 
 @pytest.mark.parametrize("policy", ["record", "block"])
-@pytest.mark.parametrize("each", ["urllib3", "aiohttp"], indirect=True)
-def test_a_write_of_urllib3_or_aiohttp_passes_outside_a_workflow_with_a_warning(each, policy, caplog):
+def test_a_write_outside_a_workflow_is_not_sent(each, policy):
     each.intercept(unclassified=policy)
-    each.send(path="/search/all")
-    assert "outside a workflow" not in caplog.text
-    assert (each.send().status, each.send(path="/orders/none").status, each.steps()) == (201, 404, [])
-    assert caplog.text.count("was sent outside a workflow") == 1
-
-
-@pytest.mark.parametrize(
-    "each", ["requests", "urllib", "httpx", "httpx-async", "httpx2", "httpx2-async"], indirect=True
-)
-def test_a_write_outside_a_workflow_is_not_sent(each):
-    with pytest.raises(OutsideWorkflow):
-        each.send()
+    for path in ("/orders", "/without/contract"):
+        with pytest.raises(OutsideWorkflow):
+            each.send(path=path)
     assert each.send("GET", "/orders/a").status == 404
     assert each.service.writes == []
 

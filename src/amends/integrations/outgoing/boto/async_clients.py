@@ -19,7 +19,6 @@ from amends.integrations.outgoing.boto.item_locks import locking_items_async
 from amends.integrations.outgoing.boto.locations import Sender, current_sender, sending_with
 from amends.integrations.outgoing.boto.origins import review_in_thread
 from amends.integrations.outgoing.clients.layers import handled_above
-from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.steps import make_call_async
 from amends.integrations.outgoing.transfer import Trace, tracing
 from amends.schemas.contract import Effect
@@ -54,8 +53,7 @@ async def _make_request(original: Callable[..., Any], client: Any, operation: An
         return http, parsed
 
     exchange = context.get(EXCHANGE)
-    name = f"{operation.name} of {operation.service_model.service_name}"
-    tool = None if exchange is None else plan_only_in_workflow(name, partial(find_tool, exchange))
+    tool = None if exchange is None else find_tool(exchange)
     if tool is None:
         return await send()
     if tool.effect is Effect.UNCLASSIFIED:  # it has no handlers

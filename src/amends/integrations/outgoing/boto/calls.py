@@ -10,7 +10,8 @@ s3fs are built, has the same contracts. It may need an older botocore than the e
   encryption, Bedrock inference and `receive_message`. A `read_only` contract lets any other call pass.
 - Any other call without a contract follows the `unclassified` option. So does a write that another client signs for AWS
   or a compatible service, such as minio's or one to a presigned URL.
-- Outside a workflow, a write of another client, or to a service that no contract names, passes with a warning.
+- Outside a workflow, a call that would be a step raises `OutsideWorkflow`. The operations in `housekeeping.py`, such as
+  `delete_message`, pass there unless a contract has their exact name.
 - botocore's retries and redirects are one step. A failed call has no effect only if AWS rejected every try with a 4xx
   error, or the try was never sent. Otherwise its outcome is unknown.
 - If an operation takes an idempotency token and you pass none, amends sends the step's key, or a UUID derived from it
@@ -25,6 +26,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.outgoing.boto.coverage import find_interceptions, find_unclassified_policy
+from amends.integrations.outgoing.boto.housekeeping import is_housekeeping
 from amends.integrations.outgoing.boto.item_locks import locking_items
 from amends.integrations.outgoing.boto.locations import (
     Finding,
@@ -38,12 +40,12 @@ from amends.integrations.outgoing.boto.operations import build_token, is_read, r
 from amends.integrations.outgoing.boto.origins import read_time, review_success
 from amends.integrations.outgoing.boto.outcomes import read_error_code, read_status
 from amends.integrations.outgoing.boto.records import record_input, record_output
-from amends.integrations.outgoing.clients.outside_workflows import plan_only_in_workflow
 from amends.integrations.outgoing.steps import Outcome, OutgoingCall, Verdict, is_exempt, make_call, unclassified_tool
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.definition.tool import Tool
+from amends.tools.errors import OutsideWorkflow
 
 Response = tuple[Any, dict[str, Any]]
 """botocore's HTTP response, and the parsed response."""
@@ -96,16 +98,25 @@ def find_tool(exchange: Exchange) -> Tool | None:
     service = exchange.operation.service_model.service_name
     name = f"aws.{service}.{xform_name(exchange.operation.name)}"
     naming = find_interceptions(service)
-    reads = is_read(exchange.operation, exchange.parameters)
-    if reads:  # only a contract under its exact name says otherwise
+    signing_name = exchange.operation.service_model.signing_name
+    passes = is_read(exchange.operation, exchange.parameters) or is_housekeeping(signing_name, exchange.operation.name)
+    if passes:  # only a contract under its exact name says otherwise
         naming = [each for each in naming if name in each.catalog.locations]
     for interception in naming:
         if (entry := _resolve(interception.catalog, name)).has_contract:
             return None if entry.effect is Effect.NONE else entry.tool
-    if naming:
-        return unclassified_tool(name, naming[0].unclassified)
-    policy = None if reads else find_unclassified_policy()
-    return None if policy is None else plan_only_in_workflow(name, lambda: unclassified_tool(name, policy))
+    if passes and not naming:
+        return None
+    policy = naming[0].unclassified if naming else find_unclassified_policy()
+    try:
+        return None if policy is None else unclassified_tool(name, policy)
+    except OutsideWorkflow as error:
+        error.what_to_do += _advise(name)
+        raise
+
+
+def _advise(name: str) -> str:
+    return f' If no rollback needs to know of such calls, pass `contract("{name}", effect="none")` to `intercept`.'
 
 
 def locate(client: Any, tool: Tool) -> dict[str, Any]:
@@ -137,6 +148,7 @@ def build_call(
         replay=functools.partial(_replay, request["url"]),
         own_key=next((given[name] for name in operation.idempotent_members if name in given), ""),
         is_undone=lambda _: True,  # `_judge` reports a replay only if its effect has been undone
+        advice=_advise(tool.name) if tool.effect is Effect.UNCLASSIFIED else "",
     )
 
 

@@ -39,7 +39,7 @@ def find_service(target: Target, headers: Mapping[str, str]) -> str | None:
 
 def is_write(service: str, method: str, target: Target, headers: Mapping[str, str], body: bytes | None) -> bool:
     """Return whether a request to a service may change something."""
-    if operation := _find_operation(target, headers, body):
+    if operation := find_operation(target, headers, body):
         return not is_named_as_read(service, operation)
     if method != "POST":
         return method not in ("GET", "HEAD", "OPTIONS")
@@ -53,7 +53,7 @@ def is_part_of_signature(parameter: str) -> bool:
     return parameter.lower().startswith("x-amz-") or parameter.lower() in _VERSION_2_PARAMETERS
 
 
-def _find_operation(target: Target, headers: Mapping[str, str], body: bytes | None) -> str:
+def find_operation(target: Target, headers: Mapping[str, str], body: bytes | None) -> str:
     """Return the operation that a request of the JSON or query protocol names, or ""."""
     if "x-amz-target" in headers:
         return headers["x-amz-target"].rpartition(".")[2]

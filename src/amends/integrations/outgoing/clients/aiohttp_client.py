@@ -24,7 +24,7 @@ from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import is_handled_above
 from amends.integrations.outgoing.clients.tries import counting_try
-from amends.integrations.outgoing.planning import READS, plan_call_in_workflow
+from amends.integrations.outgoing.planning import READS, plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call_async
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
@@ -230,7 +230,7 @@ async def _request(original: Any, session: Any, method: str, str_or_url: Any, **
     with suppress(TypeError, ValueError):  # aiohttp reports an invalid URL in its own way
         url = session._build_url(str_or_url).extend_query(options.get("params") or {})
         transfer = _Transfer(session, method.upper(), url, options, send)
-    call = None if transfer is None else plan_call_in_workflow(transfer, asynchronous=True)
+    call = None if transfer is None else plan_call(transfer, asynchronous=True)
     if call is None:
         return await original(session, method, str_or_url, **{**options, "middlewares": middlewares})
     return await make_call_async(call)
@@ -262,7 +262,7 @@ async def _plan_try(session: Any, options: Mapping[str, Any], request: Any, hand
         return _Transfer(session, request.method, request.url, {**options, **sent}, send)
 
     transfer = build_transfer()
-    call = plan_call_in_workflow(transfer, asynchronous=True)
+    call = plan_call(transfer, asynchronous=True)
     return await (_send_try(transfer, request, handler) if call is None else make_call_async(call))
 
 

@@ -17,7 +17,7 @@ from amends.integrations._patching import patch
 from amends.integrations.outgoing import bodies
 from amends.integrations.outgoing.clients.layers import handled_above, is_handled_above
 from amends.integrations.outgoing.clients.tries import counting_try
-from amends.integrations.outgoing.planning import plan_call_in_workflow
+from amends.integrations.outgoing.planning import plan_call
 from amends.integrations.outgoing.responses import Response
 from amends.integrations.outgoing.steps import make_call
 from amends.integrations.outgoing.transfer import Trace, begin_hop, current_trace, ending, lowercase
@@ -158,7 +158,7 @@ def _open(names: tuple[str, ...], original: Any, owner: Any, method: str, url: s
     call = None
     if not is_handled_above() and isinstance(url, str):
         named = {**dict(zip(names, rest, strict=False)), **options}
-        call = plan_call_in_workflow(_Transfer(owner, method, url, named, partial(original, owner)))
+        call = plan_call(_Transfer(owner, method, url, named, partial(original, owner)))
     return original(owner, method, url, *rest, **options) if call is None else make_call(call)
 
 
