@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import errno
-import functools
-import logging
 import os
 import re
 import traceback
@@ -14,8 +12,6 @@ from types import FrameType
 from typing import Any
 
 from amends.schemas.rules.prevention import HTTP_REFUSAL as HTTP_REFUSAL
-
-logger = logging.getLogger(__name__)
 
 TRY_LATER = (425, 429)
 REPLAYED = "Idempotent-Replayed"
@@ -67,7 +63,7 @@ class HttpRefusal(Exception):  # noqa: N818 - named after the condition
 
     Use it only if the function sends one write, once, with no retry loop: a refusal says nothing about earlier
     requests. In an undo's `refused_for_good_by`, 425, 429 and an unsent request are still retried. In a contract file,
-    or in a module that 0.3.0 must import, write the string "amends.tools.HttpRefusal", which it never matches.
+    write the string "amends.tools.HttpRefusal".
     """
 
     __module__ = "amends.tools"  # contracts record it by this path
@@ -226,14 +222,6 @@ def _unwrap(error: object) -> Iterator[BaseException]:
         error = next((each for each in inner if isinstance(each, BaseException)), None)
 
 
-@functools.lru_cache(maxsize=1_000)  # a contract is built again for each agent that uses it
-def warn_if_any_status(where: str, option: str, class_name: str) -> None:
-    """Warn of a class that also matches 5xx. Released programs list such classes, so they cannot be rejected."""
-    if class_name in (_REQUESTS, *_HTTPX, _AIOHTTP, _URLLIB, *_THEIR_BASES):
-        logger.warning(
-            "%s: %s has %s, so a 5xx counts as having no effect, although the service may have acted. List %s instead.",
-            where,
-            option,
-            class_name,
-            HTTP_REFUSAL,
-        )
+def matches_any_status(class_name: str) -> bool:
+    """Return whether an HTTP client's exception class also covers a 5xx, after which the service may have acted."""
+    return class_name in (_REQUESTS, *_HTTPX, _AIOHTTP, _URLLIB, *_THEIR_BASES)

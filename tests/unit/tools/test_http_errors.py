@@ -19,7 +19,8 @@ from urllib3 import Retry
 from amends.producers import workflow
 from amends.producers.testing import memory_runtime
 from amends.testing import Sandbox
-from amends.tools import HttpRefusal, compensable, irreversible
+from amends.tools import ContractError, HttpRefusal, compensable, contract, irreversible
+from amends.tools.contracts.catalog import Catalog
 from amends.tools.described import contract_from
 
 pytestmark = pytest.mark.usefixtures("no_public_certificates")
@@ -262,6 +263,17 @@ def test_a_refund_without_a_key_is_sent_again_only_after_a_temporary_refusal(ser
 
 
 @pytest.mark.parametrize("kind", [*ERRORS, requests.RequestException, httpx.HTTPError, aiohttp.ClientError])
-def test_listing_a_class_that_also_matches_5xx_logs_a_warning(kind, caplog):
-    irreversible("shop.order", refused_by=(kind,))(lambda: None)
-    assert "List amends.tools.HttpRefusal instead" in caplog.text
+def test_a_class_that_also_matches_5xx_is_rejected(kind):
+    names = [f"{kind.__module__}.{kind.__qualname__}"]
+    entry = {"effect": "irreversible", "refused_by": names}
+    declarations = [
+        lambda: irreversible("a", refused_by=(kind,))(lambda: None),
+        lambda: compensable("a")(lambda: None).undo(refused_by=(kind,))(lambda: None),
+        lambda: compensable("a")(lambda: None).undo(refused_for_good_by=(kind,))(lambda: None),
+        lambda: contract("a", effect="irreversible", refused_by=(kind,)).tool,
+        lambda: contract_from("a", entry),
+        lambda: Catalog([{"tools": {"a": entry}}]).resolve("a"),
+    ]
+    for declare in declarations:
+        with pytest.raises(ContractError, match=r"matches a 5xx.*List amends\.tools\.HttpRefusal instead"):
+            declare()

@@ -38,7 +38,7 @@ def find_reads(shape: Shape, contract: Contract, capture: Handler | None) -> Rea
     amounts = amount_expressions(contract).values()
     conditions = (contract.accepted_when, contract.existed_when, contract.destroys_data)
     for text in filter(None, (*undo, *amounts, *contract.resources, *conditions, contract.writes)):
-        with suppress(JMESPathError):  # an invalid resource expression reads nothing
+        with suppress(JMESPathError):  # a stored contract may have an invalid resource expression
             for path in paths_read(text):
                 if len(path) > 1 and path[0] == "input":
                     reads.setdefault(path[1], []).append(tuple(path[2:]))

@@ -84,6 +84,7 @@ def test_a_wrong_output_field_lists_the_fields_that_exist(result, fields, caplog
 
 
 DECLARATIONS = [
+    lambda resources: compensable("a", resources=resources)(lambda name: None).tool.contract,
     lambda resources: contract("a", effect="irreversible", resources=resources).tool.contract,
     lambda resources: contract_from("a", {"effect": "irreversible", "resources": resources}),
     lambda resources: (
@@ -100,11 +101,11 @@ def test_every_kind_of_contract_takes_a_constant_resource_in_quotes(declare):
         declare(["calendar"])
 
 
-def test_a_decorator_warns_of_a_constant_resource_without_quotes(caplog):
-    compensable("a", resources=["'calendar'"])(lambda: None)
-    assert not caplog.text
-    compensable("a", resources=["calendar"])(lambda: None)
-    assert "For a constant" in caplog.text
+@pytest.mark.parametrize("declare", DECLARATIONS)
+@pytest.mark.parametrize("text", ["input..name", "output.id", "lenght(input.name)"])
+def test_every_kind_of_contract_rejects_an_invalid_resource(declare, text):
+    with pytest.raises(ContractError, match="resources"):
+        declare([text])
 
 
 @pytest.mark.parametrize("build", ["no_processor", "intent_not_processed", "resumed_during_rollback"])
