@@ -57,7 +57,7 @@ if "console" in sys.orig_argv:
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     folder = tmp_path_factory.mktemp("broker")
-    server = start_kafka(preference="apache", data_dir=folder, setup=BrokerSetup(settings=EAGER_BROKER))
+    server = start_kafka(data_dir=folder, setup=BrokerSetup(settings=EAGER_BROKER))
     yield server, folder
     server.stop()
 

@@ -39,7 +39,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     begun_s = time.monotonic()
     registry = start_redis(options.redis)
     try:
-        broker = start_kafka(options.kafka, preference="apache", quick_start=False)
+        broker = start_kafka(options.kafka, quick_start=False)
         try:
             servers = Servers(broker, registry)
             print(servers, flush=True)

@@ -135,7 +135,7 @@ def start_secured(folder: Path, endpoint: TokenEndpoint) -> SecuredBroker:
         },
         [f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={endpoint.keys_url}"],
     )
-    server = start_kafka(preference="apache", setup=setup)
+    server = start_kafka(setup=setup)
     make_users(server)
     return SecuredBroker(server, ports, authority, identities, endpoint, folder)
 

@@ -92,9 +92,7 @@ def edit_tokens(path: Path) -> Iterator[list[StoredToken]]:
             tokens = read_tokens(path)
             yield tokens
             with draft.open("wb") as file:
-                # Earlier releases refuse a file with an unknown key.
-                unused = {number: {"lanes"} for number, token in enumerate(tokens) if not token.lanes}
-                file.write(_FILE.dump_json(tokens, indent=2, exclude=unused) + b"\n")
+                file.write(_FILE.dump_json(tokens, indent=2) + b"\n")
                 file.flush()
                 os.fsync(file.fileno())
             with suppress(FileNotFoundError, PermissionError, AttributeError):  # the console may run as another user

@@ -50,7 +50,7 @@ class ApiConnection:
         return self._send(path, None, False, self._waits)
 
     def post[Model: BaseModel](self, model: type[Model], path: str, body: BaseModel, *, writes: bool) -> Model:
-        given = body.model_dump(exclude_defaults=True)  # an older console rejects the keys that it does not know
+        given = body.model_dump(exclude_defaults=True)  # the console limits the size of a request
         return self._parse(model, self._send(path, json.dumps(given).encode(), writes, self._waits))
 
     def _send(self, path: str, body: bytes | None, writes: bool, waits: int) -> bytes:
@@ -103,7 +103,7 @@ class ApiConnection:
         except ValidationError:
             raise self._stop(
                 f"cannot read the answer from {self.url}: check that AMENDS_CONSOLE__URL names an amends console, and "
-                "that this command is not older than the console"
+                "that the console and this command are of the same release"
             ) from None
 
     def _stop(self, message: str, code: int = FAILED) -> Stop:

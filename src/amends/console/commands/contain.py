@@ -31,7 +31,6 @@ from amends.console.decisions.model import (
 from amends.console.decisions.planning.bulk import MEMBERS_MAX
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget
 from amends.console.operations.write_decision import By, DryRun, Reason, Yes, require_reason
-from amends.console.views.effects.impact import Impact
 from amends.console.views.read_model import WorkflowFilter
 from amends.schemas.text import format_count
 
@@ -80,9 +79,9 @@ def contain(
         subjects = find_matching_targets(backend, wanted, request)
         chosen = BulkFilter(agent=agent, since_ms=wanted.started_since_ms, open_only=open_only)
         try:
-            preview = backend.actions.preview(Action.UNDO, chosen, request.by) if len(subjects) <= MEMBERS_MAX else None
-            if preview is not None and preview.impact is not None:  # an older console has neither totals nor order
-                _run(backend, preview, preview.impact, subjects, request, (dry_run, yes, as_json), kafka)
+            if len(subjects) <= MEMBERS_MAX:
+                preview = backend.actions.preview(Action.UNDO, chosen, request.by)
+                _run(backend, preview, subjects, request, (dry_run, yes, as_json), kafka)
                 return
         except Refused as refused:
             raise Stop(str(refused), USAGE) from None
@@ -105,7 +104,6 @@ def _block(backend: Backend, agent: str, request: OperatorRequest, *, dry_run: b
 def _run(
     backend: Backend,
     preview: Bulk,
-    impact: Impact,
     subjects: Sequence[RollbackTarget],
     request: OperatorRequest,
     how: tuple[bool, bool, bool],
@@ -113,6 +111,8 @@ def _run(
 ) -> None:
     """Show a preview and carry it out. `how` holds --dry-run, --yes and --json."""
     dry_run, yes, as_json = how
+    impact = preview.impact
+    assert impact is not None  # the preview of an undo has one
     if not as_json:
         _show_members(preview.members, subjects)
         show_impact(impact)

@@ -2,7 +2,7 @@
 
 Incident records are not forwarded one by one. A cause needs a page when it has open incidents and no page is open for
 it, so duplicates, old history and compacted records cause no extra pages. The page stays open until the outage ends.
-0.2.0 may have left several pages open for one cause. Each of those ends with its own incident, except the last.
+The stored pages of 0.2.0 may be several for one cause. Each of those ends with its own incident, except the last.
 
 Pending pages wait in one queue per kind and lane, with separate queues for resolutions. The queues are served
 round-robin, so a flood delays only similar pages. A page whose request failed moves to the back of its queue. A page
@@ -27,7 +27,6 @@ from amends.console.notifier.page import (
     PageStage,
     escalation_due_at_ms,
     has_own_incident_ended,
-    mark_page_accepted,
     next_page,
     start_page,
 )
@@ -102,12 +101,6 @@ class PageBacklog:
         if is_open(incident):
             self._unseen.add(incident.incident_id)
         self._note_change(incident)
-
-    def adopt(self, page: Page) -> None:
-        """Count a page that a running 0.2.0 notifier has just stored. That notifier makes the request."""
-        known = self._pages.get(page.incident.incident_id)
-        if page.is_legacy and (known is None or known.number < page.number):
-            self.kept(mark_page_accepted(page, 0))
 
     def observe(self, record: ConsumedRecord) -> list[Page]:
         """Apply the next record of the incidents topic, and return the pages to store without sending them.

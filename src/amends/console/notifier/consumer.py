@@ -1,8 +1,8 @@
 """The Kafka side of one sink: consumes incidents for its sender and stores the state of its pages.
 
 The incidents of one cause are spread over all partitions, so one notifier must see them all. Each sink has a consumer
-group that only elects this leader: the member that is assigned partition 0 of the pages topic. 0.2.0 does not
-subscribe to that topic, so it is never elected. No offsets are committed.
+group that only elects this leader: the member that is assigned partition 0 of the pages topic. No offsets are
+committed.
 
 The leader reads the stored pages and the incident history to the end before it sends anything. It reads one batch
 between polls, because the history is unbounded and the group evicts a member that stops polling.
@@ -127,18 +127,17 @@ class SinkConsumer:
         """Rebuild the backlog and then send pages. Yields after each batch, and directly before each request."""
         topics = self._kafka.topics
         sender = self.sender
-        ends: dict[TopicPartition, int] = {}
+        ends: dict[str, dict[TopicPartition, int]] = {}
         with PartitionReader(self._kafka) as reader:
             for topic, take in ((topics.pages, self._recall), (topics.incidents, sender.observe)):
-                until = reader.ends(topic, range(reader.partitions_of(topic)))
-                ends |= until
-                for batch in reader.read(dict.fromkeys(until, HEAD), until):
+                ends[topic] = reader.ends(topic, range(reader.partitions_of(topic)))
+                for batch in reader.read(dict.fromkeys(ends[topic], HEAD), ends[topic]):
                     for record in batch:
                         take(record)
                     yield
         log.info("%s: finished reading the stored pages and incidents; sending pages from now on", sender.sink)
         with PartitionConsumer(self._kafka, says_ends=False) as tail:
-            tail.add(ends)
+            tail.add(ends[topics.incidents])
             interval_ms = expiry_interval_ms(self._kafka.ledger_retention_ms)
             expire_at_ms = monotonic_ms() + min(interval_ms, FIRST_EXPIRY_MS)
             while True:
@@ -147,10 +146,7 @@ class SinkConsumer:
                     expire_at_ms = monotonic_ms() + interval_ms
                 due_in_ms = sender.due_in_ms()
                 for record in tail.poll_batch(POLL_MS if due_in_ms is None else min(POLL_MS, due_in_ms)).records:
-                    if record.topic == topics.incidents:
-                        sender.observe(record)
-                    else:
-                        self._load(record, sender.backlog.adopt)
+                    sender.observe(record)
                 yield
                 if not self._stop.is_set():
                     sender.deliver()

@@ -11,9 +11,7 @@ sends pages and secrets unencrypted.
 - There is no Alertmanager sink and no routing of incidents by team.
 
 Pages that 0.2.0 left open are not repeated and do not escalate. Each is resolved when its incident closes, except that
-the last one of a cause stays open for all its incidents. Replace all notifiers together, because an old one still sends
-a page for each incident. While a processor of 0.2.0 owns a partition, acknowledgements and decisions there do not stop
-an escalation.
+the last one of a cause stays open for all its incidents.
 """
 
 from __future__ import annotations

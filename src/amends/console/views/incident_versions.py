@@ -67,7 +67,7 @@ def combine_partition_records(records: Iterable[Incident]) -> Incident:
 
 
 def _waiting(record: Incident) -> int | None:
-    """Return how many workflows of a partition wait for a tool or lane. 0.2.0 gives it only in the summary."""
+    """Return how many workflows of a partition wait for a tool or lane. Records of 0.2.0 say so in words."""
     if record.kind not in SHARED_KINDS:
         return None
     in_summary = re.search(r": (\d+) workflows of partition \d+ wait$", record.summary)

@@ -32,7 +32,7 @@ class _Answer(NamedTuple):
 
     is_known: bool  # whether it can tell if the undos would wait
     why: str | None
-    checks: tuple[UndoCheck, ...] | None = None  # None from a console of 0.3.0
+    checks: tuple[UndoCheck, ...] | None = None  # None if the incidents topic must be read for them
 
 
 def why_not_served(lane: str, tools: Collection[str], kafka: KafkaSettings, within_ms: int) -> str | None:
@@ -88,7 +88,7 @@ def _ask_console(console: Console, lane: str, tools: Collection[str], kafka: Kaf
     row: dict[str, Any] = next((row for row in console.read("/lanes") if row["lane"] == lane), {})
     if row.get("consumers") is None:
         return _Answer(False, None)
-    checks = msgspec.convert(row["undo_checks"], tuple[UndoCheck, ...]) if "undo_checks" in row else None
+    checks = msgspec.convert(row["undo_checks"], tuple[UndoCheck, ...])
     return _Answer(True, None if row["consumers"] else _not_served(lane), checks)
 
 

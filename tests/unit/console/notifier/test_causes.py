@@ -11,7 +11,7 @@ from tests.support.pager import WEBHOOK_SECRET, closed, opened
 
 from amends.console.notifier import backlog
 from amends.console.notifier.backoff import classify_http_status
-from amends.console.notifier.page import Page, PagePolicy, PageStage, decode_page
+from amends.console.notifier.page import Page, PagePolicy, PageStage
 from amends.console.notifier.settings import NotifierSettings
 from amends.console.notifier.sinks import page_dedup_key
 from amends.schemas.serialization.codec import encode
@@ -278,19 +278,6 @@ def test_pages_of_0_2_0_whose_incidents_closed_during_the_upgrade_are_all_resolv
     notifier = Notifier(A, B, C, closed(A), closed(B), closed(C))
     stored_by_0_2_0(notifier, A, B, C)
     assert sorted(notifier.work()) == ["-a1", "-b1", "-c1"]
-
-
-def test_a_page_that_a_running_0_2_0_notifier_sends_first_is_not_sent_again():
-    notifier = Notifier(A, B, policy=POLICY)
-    notifier.work(1_000)
-    notifier.sender.backlog.adopt(decode_page(encode(B), b"triggering 1 12000"))
-    assert notifier.work(HOUR) == []
-
-
-def test_0_2_0_can_read_a_stored_page():
-    notifier = Notifier(A)
-    notifier.work()
-    assert notifier.kept["a"][1].split()[:3] == [b"triggered", b"1", b"10000"]
 
 
 def waiting(parent, child, at=11):
