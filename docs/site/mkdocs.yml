@@ -124,6 +124,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/protocol.md
+      - internals/adding-a-framework.md
       - internals/decisions/README.md
       - internals/decisions/dependencies.md
       - internals/performance.md

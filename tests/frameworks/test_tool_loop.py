@@ -423,7 +423,7 @@ class AcmeAgent:
 
 
 def test_the_guides_adapter_protects_a_framework(world, monkeypatch):
-    section = (ROOT / "docs/reference/frameworks.md").read_text().partition("## Adding a framework")[2]
+    section = (ROOT / "docs/internals/adding-a-framework.md").read_text()
     monkeypatch.setitem(sys.modules, "acme", SimpleNamespace(BadArguments=KeyError))
     names = {}
     exec(re.search(r"```python framework\n(.*?)```", section, re.DOTALL)[1], names)

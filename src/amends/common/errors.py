@@ -1,4 +1,4 @@
-"""The errors in settings. `amends.kafka` exports `SettingsWrong` to users."""
+"""The errors in settings."""
 
 # ruff: noqa: N818
 

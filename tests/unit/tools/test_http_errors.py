@@ -21,7 +21,7 @@ from amends.producers.testing import memory_runtime
 from amends.testing import Sandbox
 from amends.tools import ContractError, HttpRefusal, compensable, contract, irreversible
 from amends.tools.contracts.catalog import Catalog
-from amends.tools.described import contract_from
+from amends.tools.overrides.from_data import contract_from
 
 pytestmark = pytest.mark.usefixtures("no_public_certificates")
 

@@ -10,7 +10,7 @@ from amends.testing import Sandbox
 from amends.tools import ContractError, compensable, contract
 from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.contracts.catalog import Catalog
-from amends.tools.described import contract_from
+from amends.tools.overrides.from_data import contract_from
 
 
 def test_a_handler_on_a_frameworks_tool_is_told_to_apply_that_decorator_later():
