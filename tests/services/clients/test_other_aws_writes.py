@@ -51,11 +51,17 @@ def test_a_write_to_a_service_without_contracts_follows_the_policy(sqs, bucket, 
 def test_such_a_write_outside_a_workflow_is_sent_only_if_it_is_declared(sqs, bucket, policy):
     queue = sqs.create_queue(QueueName=bucket)["QueueUrl"]
     with intercept("aws", unclassified=policy), pytest.raises(OutsideWorkflow, match='effect="none"'):
-        sqs.send_message(QueueUrl=queue, MessageBody="undeclared")
-    with intercept(["aws", contract("aws.sqs.send_message", effect="none")], unclassified=policy):
-        sqs.send_message(QueueUrl=queue, MessageBody="declared")
-    messages = sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=2)["Messages"]
-    assert [each["Body"] for each in messages] == ["declared"]
+        sqs.tag_queue(QueueUrl=queue, Tags={"undeclared": "yes"})
+    with intercept(["aws", contract("aws.sqs.tag_queue", effect="none")], unclassified=policy):
+        sqs.tag_queue(QueueUrl=queue, Tags={"declared": "yes"})
+    assert sqs.list_queue_tags(QueueUrl=queue)["Tags"] == {"declared": "yes"}
+
+
+def test_a_worker_queues_a_retry_outside_its_workflow(sqs, bucket):
+    with intercept("aws", unclassified="block"):
+        queue = sqs.create_queue(QueueName=bucket)["QueueUrl"]
+        sqs.send_message(QueueUrl=queue, MessageBody="a retry")
+    assert [each["Body"] for each in sqs.receive_message(QueueUrl=queue)["Messages"]] == ["a retry"]
 
 
 @pytest.mark.parametrize("name", ["aws.s3.put_object", "aws.sqs.send_message", "aws.sqs.*"])

@@ -26,7 +26,7 @@ def test_a_worker_acknowledges_messages_and_sends_telemetry_but_makes_no_other_w
     for operation in ("ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage"):
         each.send(path="/queue", headers=signed("sqs", operation))
     each.send(path="/v1/traces", headers=signed("xray"))
-    for service, operation in [("sqs", "SendMessage"), ("sqs", "PurgeQueue"), ("chime", "DeleteMessage")]:
+    for service, operation in [("sns", "Publish"), ("sqs", "PurgeQueue"), ("chime", "DeleteMessage")]:
         with pytest.raises(OutsideWorkflow):
             each.send(path="/queue", headers=signed(service, operation))
     assert ([request.path for request in each.service.seen], each.steps()) == (["/queue"] * 3 + ["/v1/traces"], [])

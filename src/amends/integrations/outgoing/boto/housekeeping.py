@@ -9,10 +9,11 @@ from __future__ import annotations
 from amends.tools.calling.blocks import find_owner
 
 # Each table has the service's name in a signature, and its operations. A plain HTTP request may have only a path.
-_QUEUE_POLLING = {
+_QUEUES = {
     "sqs": {
         *("ReceiveMessage", "DeleteMessage", "DeleteMessageBatch"),
         *("ChangeMessageVisibility", "ChangeMessageVisibilityBatch"),
+        *("SendMessage", "SendMessageBatch", "CreateQueue"),  # a worker queues a failed job's retry after its workflow
     },
     "states": {"GetActivityTask", "SendTaskHeartbeat", "SendTaskSuccess", "SendTaskFailure"},
     "swf": {
@@ -28,7 +29,7 @@ _TELEMETRY = {
 _LOGINS = {
     "cognito-idp": {"InitiateAuth", "RespondToAuthChallenge", "AdminInitiateAuth", "AdminRespondToAuthChallenge"},
 }
-_OPERATIONS = _QUEUE_POLLING | _TELEMETRY | _LOGINS
+_OPERATIONS = _QUEUES | _TELEMETRY | _LOGINS
 
 
 def is_housekeeping(service: str, operation: str) -> bool:
