@@ -50,7 +50,7 @@ POSTGRES_TRANSACTION = "postgres.transaction"
 """The name of the ready-made contract for a PostgreSQL transaction, and of its steps."""
 
 GUARDED_UNDO = "postgres.guarded_transaction"
-"""Another name for a transaction's undo. A compensator of 0.8.0 would skip the guards, so it must not find it."""
+"""The name of the undo of a transaction that has guards. By it, compensators run them and processors keep its order."""
 
 ENDLESS_MS = 100 * 365 * 86_400_000
 """The cap on a recorded duration that is added to a time, so that the sum fits in an Avro long."""

@@ -4,7 +4,7 @@ The undo puts a sentence for each warning in its evidence, or in its error if it
 operator reads it. An attribute of the `UndoEvent` states that the warning applies. Its value is the position of the
 sentence in that text, such as "24:150", so that a report can quote the sentence without knowing its words.
 
-Releases up to 0.5.0 have no such attributes and search the text. Keep the wording while they can run beside this one.
+The events and state rows of releases up to 0.5.0 have no such attributes, so their text is searched.
 """
 
 from __future__ import annotations

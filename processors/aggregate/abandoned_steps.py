@@ -36,7 +36,7 @@ from amends.schemas.rules.interrupted_turns import SETTLED, TOLD
 from amends.schemas.rules.late_requests import PROMPT_MS
 
 BUILT_ON_REASON = "a later call names its resource or its values, and may rely on it"
-_NO_EFFECT = "it did not happen"  # releases up to 0.5.0 read this text during an upgrade
+_NO_EFFECT = "it did not happen"
 _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 
 

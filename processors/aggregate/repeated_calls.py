@@ -84,7 +84,6 @@ def _last_call_with_same_target(workflow: WorkflowView, step: Step) -> int:
 
 
 def _reason(later: Step) -> str:
-    # Releases up to 0.5.0 compare `Undo.last_error` with this sentence during an upgrade.
     return f"{later.tool_name} was made again since (step {later.step_id}), and this undo would take that back, too"
 
 

@@ -19,7 +19,6 @@ from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.schemas.rules.incident_decisions import decisions_for, why_invalid_arguments
 
-# Releases up to 0.5.0 search incident reasons for this text during an upgrade.
 _REFUSED: Final = "; the other arguments that "
 
 

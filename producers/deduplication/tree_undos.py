@@ -90,10 +90,6 @@ class TreeUndos:
             self.deciding[tool] = self.deciding.get(tool, frozenset()).union(child.deciding)
             self._earlier_children[tool] = self._earlier_children.get(tool, frozenset()) | {run}
 
-    def list_undos(self, workflow_id: str) -> list[UndoTerms]:
-        """Return the undos of a workflow's steps."""
-        return [step.undo for step in tuple(self._attempts.values()) if step.run[0] == workflow_id]
-
     def build_announcements(self, started: StepEvent) -> list[WorkflowEvent]:
         """Return the events that announce a call. Its own workflow gets one too, so that it reports how it ended."""
         if started.tool_name not in self.deciding:

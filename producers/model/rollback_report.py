@@ -12,6 +12,7 @@ from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.rules.pauses import is_kept_open
 
 ACCEPTED_LOSS = "not undone: the loss was accepted"
+"""The `fate` that a processor gives such a step. Agents decide on these words, so they must not change."""
 """The `fate` of a step whose loss an operator has accepted. A status record has no other sign of that."""
 
 _UNREAD_CALLS = (
@@ -98,7 +99,7 @@ def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
 
 def _list_undone(status: StatusView | WorkflowEcho) -> tuple[ToldStep, ...]:
     marks = status.attributes.get(UNDONE_STEPS)
-    if marks is None:  # a processor up to 0.5.0 says so only in words
+    if marks is None:  # the status records of releases up to 0.5.0 say so only in words
         return tuple(step for step in status.steps if step.fate.startswith("undone"))
     return tuple(step for step, mark in zip(status.steps, marks, strict=False) if mark == "1")
 

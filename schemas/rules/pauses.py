@@ -7,8 +7,8 @@ from enum import StrEnum
 
 from amends.schemas.attributes.workflows import PAUSE_KIND, PAUSED
 
-KEPT_OPEN_REASON = "kept open for the next message"
-"""Begins the reason for a `NEXT_MESSAGE` pause. Releases up to 0.5.0 know it only by these words, so keep them."""
+_KEPT_OPEN = "kept open for the next message"
+"""Begins the reason for a `NEXT_MESSAGE` pause in the records of releases up to 0.5.0, which name no kind."""
 
 
 class PauseKind(StrEnum):
@@ -23,4 +23,4 @@ def is_kept_open(attributes: Mapping[str, str]) -> bool:
     """Return whether a status record's attributes show a pause that waits for the thread's next message."""
     if PAUSE_KIND in attributes:
         return attributes[PAUSE_KIND] == PauseKind.NEXT_MESSAGE
-    return attributes.get(PAUSED, "").startswith(KEPT_OPEN_REASON)
+    return attributes.get(PAUSED, "").startswith(_KEPT_OPEN)

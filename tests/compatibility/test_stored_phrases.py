@@ -1,13 +1,10 @@
-"""Phrases in which released formats hold a fact. Older releases read them, and this one reads them in old data."""
+"""Phrases in which released formats hold a fact: those that are still parsed, and those of older data."""
 
 import pytest
+from tests.support.older_rows import encode_older_step
 
-from amends.console.decisions.planning import retry_risk
-from amends.console.rewind.model import ELSEWHERE
-from amends.console.store.audit import verdicts
-from amends.console.views import decision_outcomes
-from amends.console.views.effects.order import A_RESOURCE
-from amends.processors.aggregate import abandoned_steps
+from amends.console.rewind import storage
+from amends.console.store.audit import older_entries
 from amends.processors.model.state import (
     BLANK_STEP,
     UNDO_DEAD,
@@ -17,67 +14,59 @@ from amends.processors.model.state import (
     StopKind,
     StoredIncident,
     Undo,
+    UndoState,
     replace,
 )
-from amends.processors.steps import undo_edits
+from amends.processors.output import summaries
 from amends.processors.store import older_layouts
-from amends.processors.store.changelog import decode_step, encode_step
+from amends.processors.store.changelog import decode_step
 from amends.producers.model.effects import StatusView
 from amends.producers.model.rollback_report import ACCEPTED_LOSS, build_rollback_report, build_workflow_story
 from amends.schemas import later_updates
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.contract import HAS_SECRETS
-from amends.schemas.rules.pauses import KEPT_OPEN_REASON, is_kept_open
+from amends.schemas.rules.pauses import is_kept_open
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
 
-IN_THE_LEDGER = [
+STILL_WRITTEN = [
     (ACCEPTED_LOSS, "not undone: the loss was accepted"),
+    (summaries._OF_UNDO[UndoState.LOSS], "not undone: the loss was accepted"),
+    (summaries._OF_UNDO[UndoState.UNDONE], "undone"),
     (HIDDEN_TEXT, "(a secret that amends did not record)"),
     (HAS_SECRETS, "an argument is secret"),
-    (KEPT_OPEN_REASON, "kept open for the next message"),
-    (retry_risk.HELD_BACK_PHRASE, "held this undo back"),
-    (retry_risk.TWICE_PHRASE, "undo the call twice"),
+    (AgentStop(StopKind.PAUSE, "X").text, "paused: X"),
+]
+IN_OLDER_EVENTS = [
     (
-        later_updates.describe_later_update("X"),
+        "X".join(later_updates._UPDATE),
         "Another writer or a migration has since updated X. If it also wrote the same value, the undo took that back",
     ),
     (
-        later_updates.describe_recount("X"),
+        "X".join(later_updates._RECOUNT),
         "Another writer or a migration has since written X. If it set an absolute value, the counter is now wrong",
     ),
 ]
-IN_PROCESSOR_STATE = [
+IN_OLDER_PROCESSOR_STATE = [
     (older_layouts._SHARD_AGENT, "(status shard)"),
     (older_layouts._NOTE_PREFIXES["resend_refusal"], ". The re-send was refused: "),
     (older_layouts._STOP_PREFIXES[StopKind.PAUSE], "paused: "),
     (older_layouts._STOP_PREFIXES[StopKind.INTERRUPTION], "the agent was interrupted by "),
     (older_layouts._NO_EFFECT, "it did not happen"),
     (older_layouts._EDIT_REJECTED, "; the other arguments that "),
-    (abandoned_steps._NO_EFFECT, "it did not happen"),
-    (undo_edits._REFUSED, "; the other arguments that "),
+    (older_layouts._REPEATED, "), and this undo would take that back, too"),
 ]
-IN_THE_CONSOLE_DATABASE = [
-    (AgentStop(StopKind.PAUSE, "X").text, "paused: X"),
-    (ELSEWHERE, "Its rollback was requested outside this rewind."),
-    (A_RESOURCE, "a resource of "),
-    (decision_outcomes.NO_RUN, "the ledger holds no such workflow run"),
-    (decision_outcomes.CANNOT_TELL, ", and the console cannot tell whether the processor ignored it"),
-    (decision_outcomes.STARTED_BY_NOTE, "started by"),
-    (decision_outcomes.CONFIRMED_BY_NOTE, "confirmed by"),
-    (decision_outcomes.CONFIRMS_NOTE, "confirms the decision of"),
-    (
-        verdicts.ACCEPTED_NOTE,
-        "the processor accepted it, but the console's trust file does not accept the signature or there is none",
-    ),
-    (
-        verdicts.CONTRADICTED_NOTE,
-        "the console cannot tell whether it took effect: a processor seemed to accept it, but later reported it as "
-        "ignored, as happens after a rebuild with another trust file",
-    ),
+IN_OLDER_CONSOLE_DATA = [
+    (storage._ELSEWHERE, "Its rollback was requested outside this rewind."),
+    (storage._A_RESOURCE, "a resource of "),
+    (older_entries._RISK_PHRASES, {"held_back": "held this undo back", "undone_twice": "undo the call twice"}),
+    (older_entries._CANNOT_TELL, ", and the console cannot tell whether the processor ignored it"),
+    (older_entries._OPERATOR_PREFIXES, ("started by", "confirmed by", "confirms the decision of")),
 ]
 
 
-@pytest.mark.parametrize(("current", "released"), IN_THE_LEDGER + IN_PROCESSOR_STATE + IN_THE_CONSOLE_DATABASE)
+@pytest.mark.parametrize(
+    ("current", "released"), STILL_WRITTEN + IN_OLDER_EVENTS + IN_OLDER_PROCESSOR_STATE + IN_OLDER_CONSOLE_DATA
+)
 def test_a_stored_phrase_keeps_its_wording(current, released):
     assert current == released
 
@@ -116,14 +105,14 @@ def test_the_fate_of_a_step_decides_only_without_the_attribute(attributes, expec
 )
 def test_older_state_says_in_its_evidence_what_closed_an_undo(evidence, closed_by):
     step = replace(BLANK_STEP, undo=Undo(UNDONE, pending_by="ann", evidence=evidence))
-    assert decode_step(encode_step(step)).undo.closed_by is closed_by
+    assert decode_step(encode_older_step(step)).undo.closed_by is closed_by
 
 
 @pytest.mark.parametrize(("reason", "is_held_back"), [("why", True), ("rejected permanently: why", False)])
 def test_older_state_says_in_its_incident_that_an_undo_was_held_back(reason, is_held_back):
     incident = StoredIncident("undo_failed", 1, reason, 0, 0)
     step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, last_error="why"), incidents=(incident,))
-    assert decode_step(encode_step(step)).undo.is_held_back is is_held_back
+    assert decode_step(encode_older_step(step)).undo.is_held_back is is_held_back
 
 
 def test_a_report_of_two_rollbacks_takes_each_steps_result_from_its_own_status():

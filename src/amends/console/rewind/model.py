@@ -21,7 +21,7 @@ from amends.schemas.facts import WorkflowEvent
 MEMBERS_MAX = 20_000
 UNKNOWN_OFFSET = -1
 """The `workflow_offset` of a member whose id no workflow has."""
-ELSEWHERE = "Its rollback was requested outside this rewind."  # Old data is read by these words, so keep them.
+ELSEWHERE = "Its rollback was requested outside this rewind."
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from amends.console.actions.bulk import BULKS_MAX, KEPT_MS, MEMBERS_KEPT_MAX
 from amends.console.actions.interfaces import ROLLBACK_PREFIX
 from amends.console.actions.leases import LeasedActions, Run, UnknownBulk
 from amends.console.decisions.model import Activity
-from amends.console.rewind.model import ELSEWHERE, LaterUse, Member, MemberQuery, Rewind
+from amends.console.rewind.model import LaterUse, Member, MemberQuery, Rewind
 from amends.console.rewind.recovery import AuditRow, recover
 from amends.console.store.audit.activity import store_activity
 from amends.console.store.database import Database, Reader, replacing
@@ -24,10 +24,13 @@ from amends.console.store.filters import InvalidCursorError
 from amends.console.store.paging import Where, build_page, prefix_range, rows_wanted
 from amends.console.store.rows import Page
 from amends.console.views.decision_outcomes import IGNORED
-from amends.console.views.effects.order import A_RESOURCE
 
 REPORT_KEPT_MS = 90 * 86_400_000
 """How long a rewind is kept after it has started. A preview is kept for `KEPT_MS`."""
+
+# The words by which `_upgrade` reads the members that releases up to 0.5.0 have stored.
+_ELSEWHERE = "Its rollback was requested outside this rewind."
+_A_RESOURCE = "a resource of "
 EXPIRED_REASON = "(expired with the ledger)"
 UNCLAIMED = "unclaimed"
 """The holder of a rewind that has work to do. Its lease has already expired, so the first runner takes it."""
@@ -68,7 +71,7 @@ class Change:
 
 def _upgrade(member: Member) -> Member:
     """Fill in what was stored only as text: `is_elsewhere` by release 0.4.0, and a use's `tool` up to 0.5.0."""
-    if member.note.startswith(ELSEWHERE):
+    if member.note.startswith(_ELSEWHERE):
         member = replace(member, is_elsewhere=True)
     if member.later or member.outside:
         member = replace(member, later=_with_tools(member.later), outside=_with_tools(member.outside))
@@ -76,7 +79,7 @@ def _upgrade(member: Member) -> Member:
 
 
 def _with_tools(uses: tuple[LaterUse, ...]) -> tuple[LaterUse, ...]:
-    return tuple(replace(use, tool=use.tool or use.resource.partition(A_RESOURCE)[2]) for use in uses)
+    return tuple(replace(use, tool=use.tool or use.resource.partition(_A_RESOURCE)[2]) for use in uses)
 
 
 def _is_cursor(text: str) -> bool:

@@ -19,7 +19,7 @@ UNVERIFIED = "unverified"
 """The console does not accept the signature. The outcome changes once it is known what the processor did."""
 CANNOT_TELL = ", and the console cannot tell whether the processor ignored it"
 NO_RUN = "the ledger holds no such workflow run"
-# A stored note names a decision's other operators after these words. Consoles up to 0.5.0 search for them.
+# A stored note names a decision's other operators after these words.
 STARTED_BY_NOTE = "started by"
 CONFIRMED_BY_NOTE = "confirmed by"
 CONFIRMS_NOTE = "confirms the decision of"

@@ -32,10 +32,6 @@ KEY_MARGIN_MS = 60_000
 HELD_BACK = "held_back"
 UNDONE_TWICE = "undone_twice"
 
-# Consoles up to 0.5.0 look for these phrases instead of the kinds.
-HELD_BACK_PHRASE = "held this undo back"
-TWICE_PHRASE = "undo the call twice"
-
 
 @dataclass(frozen=True, slots=True)
 class Risk:
@@ -65,7 +61,7 @@ def find_retry_risk(incident: Incident, context: Context) -> Risk:
             f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand"
         )
     if incident.kind == UNDO_FAILED and undo.is_held_back:
-        return Risk(f"amends {HELD_BACK_PHRASE}: {stored.reason}. A retry runs it anyway.", frozenset({HELD_BACK}))
+        return Risk(f"amends held this undo back: {stored.reason}. A retry runs it anyway.", frozenset({HELD_BACK}))
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
     if not (undo.doubt or is_untracked):
         return Risk()
@@ -101,4 +97,4 @@ def _find_repeat_risk(contract: Contract, first_at_ms: int, now_ms: int) -> Risk
 
 
 def _warn_of_repeat(why: str) -> Risk:
-    return Risk(f"{why}, so a retry could {TWICE_PHRASE}. Check the service first.", frozenset({UNDONE_TWICE}))
+    return Risk(f"{why}, so a retry could undo the call twice. Check the service first.", frozenset({UNDONE_TWICE}))

@@ -1,8 +1,8 @@
 """Reads the details that releases up to 0.5.0 recorded only in a decision's note or warning. No I/O.
 
-An older console wrote an entry as prose, and this release reads it and needs separate fields. A migration could not
-convert all such entries, because they also arrive from the audit topic, and from an older console that still runs on
-the same PostgreSQL database. The phrases here are copies of what those releases wrote, so they never change.
+Those releases wrote an entry as prose, and this one needs separate fields. A migration could not convert all such
+entries, because they also arrive from the audit topic. The phrases here are copies of what those releases wrote, so
+they never change.
 """
 
 from __future__ import annotations

@@ -31,7 +31,6 @@ from amends.schemas.rules.lookups import Skips, parse_skips
 from amends.schemas.serialization.codec import decode_as
 
 IGNORED_NOTE = "the processor ignored it, because its trust file does not accept the signature or there is none"
-# Consoles up to 0.5.0 recognise a corrected decision by the next two notes.
 ACCEPTED_NOTE = "the processor accepted it, but the console's trust file does not accept the signature or there is none"
 CONTRADICTED_NOTE = (
     "the console cannot tell whether it took effect: a processor seemed to accept it, but later reported it as "
@@ -114,7 +113,7 @@ def _find_accepted(
 
 
 def _list_ranges(incident: Incident) -> Skips:
-    """Return the offsets at which decisions are known to have been ignored. 0.3.0 gives only the latest."""
+    """Return the offsets at which decisions are known to have been ignored. 0.3.0 stored only the latest."""
     latest = incident.attributes.get(OFFSET, "")
     return parse_skips(incident.attributes.get(IGNORED_RANGES, f"{latest}-{latest}"))
 

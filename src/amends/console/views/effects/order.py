@@ -37,7 +37,6 @@ from amends.console.views.effects.claims import (
 from amends.console.views.effects.footprint import Call, Reversal
 
 LATER_MAX = 5
-A_RESOURCE = "a resource of "  # Old data is read by these words, so keep them.
 
 
 class SharedResource(NamedTuple):
@@ -220,7 +219,7 @@ def _describe(name: str, call: Call) -> SharedResource:
         return SharedResource(f"a row of {tables}{more}")
     if name.startswith(TABLE):
         return SharedResource(name)
-    return SharedResource(A_RESOURCE + call.tool, call.tool)
+    return SharedResource(f"a resource of {call.tool}", call.tool)
 
 
 class OtherRollbacks:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from amends.integrations.agents.ending import Ending, why_failed
-from amends.schemas.rules.pauses import KEPT_OPEN_REASON
 from amends.tools.errors import AmendsError
+
+KEPT_OPEN_REASON = "kept open for the next message"
 
 
 def name_pause(turn: int, response: str | None) -> str:

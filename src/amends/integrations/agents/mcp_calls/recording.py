@@ -243,7 +243,7 @@ class ProxiedCall:
         """Pass an event of the step on to the run."""
         self._started = event if event.status is StepStatus.STARTED else self._started
         if self._invocation is not None:
-            note_event(self._invocation, self._handle, event, self._contract)
+            note_event(self._invocation, event, self._contract)
 
     def _replay(self, step: RecordedStep, call: Call) -> Report:
         self._result = self._request.build_result(step.output)
