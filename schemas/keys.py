@@ -57,10 +57,7 @@ def archive_key(workflow_id: str) -> bytes:
 
 
 def partition_copy_key(incident_id: str, partition: int) -> bytes:
-    """Return the key in `amends.incidents` for one partition's copy of an incident that all partitions share.
-
-    It has the prefix of an archived record, so that the readers of 0.8.0 that group records by key skip it.
-    """
+    """Return the key in `amends.incidents` for one partition's copy of an incident that all partitions share."""
     return archive_key(f"{partition}\x00{incident_id}")
 
 
@@ -89,10 +86,7 @@ MCP_CALL_MARK = "#mcp/"
 """Follows the tool-call id in the call id of an MCP call that the tool makes."""
 
 SALT_SUFFIX = "+salt"
-"""Ends the scope id in a workflow's STARTED if that id is part of the workflow's step ids.
-
-Processors of 0.2.0 also repeat the scope id in each status record, so every agent of the run learns the same salt.
-"""
+"""Ends the scope id in a workflow's STARTED if that id is part of the workflow's step ids."""
 
 
 def salt_of(scope: str) -> str:
@@ -139,7 +133,7 @@ def undo_key(step: str, generation: int) -> str:
 
 
 PAUSE_SNAPSHOT_KEY = b"\x00paused"
-"""The ledger key of a pause's snapshot. Every release since 0.3.0 ignores an empty snapshot under it."""
+"""The ledger key of a pause's snapshot. An empty snapshot under it changes no state."""
 
 BREAKER_RESET_PREFIX = b"\x00mended\x00"
 

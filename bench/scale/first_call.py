@@ -1,6 +1,6 @@
 """Measure the CPU that a new agent process spends until its first tool begins, on Kafka with a processor.
 
-    python -m bench.scale.first_call [--against 0.4.0] [--rounds 9]
+    python -m bench.scale.first_call [--against 0.9.0] [--rounds 9]
 
 The agents of the working tree and of a commit or release start in alternating rounds, after one that compiles them.
 Pydantic searches the installed packages for plugins, so the time also depends on how many there are.
@@ -49,7 +49,7 @@ def start_agent(checkout: Path, environment: Mapping[str, str]) -> tuple[float, 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", metavar="VERSION", default="0.4.0")
+    parser.add_argument("--against", metavar="VERSION", default="0.9.0")
     parser.add_argument("--rounds", type=int, default=9)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, bench_environment("first", 8) as here:

@@ -1,7 +1,7 @@
 """What the workflows of other processes cost an otherwise idle agent, without status shards and with them.
 
 The benchmark writes the starts and ends of foreign workflows to the ledger, and a real processor answers them. Without
-shards they name no shard, as with agents of 0.2.0. With shards they are spread evenly over all of them.
+shards they name no shard. With shards they are spread evenly over all of them.
 """
 
 from __future__ import annotations

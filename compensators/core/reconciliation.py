@@ -58,7 +58,7 @@ def decide_probe(command: ProbeCommand, by: str) -> Steps[Report]:
     if DOUBTED in command.attributes and answer.decision is Decision.PRESENT:
         answer = structs.replace(answer, attributes={**answer.attributes, AFTER_REFUSAL: "true"})
     if AFTER_UNDO in command.attributes:
-        if answer.decision is Decision.PRESENT:  # a processor of an older release would undo the call again
+        if answer.decision is Decision.PRESENT:  # no reader may take this for evidence about the call
             answer = ProbeAnswer(Decision.UNKNOWN, answer.evidence, error=Failure(CHANGED_SINCE, "the effect is there"))
         answer = structs.replace(answer, attributes={**answer.attributes, AFTER_UNDO: "true"})
     if answer.decision is Decision.PRESENT and answer.attributes.get(HAS_KEY) == "false":

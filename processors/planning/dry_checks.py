@@ -1,6 +1,6 @@
 """The commands that ask whether an undo would meet a conflict (`schemas.rules.undo_requests`).
 
-They are probes, so that pauses and limits apply to them, and no compensator of an older release runs an undo.
+They are probes, so that pauses and limits apply to them.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def list_dry_checks(workflow: Workflow, as_of: int, now_ms: int) -> Iterator[Pro
             DRY_ROLE: role,
             DRY_AFTER: intent.checks[step.step_id],
             VERIFY_ARGUMENTS: undo.arguments.decode(),
-            AFTER_UNDO: "true",  # so that an older compensator's answer is no evidence about the call
+            AFTER_UNDO: "true",  # so that the answer is never evidence about the call
         }
         probe = build_probe(workflow, step, contract, as_of, now_ms)
         with suppress(DecodeError):  # any writer of the ledger can send an intent

@@ -187,7 +187,7 @@ class LaneControl:
     def close_unknown_outage(self, tool: str, by: str, at_ms: int) -> None:
         """Close a `breaker_open` incident that this partition does not know, because an operator has retried it.
 
-        A replaced processor of the Faust engine or of 0.8.0 may have published it, and nothing else would close it.
+        A replaced processor of the Faust engine or of 0.8.0 may have left it open, and nothing else would close it.
         """
         breaker = self._admission.breaker(tool)
         if not breaker.announced and not is_failing(breaker):

@@ -1,7 +1,6 @@
 """The partition's latest record of each incident that all partitions report under one id (`SHARED_KINDS`).
 
-The records are the state: an open `paused` incident is the pause. They are stored under changelog keys that release
-0.2.0 skips, so the layout of workflow state is unchanged.
+The records are the state: an open `paused` incident is the pause. They have changelog keys of their own.
 """
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ class Admission:
     def _assume_announced(self, limiter: Limiter, step: Step, at_ms: int) -> None:
         """Have an incident closed that was due before `at_ms`, because a replaced processor may have published it.
 
-        That happens under Faust and beside older releases, which send incidents ahead of their checkpoints.
+        That happens under Faust, which sends incidents ahead of its checkpoints, as releases up to 0.8.0 did.
         """
         due = (step.overdue_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
         if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):

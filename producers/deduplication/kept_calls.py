@@ -19,8 +19,7 @@ status to "active" and then to "failed", a replay of "active" would be untrue, s
 the first kind makes the retry diverge, the second is a new call, and the third is replayed. A call that someone has
 cancelled is refused.
 
-A transaction's commit and a choice of `once` are recorded as HEARTBEATs, so processors keep no state for either, and
-those of older releases pass both on.
+A transaction's commit and a choice of `once` are recorded as HEARTBEATs, so processors keep no state for either.
 """
 
 from __future__ import annotations

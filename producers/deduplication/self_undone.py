@@ -15,8 +15,8 @@ the rollback also skips the undo, but it treats the cancellation like any other 
 - Between workflows that run in different processes, only a target that is a single id matches in full. A rollback of
   the parent finds the call, unless the cancelling child started before the original call was made or a `halt` stops the
   rollback early. A child that is rolled back alone, for example because its pause expires, does not find it. In these
-  cases, and during an upgrade from 0.3.0, the undo is repeated, so have it check whether the effect is still there;
-  `verify` does not run before a first attempt. amends logs a warning for each undo that is at this risk.
+  cases, the undo is repeated, so have it check whether the effect is still there; `verify` does not run before a
+  first attempt. amends logs a warning for each undo that is at this risk.
 
 Covered calls are matched in the same way. A covered call made while the undo is running needs an operator, unless its
 own undo is naturally idempotent or has a `verify` handler. A covered call that also depends on a call in between uses

@@ -50,14 +50,14 @@ UNKNOWN_ID = "*"
 """A wildcard for ids that could not be listed."""
 VALUE = "="
 """The prefix of a digest of a named argument (see `values_in`). Such digests do not affect the undo order."""
-# The prefixes of a change (see `name_change`), which comes first in `makes`. Releases up to 0.4.0 ignore it.
+# The prefixes of a change (see `name_change`), which comes first in `makes`.
 FORWARD = f"{VALUE}+"
 BACKWARD = f"{VALUE}-"
 
 CREATES = f"{VALUE}<"
 EDITS = f"{VALUE}~"
 DELETES = f"{VALUE}>"
-"""The prefixes of a change to an object that its workflow has created. Releases up to 0.5.0 ignore it."""
+"""The prefixes of a change to an object that its workflow has created."""
 RECORD = "^"
 """The prefix of a resource that is one record. The other resources of such a call only order the undos."""
 

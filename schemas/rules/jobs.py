@@ -6,8 +6,7 @@ the earlier attempt is undone. A lock would be no alternative, because it would 
 `on_existing` stays `refuse`, because programs may rely on it to drop duplicates.
 
 `judge_attempt` is that rule for `on_existing="retry"`, for the web and Celery middleware, and for `answering`, which
-the gateway uses too. Only the first keeps its id. The others derive an id for each attempt, by which the processes of
-older releases find it as well.
+the gateway uses too. Only the first keeps its id. The others derive an id for each attempt.
 
 With `retry_within`, a run has several *tries*, and is undone only when the job is given up. The processor keeps it open
 between them (`processors.transitions.waiting_jobs`), and a try gets the results of the earlier ones

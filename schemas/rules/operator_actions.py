@@ -1,8 +1,7 @@
 """Build and recognise the operator actions that have no `Decision` of their own.
 
 Each is a `Resolution` with the decision `retry` and the attribute `ACTION`, so check `action_of` before the decision.
-An action that belongs to no workflow has the form of a circuit breaker reset for a tool that cannot exist. Processors
-of 0.2.0 therefore skip it instead of dead-lettering it.
+An action that belongs to no workflow has the form of a circuit breaker reset for a tool that cannot exist.
 
 - `retry_now` ends the backoff of the granted attempt that it names, and starts a trial if the circuit breaker is open.
   After an unknown attempt, `settles_in` still has to pass.

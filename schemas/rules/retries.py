@@ -1,7 +1,4 @@
-"""When, and with which idempotency key, a request is retried: the backoff, and the event attributes that change it.
-
-A processor of release 0.2.0 ignores the attributes: it retries with its own backoff and the same key.
-"""
+"""When, and with which idempotency key, a request is retried: the backoff, and the event attributes that change it."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
 class SettingsWrong(ValueError):
     """A setting is unknown, is invalid, or would break a guarantee. The message names it and says what to change."""
 
-    __module__ = "amends.kafka.errors"  # the released name, which ledger records and contracts may hold
+    __module__ = "amends.kafka.errors"  # the ledger records exception types by this path
 
 
 class SettingsMisfit(ValueError):
@@ -17,7 +17,7 @@ class SettingsMisfit(ValueError):
         near: The field that the user probably meant, or "".
     """
 
-    __module__ = "amends.kafka.errors"  # the released name, which ledger records and contracts may hold
+    __module__ = "amends.kafka.errors"  # the ledger records exception types by this path
 
     def __init__(self, message: str, *about: str, near: str = "") -> None:
         super().__init__(message)

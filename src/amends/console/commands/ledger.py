@@ -24,7 +24,7 @@ from amends.schemas.text import escape_line, format_count
 
 app = typer.Typer(no_args_is_help=True, help="Read the events in the ledger.")
 
-# The export's released names for a call's fields and statuses.
+# The export's documented names for a call's fields and statuses.
 _KEYS = {"tool": "tool_name", "status": "outcome"}
 _OUTCOMES = {"present": "took_effect", "unknown": "unknown", "absent": "no_effect"}
 

@@ -1,7 +1,7 @@
 """The model that every description of a step extends. No I/O.
 
 An operator meets one step on a page, in `amends workflows show` and in `amends ledger export`. Each description has the
-step's outcome as the processor defines it, and adds what its source knows. The export prints other, released names.
+step's outcome as the processor defines it, and adds what its source knows. The export prints other names.
 
 | Class | Its source | Shown by |
 |---|---|---|

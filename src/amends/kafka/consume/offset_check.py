@@ -91,8 +91,8 @@ class OffsetCheck:
         Once the last partition has a record, this reads nothing. Until then, either the topic is new and small, or
         partitions were added.
 
-        Only recent workflows show a move, and it can take five minutes to notice one. Agents of 0.5.0 and other
-        producers do not check. Older workflows that have moved can no longer be rewound.
+        Only recent workflows show a move, and it can take five minutes to notice one. Producers other than
+        amends' agents do not check. Older workflows that have moved can no longer be rewound.
         """
         count = self.reader.partitions_of(topic, self._deadline_ms)
         if any(self.reader.ends(topic, [count - 1], self._deadline_ms).values()):

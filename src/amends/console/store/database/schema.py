@@ -129,8 +129,7 @@ INSERT INTO meta VALUES ('results after', '00')
 """
 _OLD_LINKS = "INSERT INTO meta VALUES ('links after', '00')"  # for `runs/old_links.py`
 
-# A run is paused while its `last_offset` is the one here. This is not a column of `runs`, because a 0.5.0 console that
-# still runs on the same PostgreSQL database writes whole rows to that table.
+# A run is paused while its `last_offset` is the one here.
 _PAUSED_RUNS = "CREATE TABLE paused_runs (workflow_id TEXT, run INT, last_offset INT, PRIMARY KEY (workflow_id, run))"
 _OLD_PAUSES = """
 INSERT INTO paused_runs SELECT workflow_id, run, last_offset FROM runs

@@ -116,7 +116,7 @@ def fail_if_overdue(run: RunContext, cause: BaseException | None) -> BaseExcepti
     if not run.held.fresh or not awaits_operator(run, cause):
         return cause
     tools = " and ".join(dict.fromkeys(request.tool for request in run.held.fresh.values()))
-    if not run.is_sub_agent:  # a child with its own `protect` pauses, as it has since 0.3.0
+    if not run.is_sub_agent:  # a child with its own `protect` pauses
         logger.warning(
             "workflow %r waits for the approval of %s. A resume starts its agent again, so calls without a contract "
             "or with other arguments run a second time.",

@@ -193,11 +193,7 @@ def is_version_removed(step: Step) -> Undone | StillThere:
 
 
 def _build_image(call: Mapping[str, Any], history: list[Version], *, destroys: bool, existed: bool) -> dict[str, Any]:
-    """Return a before-image. Compensators of release 0.3.0 read it too, during an upgrade.
-
-    They compare whole entries, and remove the key's object unless `destroys` is set. So the entries have no new fields,
-    and an equal overwrite counts in `destroys`, although no data is lost.
-    """
+    """Return a before-image. An equal overwrite counts in `destroys` but not in `loses_data`."""
     is_own = _holds_own_object(call, history)
     if loses_data := destroys and not existed and not is_own:
         logger.warning("a call destroys data in the bucket %r, which a rollback cannot restore", call["Bucket"])

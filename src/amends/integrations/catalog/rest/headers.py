@@ -3,7 +3,7 @@
 A header can select a tenant, whose object has the same URL as another tenant's. The undo repeats the declared headers.
 Of any other header that is not known to be harmless, only the name is recorded.
 
-The record is stored in the step's images, under `_response`, which release 0.5.0 skips.
+The record is stored in the step's images, under `_response`.
 """
 
 from __future__ import annotations

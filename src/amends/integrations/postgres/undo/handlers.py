@@ -48,7 +48,7 @@ set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_
 """
 _PRUNED = "the database no longer has the log of this transaction"
 _PUT_BACK = "its rows had been put back outside any workflow"
-"""The evidence of such an undo. Until then, it is a dry check's mark in `remainder`, where older releases ignore it."""
+"""The evidence of such an undo. Until then, it is a dry check's mark in `remainder`."""
 _CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
 
 
