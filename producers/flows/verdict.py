@@ -108,7 +108,7 @@ def fail_and_wait_flow(config: ScopeConfig, error: Failure | None, reason: str, 
         event = workflow_event(
             config, status, WorkflowStatus.FAILED, now.wall_ms, error, instance=config.instance, reason=reason
         )
-        event = with_reply_time(config, event, within_ms)
+        event = with_reply_time(event, within_ms)
         write: Write | None = (yield WriteEvent(event)) if (yield AwaitPendingWrites()) else None
         if not isinstance(write, Acknowledged):
             yield QueueEvent(event)

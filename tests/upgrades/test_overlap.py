@@ -19,7 +19,7 @@ from tests.support.kafka_helpers import eventually
 from tests.upgrades import shop
 from tests.upgrades.history import release
 from tests.upgrades.previous import PreviousParts
-from tests.upgrades.rolling import COMPENSATORS, NEW, OLD, PROCESSORS, RollingComponents, make_topics
+from tests.upgrades.rolling import COMPENSATORS, NEW, OLD, PROCESSORS, STATE_UNREADABLE, RollingComponents, make_topics
 
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers.readiness import answers
@@ -53,6 +53,7 @@ class Shop:
             NEW: ManagedProcesses(variables, folder),
         }
         self.servers = []
+        self.lock = threading.Lock()
         self.is_over = threading.Event()
         shutil.copy(shop.__file__, folder)
         with closing(sqlite3.connect(self.books)) as db:
@@ -68,14 +69,16 @@ class Shop:
         return servers
 
     def stop_servers(self, servers):
-        self.servers.remove(servers)
+        with self.lock:
+            self.servers.remove(servers)
         for process in servers.running():
             process.child.stop()
 
     def supervise(self):
         while not self.is_over.wait(0.2):
-            for servers in list(self.servers):
-                servers.look()
+            with self.lock:
+                for servers in self.servers:
+                    servers.look()
 
     def do(self, worker, action, item):
         """Return the state and the errors of a delivery, once it has ended."""
@@ -134,7 +137,7 @@ def start_gateway(parts):
 @pytest.mark.parametrize(
     ("engine", "overlap_s"),
     [
-        ("transactions", 5),
+        ("transactions", 0),
         pytest.param("transactions", 60, marks=pytest.mark.exhaustive),
         pytest.param("faust", 60, marks=pytest.mark.exhaustive),
     ],
@@ -159,8 +162,12 @@ def test_the_books_are_right_after_an_upgrade(running, engine, overlap_s):
         try:
             running.await_customers(len(STORIES))
             new_servers = running.start_servers(NEW)
-            time.sleep(overlap_s)
             running.await_customers(len(STORIES))
+            old_processors = list(old_servers.processors)
+            for process in list(new_servers.processors):  # so that the old ones are given their partitions
+                new_servers.retire(process)
+            eventually(lambda: STATE_UNREADABLE in [each.child.exit_code for each in old_processors], WITHIN_S)
+            time.sleep(overlap_s)
             running.stop_servers(old_servers)
             running.await_customers(2 * len(STORIES))
         finally:
