@@ -33,7 +33,7 @@ HOLD_S = 5.0
 class TaskFailed(Exception):  # noqa: N818 - the ledger shows this name
     """The client has reported that its task has failed."""
 
-    __module__ = "amends"  # the ledger records exception types by this path
+    _recorded_module = "amends"  # the ledger records exception types by this path
 
 
 class ClientGone(BaseException):

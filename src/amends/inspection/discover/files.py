@@ -32,7 +32,7 @@ _OUTLINES = """
 # These tools seem to overwrite data. For each, write a capture that returns the stored value and a restore that writes
 # it back, and copy the entry into your contract file. The same form can undo a tool that cancels or deletes.
 # If a tool refuses in words, such as "No booking found", add `refused_when`. If it takes the customer from a context,
-# add that to `arguments`. `amends docs contracts` shows both."""
+# add that to `arguments`. `amends docs guide/tools` shows both."""
 _PLAIN = re.compile(r"(?!(?i:yes|no|on|off|true|false|null)$)[A-Za-z_][A-Za-z0-9_.]*")
 
 
