@@ -38,6 +38,7 @@ CHECKPOINT_EVENTS = 200
 EVENTS_PER_MS = 20
 LEASE = "10m"
 """Long enough that no workflow sends a heartbeat during a run."""
+_WHILE_RUNNING = {"rules": "1000"}  # a literal, because this also runs with the code of other releases
 _ANSWERS = {
     WorkflowStatus.STARTED: (Phase.RUNNING, 0),
     WorkflowStatus.SUCCEEDED: (Phase.SUCCEEDED, 0),
@@ -67,7 +68,10 @@ class RecordingLedger(MemoryLedger):
                 self._failed.append(fact.workflow_id)
             run = offset if phase is Phase.RUNNING else fact.workflow_offset
             if listener := self._followers.get(fact.workflow_id):
-                listener(WorkflowEcho(fact.workflow_id, run, epoch, phase, offset, answers_offset=run))
+                attributes = _WHILE_RUNNING if phase is Phase.RUNNING else {}
+                listener(
+                    WorkflowEcho(fact.workflow_id, run, epoch, phase, offset, answers_offset=run, attributes=attributes)
+                )
         return Acknowledged(offset, time.time_ns() // 1_000_000)
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:

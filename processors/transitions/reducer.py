@@ -268,7 +268,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
     may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.is_doubted)
-    if workflow.header.finishes_calls and doubted_refusals.is_finding_denied(step, after):
+    if step.probes and workflow.header.finishes_calls and doubted_refusals.is_finding_denied(step, after):
         after = doubted_refusals.report_denied_finding(after, offset, at_ms)
     elif may_change_doubt and after.attempts != step.attempts and not workflow.header.observe:
         after = doubted_refusals.after_refusal(after, event, declared, at_ms)

@@ -12,8 +12,7 @@ from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.rules.pauses import is_kept_open
 
 ACCEPTED_LOSS = "not undone: the loss was accepted"
-"""The `fate` that a processor gives such a step. Agents decide on these words, so they must not change."""
-"""The `fate` of a step whose loss an operator has accepted. A status record has no other sign of that."""
+"""The `fate` of a step whose loss an operator has accepted. Agents have no other sign of it, so never change it."""
 
 _UNREAD_CALLS = (
     "The agent's latest calls may still be in effect, because the following report is older than they are. "

@@ -72,7 +72,7 @@ class Limit(Enum):
     STARTED_DURING_ROLLBACK = "A call that starts just as the rollback begins is undone too, but possibly out of order"
     COVERED_ONLY = "If only an earlier step's undo can still revert a call, the call is undone together with that step."
     FROZEN_TURN = (
-        "Until an upgrade from 0.8.0 is complete, a turn that freezes beyond its lease can keep a call that gave it an "
+        "If 0.8.0 has begun a turn that freezes beyond its lease, the turn can keep a call that gave it an "
         "error, without an incident."
     )
     LATE_SUCCESS = (

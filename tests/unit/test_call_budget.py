@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_372,
-    "agent, job S": 1_090,
-    "state machine, job H": 1_314,
-    "state machine, job S": 1_611,
+    "agent, job H": 2_361,
+    "agent, job S": 1_094,
+    "state machine, job H": 1_298,
+    "state machine, job S": 1_619,
 }
 """The jobs' tool declares only an undo, so a feature that a contract must declare may not add to these."""
 

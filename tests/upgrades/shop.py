@@ -89,6 +89,13 @@ def act(action, item):
                 chat(item, ConnectionError())
         case "undo turn":
             undo(f"message-{item}", thread=item, by="customer")
+        case "pause workflow":
+            with workflow(f"paused-{item}", on_existing="resume") as paused:
+                charge(item)
+                paused.leave_open("1h")
+        case "resume workflow":
+            with workflow(f"paused-{item}", on_existing="resume"):
+                charge(item)
         case "plain workflow":
             with workflow(f"plain-{item}"):
                 charge(item)

@@ -38,6 +38,7 @@ STORIES = [
     (("interrupt job", "give job up"), REFUNDED),
     (("interrupt turn", "finish turn"), KEPT),
     (("finish turn", "undo turn"), REFUNDED),
+    (("pause workflow", "resume workflow"), KEPT),
 ]
 """Two deliveries for one item, and the payments that its customer must have afterwards."""
 EARLY = "early"

@@ -134,7 +134,7 @@ class StatusTracker:
             is_foreign=is_foreign,
             parent_id=record.parent_workflow_id,
             parent_offset=record.parent_workflow_offset,
-            abandoned=frozenset(steps_in(record.attributes, ABANDONED) if record.attributes else ()),
+            abandoned=frozenset(steps_in(record.attributes, ABANDONED) if ABANDONED in record.attributes else ()),
             attributes=record.attributes,
             folded_to=record.folded_to,
             started_at_ms=record.started_at_ms,

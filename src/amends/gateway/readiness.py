@@ -7,6 +7,7 @@ check keeps the old gateways in service until the processors are new.
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 
 from amends.common.errors import SettingsWrong
 from amends.kafka.errors import KafkaFault
@@ -18,22 +19,25 @@ ANSWER_S = 3.0
 
 
 class Readiness:
-    """Once it is ready it stays so. An outage does not make it unready, because agents can then still talk."""
+    """Asks the processors until all of them are new.
+
+    Silence changes no verdict. The first verdict is "ready", because agents can still talk during an outage.
+    """
 
     def __init__(self, kafka: KafkaSettings) -> None:
         self._kafka = kafka
         self._lock = threading.Lock()
-        self._is_ready = False
+        self._older: dict[int, bool] = {}  # by partition, as of its last answer
 
     def why_unready(self) -> str:
         """Return the reason, or "" if the gateway is ready. Blocks."""
         with self._lock:
-            self._is_ready = self._is_ready or not self._has_older_processor()
-        return "" if self._is_ready else "a processor runs an older release than this gateway"
+            if len(self._older) < self._kafka.partitions or any(self._older.values()):
+                self._ask()
+            return "a processor runs an older release than this gateway" if any(self._older.values()) else ""
 
-    def _has_older_processor(self) -> bool:
-        try:
-            answers = ask_processors(self._kafka, ANSWER_S).values()
-        except (KafkaFault, SettingsWrong):
-            return False
-        return any(is_from_older_processor(dict(answer.headers)) for answer in answers if answer is not None)
+    def _ask(self) -> None:
+        with suppress(KafkaFault, SettingsWrong):
+            for partition, answer in ask_processors(self._kafka, ANSWER_S).items():
+                if answer is not None:
+                    self._older[partition] = is_from_older_processor(dict(answer.headers))

@@ -9,7 +9,6 @@ from types import FrameType
 from typing import Any
 
 import pytest
-from tests.compatibility.avro_compatibility import RELEASED, load
 from tests.support.partition_ledger import Entry, Ledger, contract_of
 from tests.support.record_samples import avro_body
 
@@ -92,10 +91,10 @@ def _is_bad(entry: Entry, bad: str) -> bool:
 
 def as_of_release(version: str) -> Callable[[Record], bytes]:
     """Return what writes a record with the schemas of a release, and a contract in it, too."""
-    folder = RELEASED / version
+    schemas = released_schemas.released(version)
 
     def written(record: Record) -> bytes:
-        schema = load(folder / f"{type(record).__name__}.avsc")
+        schema = schemas[type(record).__name__]
         return b"\xc3\x01" + fingerprint_of(schema) + avro_body(record, schema)
 
     return written

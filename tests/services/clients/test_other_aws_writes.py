@@ -64,7 +64,7 @@ def test_a_worker_queues_a_retry_outside_its_workflow(sqs, bucket):
     assert [each["Body"] for each in sqs.receive_message(QueueUrl=queue)["Messages"]] == ["a retry"]
 
 
-@pytest.mark.parametrize("name", ["aws.s3.put_object", "aws.sqs.send_message", "aws.sqs.*"])
+@pytest.mark.parametrize("name", ["aws.s3.put_object", "aws.sqs.send_message", "aws.sqs.send_*"])
 def test_a_worker_polls_and_acknowledges_outside_a_workflow(sqs, bucket, name, caplog):
     queue = {"QueueUrl": sqs.create_queue(QueueName=bucket)["QueueUrl"]}
     sqs.send_message(**queue, MessageBody="a job")
@@ -76,11 +76,12 @@ def test_a_worker_polls_and_acknowledges_outside_a_workflow(sqs, bucket, name, c
     assert (sandbox.events(), "outside a workflow" in caplog.text) == ([], False)
 
 
-def test_an_acknowledgement_is_a_write_in_a_workflow_or_under_a_contract_of_its_own(sqs, bucket):
+@pytest.mark.parametrize("name", ["aws.sqs.delete_message", "aws.sqs.delete_*"])
+def test_an_acknowledgement_is_a_write_in_a_workflow_or_under_a_contract(sqs, bucket, name):
     message = {"QueueUrl": sqs.create_queue(QueueName=bucket)["QueueUrl"], "ReceiptHandle": "a"}
     with Sandbox(), intercept("aws", unclassified="block"), workflow("w"), pytest.raises(Rejected):
         sqs.delete_message(**message)
-    with intercept(contract("aws.sqs.delete_message", effect="irreversible")), pytest.raises(OutsideWorkflow):
+    with intercept(contract(name, effect="irreversible")), pytest.raises(OutsideWorkflow):
         sqs.delete_message(**message)
 
 

@@ -11,7 +11,6 @@ from amends.console.views.steps import LedgerEntry
 from amends.console.views.timeline import build_workflow_report
 from amends.console.views.times import format_timestamp
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.store.changelog import LAYOUT
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.snapshots import build_snapshot_events
 from amends.processors.transitions import reducer
@@ -62,7 +61,7 @@ def test_a_run_whose_start_has_expired_is_replayed_from_its_snapshot(bench):
     entries, contracts = bench.entries("a"), PartitionContracts()
     contracts.of(next(e.fact.contract for e in entries if isinstance(e.fact, StepEvent) and e.fact.contract))
     last, workflow = entries[-1], replay_run("a", entries[0].offset, entries).workflow
-    (snapshot,) = build_snapshot_events(workflow, contracts, IdleGaps(), last.offset, last.appended_at_ms, LAYOUT)
+    (snapshot,) = build_snapshot_events(workflow, contracts, IdleGaps(), last.offset, last.appended_at_ms)
     assert "cannot be replayed" in report(bench, [last]).to_do[0]
     assert report(bench, [last, LedgerEntry(last.offset + 1, 0, snapshot)]).to_do == report(bench).to_do
 

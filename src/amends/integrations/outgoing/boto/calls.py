@@ -11,7 +11,7 @@ s3fs are built, has the same contracts. It may need an older botocore than the e
 - Any other call without a contract follows the `unclassified` option. So does a write that another client signs for AWS
   or a compatible service, such as minio's or one to a presigned URL.
 - Outside a workflow, a call that would be a step raises `OutsideWorkflow`. The operations in `housekeeping.py`, such as
-  `delete_message`, pass there unless a contract has their exact name.
+  `delete_message`, pass there unless a contract matches them.
 - botocore's retries and redirects are one step. A failed call has no effect only if AWS rejected every try with a 4xx
   error, or the try was never sent. Otherwise its outcome is unknown.
 - If an operation takes an idempotency token and you pass none, amends sends the step's key, or a UUID derived from it
@@ -98,14 +98,15 @@ def find_tool(exchange: Exchange) -> Tool | None:
     service = exchange.operation.service_model.service_name
     name = f"aws.{service}.{xform_name(exchange.operation.name)}"
     naming = find_interceptions(service)
-    signing_name = exchange.operation.service_model.signing_name
-    passes = is_read(exchange.operation, exchange.parameters) or is_housekeeping(signing_name, exchange.operation.name)
-    if passes:  # only a contract under its exact name says otherwise
+    reads = is_read(exchange.operation, exchange.parameters)
+    if reads:  # only a contract under its exact name says otherwise
         naming = [each for each in naming if name in each.catalog.locations]
     for interception in naming:
         if (entry := _resolve(interception.catalog, name)).has_contract:
             return None if entry.effect is Effect.NONE else entry.tool
-    if passes and not naming:
+    if reads and not naming:
+        return None
+    if is_housekeeping(exchange.operation.service_model.signing_name, exchange.operation.name):
         return None
     policy = naming[0].unclassified if naming else find_unclassified_policy()
     try:
