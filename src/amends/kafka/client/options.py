@@ -74,7 +74,7 @@ FORBIDDEN_OPTIONS: Mapping[str, str] = {
     "auto.offset.reset": "amends chooses the start offset for each consumer",
     "delivery.timeout.ms": _DEADLINE,
     "message.timeout.ms": _DEADLINE,
-    "records.of": "amends cannot run beside processes from before 0.9.0, so first make sure that none is left",
+    "records.of": "release 1.0 has no setting RECORDS_OF, and cannot run beside processes from before 0.9.0",
     "enable.partition.eof": "the end of a partition must be reported",
     "enable.gapless.guarantee": "a record that cannot be written must not block the others",
     "allow.auto.create.topics": "an automatically created topic would have the wrong configuration",
