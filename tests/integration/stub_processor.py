@@ -13,6 +13,7 @@ from amends.schemas.attributes.workflows import RULES
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import record_key
+from amends.schemas.rules.lookups import LOOKUP_KEY
 from amends.schemas.rules.versions import CURRENT_RULES
 from amends.schemas.serialization.codec import decode, encode
 
@@ -66,6 +67,8 @@ class Answerer:
                     self._fold(record)
 
     def _fold(self, record: Record) -> None:
+        if record.key == LOOKUP_KEY:  # like a processor that may not write to the status topic, it gives no answer
+            return
         fact = decode(record.value)
         assert isinstance(fact, StepEvent | WorkflowEvent)
         self.facts.append((record.offset, fact))

@@ -81,7 +81,7 @@ def test_a_gate_that_cannot_describe_the_lanes_waits_for_a_slow_console(lacking,
         def read(path):
             if within_ms < 60_000:
                 raise CheckFailed("too slow")
-            return [{"lane": LANE, "consumers": 1}] if path == "/lanes" else []
+            return [{"lane": LANE, "consumers": 1, "undo_checks": []}] if path == "/lanes" else []
 
         return SimpleNamespace(url="slow", read=read)
 

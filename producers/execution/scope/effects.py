@@ -38,6 +38,7 @@ from amends.producers.model.effects import (
     AwaitReport,
     AwaitRollback,
     AwaitStatus,
+    CheckProcessor,
     Effect,
     FindJob,
     Follow,
@@ -68,7 +69,7 @@ from amends.tools.errors import ContractError
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
 _LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
 _ALWAYS_LATER = frozenset(
-    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus, FindJob}
+    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus, FindJob, CheckProcessor}
     | {AwaitEnd, AwaitRollback, AwaitApproval, AwaitReport}
 )
 EVENT_EFFECTS = (WriteEvent, QueueEvent)
@@ -200,6 +201,8 @@ class Scope:
             return self.events.read_others(effect)
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
+        if isinstance(effect, CheckProcessor):
+            return TaskLookup(self._ledger, self.standing_within_ms).refuse_older_processor(self.terms.workflow_id)
         if isinstance(effect, FindJob):
             if not isinstance(self._ledger, AsksProcessors):
                 return None
@@ -231,7 +234,7 @@ class Scope:
             return await asyncio.to_thread(self.events.read_others, effect)
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect.check)
-        if isinstance(effect, ReadLastStatus | FindJob):
+        if isinstance(effect, ReadLastStatus | FindJob | CheckProcessor):
             return await in_own_thread(lambda: self.perform(effect))
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
