@@ -8,7 +8,7 @@ import sys
 
 import grimp
 import pytest
-from tests.architecture.source_roots import IMPURE, PARTS, PURE, portion
+from tests.architecture.source_roots import IMPURE, PURE, portion
 
 BASE = ("schemas", "tools", "kafka", "producers")
 EXTRAS = (
@@ -20,8 +20,7 @@ EXTRAS = (
 
 @pytest.fixture(scope="module")
 def graph() -> grimp.ImportGraph:
-    roots = [f"amends.{part}" for part in PARTS]
-    return grimp.build_graph(*roots, include_external_packages=True, cache_dir=None)
+    return grimp.build_graph("amends", include_external_packages=True, cache_dir=None)
 
 
 def pure_modules(graph: grimp.ImportGraph) -> list[str]:
