@@ -40,6 +40,7 @@ from tests.compatibility.python_api import (
 )
 
 PURPOSES = {
+    "amends": "The entry points `job`, `chat` and `sql`, and the names that most programs need.",
     "amends.integrations": "`intercept`, and the options, results and errors of `protect` for every framework.",
     "amends.integrations.langchain": "`protect` for LangChain. Each [framework](frameworks.md) has such a module.",
     "amends.integrations.tool_loop": "`protect` for a [plain loop](../guide/tool-loops.md) on a model's SDK.",
@@ -173,6 +174,8 @@ def _list_packages(packages: tuple[str, ...]) -> str:
 def _role(path: str) -> str:
     if path in ONLY_MAINTAINED:
         return "Only maintained"
+    if path == "amends":
+        return "Front door"
     package = ".".join(path.split(".")[:2])
     return "Engine" if package in ENGINE else "Extension"
 

@@ -53,12 +53,13 @@ SETTINGS: Purposes = {
 }
 
 NAMES: Purposes = {
+    "Run a job, protect a chat, or undo a tool's SQL": ("amends.job", "amends.chat", "amends.sql"),
     "Declare a tool and its undo": ("amends.tools.compensable", "amends.tools.irreversible", "amends.tools.read_only"),
     "Do that for a tool whose code is not yours": ("amends.tools.contract",),
     "Give a call an idempotency key": ("amends.tools.KEY",),
     "Say whether a call took effect": ("amends.tools.Present", "amends.tools.Absent"),
-    "Run a job as a workflow": ("amends.producers.workflow", "amends.tools.AlreadyEnded"),
-    "Protect an agent": ("amends.integrations.langchain.protect", "amends.integrations.Options"),
+    "Run a block as a workflow": ("amends.producers.workflow", "amends.tools.AlreadyEnded"),
+    "Protect an agent": ("amends.protect", "amends.integrations.Options"),
     "Answer a chat's message once": ("amends.integrations.answering",),
     "Record HTTP requests and SQL": ("amends.integrations.intercept",),
     "Test your undos": ("amends.testing.Sandbox",),

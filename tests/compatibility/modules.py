@@ -43,6 +43,7 @@ DOCUMENTED: dict[str, tuple[str, ...]] = {
     "amends.integrations.dbos": ALL,
     "amends.integrations.durable": ("Options", "Watcher"),
     "amends.testing": ALL,
+    "amends": ALL,
 }
 """The Python API: the names that the manual documents, and the types that their arguments and results have."""
 

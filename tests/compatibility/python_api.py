@@ -226,8 +226,8 @@ def overloads(cls: type, name: str) -> list[Any]:
 def keyword_options(function: Any) -> type | None:
     """Return the `TypedDict` behind `**options: Unpack[...]`. Its keys are the function's real parameters."""
     for parameter in inspect.signature(function).parameters.values():
-        if match := re.fullmatch(r"Unpack\[(\w+)\]", str(parameter.annotation)):
-            return typing.cast("type", inspect.unwrap(function).__globals__[match[1]])
+        if match := re.fullmatch(r"Unpack\[([\w.]+)\]", str(parameter.annotation)):
+            return typing.cast("type", eval(match[1], inspect.unwrap(function).__globals__))
     return None
 
 

@@ -13,7 +13,7 @@ def test_the_button_deletes_the_row(database, sandbox, tmp_path):
     readme = (ROOT / "README.md").read_text("utf-8")
     database.run(re.search(r'-c "(create table .+)"', readme)[1])
     (tmp_path / "todo.py").write_text(re.search(r"```python server\n(.*?)```", readme, re.DOTALL)[1])
-    with patch("amends.integrations.intercept"):  # the fixture intercepts, and ends that after the test
+    with patch("amends.integrations.outgoing.intercept"):  # the fixture intercepts, and ends that after the test
         browser = TestClient(runpy.run_path(str(tmp_path / "todo.py"))["app"])
     page = browser.post("/").text
     message = re.search(r'message="(.+?)"', page)[1]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, assert_type
 
+import amends
 from amends.tools import (
     KEY,
     Absent,
@@ -138,3 +139,21 @@ def identity(x: int) -> int:
 declared = unclassified("a")(identity)
 as_a_tool: DeclaredTool[..., int] = declared
 assert_type(declared(x=1), int)
+
+
+@amends.job("fulfil-{order}")
+def fulfil(order: int) -> str:
+    return str(order)
+
+
+@amends.sql("the task {title}")
+def add_task(title: str) -> int:
+    return len(title)
+
+
+assert_type(fulfil(1), str)
+assert_type(add_task("milk"), int)
+add_task(1)  # type: ignore[arg-type]
+amends.chat([add_task]).turn("ada", 1)
+amends.chat([add_task], undo_within="1h")  # type: ignore[call-overload]
+amends.jobs  # type: ignore[attr-defined]  # noqa: B018

@@ -27,6 +27,7 @@ from tests.frameworks.driver import Driver, EarlyEnding, Reply
 from tests.frameworks.trips import call
 
 from amends.integrations import pydantic_ai as adapter
+from amends.integrations.pydantic_ai import protect
 
 
 def scripted_model(script):
@@ -185,7 +186,7 @@ class PydanticAIDriver(Driver):
         return [{"tools": {name: {"effect": "none"} for name in names}}]
 
     def protect(self, agent, **options):
-        return adapter.protect(agent, **options)
+        return protect(agent, **options)
 
     async def run(self, agent, prompt, thread):
         return reply(agent, thread, await agent.run(prompt, **conversation(agent, thread)))

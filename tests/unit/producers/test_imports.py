@@ -35,6 +35,12 @@ def test_importing_and_declaring_a_tool_load_no_slow_library():
     assert loaded_by(DECLARE) & slow == set()
 
 
+def test_import_amends_loads_no_feature_and_a_job_loads_no_framework():
+    assert {name.split(".")[1] for name in loaded_by("import amends") if name.startswith("amends.")} == {"schemas"}
+    unused = {"amends.integrations.agents", "amends.integrations.outgoing", "amends.testing", "pydantic"}
+    assert loaded_by("import amends; amends.job('job-{id}')(lambda id: None)") & unused == set()
+
+
 def test_the_default_runtime_loads_nothing_for_features_that_are_not_configured():
     unused = {"http.client", "http.server", "amends.kafka.schema_registry.cache", "amends.tools.contracts"}
     unused |= {"amends.kafka.admin.topics", "cryptography", "fastavro", "yaml"}
