@@ -52,14 +52,16 @@ def test_a_killed_client_has_its_files_restored_and_a_newer_edit_is_kept(deploym
     deployment.until(lambda: "files.write_file" in deployment.incidents())
 
 
-def test_undos_run_after_the_proxy_and_its_server_were_killed(deployment, folder):
-    (folder / "a").write_text("before")
+def test_after_a_kill_of_the_proxy_a_session_stays_unless_it_is_to_be_undone(deployment, folder):
     environment = deployment.environment | {"AMENDS_PRODUCER__LEASE_MS": "8s"}
-    with stdio_client(deployment.proxy_command("files"), environment) as client:
-        client.call("write_file", path=f"{folder}/a", content="after")
-        assert (folder / "a").read_text() == "after"
-        kill_tree(client.process.pid)
-    deployment.until(lambda: (folder / "a").read_text() == "before")
+    for name, options in (("kept", ()), ("undone", ("--on-disconnect", "undo"))):
+        (folder / name).write_text("before")
+        with stdio_client(deployment.proxy_command("files", *options), environment) as client:
+            client.call("write_file", path=f"{folder}/{name}", content="after")
+            assert (folder / name).read_text() == "after"
+            kill_tree(client.process.pid)
+    deployment.until(lambda: (folder / "undone").read_text() == "before")
+    assert (folder / "kept").read_text() == "after"  # its lease has expired first, in the same partition
 
 
 def test_closing_keeps_the_work_whatever_calls_failed(deployment, folder):
