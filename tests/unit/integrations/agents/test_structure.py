@@ -17,7 +17,7 @@ PACKAGE = "amends.integrations.agents"
 
 @pytest.mark.slow
 def test_the_agent_core_has_no_import_cycle():
-    graph = grimp.build_graph("amends.integrations", cache_dir=None)
+    graph = grimp.build_graph("amends", cache_dir=None)
     modules = graph.find_descendants(PACKAGE)
     imports = {module: graph.find_modules_directly_imported_by(module) & modules for module in modules}
     assert len(list(graphlib.TopologicalSorter(imports).static_order())) == len(modules) > 40
