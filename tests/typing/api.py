@@ -153,7 +153,6 @@ def add_task(title: str) -> int:
 
 assert_type(fulfil(1), str)
 assert_type(add_task("milk"), int)
-add_task(1)  # type: ignore[arg-type]
+add_task(1)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
 amends.chat([add_task]).turn("ada", 1)
-amends.chat([add_task], undo_within="1h")  # type: ignore[call-overload]
-amends.jobs  # type: ignore[attr-defined]  # noqa: B018
+amends.chat([add_task], undo_within="1h")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]

@@ -53,7 +53,7 @@ def job[**P, R](
 
 
 @overload
-def chat(agent: Functions, **options: Unpack[integrations.Options]) -> ProtectedTools: ...  # type: ignore[overload-overlap]
+def chat(agent: Functions, **options: Unpack[integrations.Options]) -> ProtectedTools: ...
 @overload
 def chat[Agent](agent: Agent, **options: Unpack[integrations.Options]) -> Agent: ...
 def chat(agent: Any, **options: Unpack[integrations.Options]) -> Any:
@@ -66,7 +66,7 @@ def chat(agent: Any, **options: Unpack[integrations.Options]) -> Any:
 
 
 @overload
-def protect(agent: Functions, **options: Unpack[integrations.Options]) -> ProtectedTools: ...  # type: ignore[overload-overlap]
+def protect(agent: Functions, **options: Unpack[integrations.Options]) -> ProtectedTools: ...
 @overload
 def protect[Agent](agent: Agent, **options: Unpack[integrations.Options]) -> Agent: ...
 def protect(agent: Any, **options: Unpack[integrations.Options]) -> Any:
