@@ -36,7 +36,7 @@ def test_importing_and_declaring_a_tool_load_no_slow_library():
 
 
 def test_import_amends_loads_no_feature_and_a_job_loads_no_framework():
-    assert {name.split(".")[1] for name in loaded_by("import amends") if name.startswith("amends.")} == {"schemas"}
+    assert {name for name in loaded_by("import amends") if name.startswith("amends.")} == set()
     unused = {"amends.integrations.agents", "amends.integrations.outgoing", "amends.testing", "pydantic"}
     assert loaded_by("import amends; amends.job('job-{id}')(lambda id: None)") & unused == set()
 
