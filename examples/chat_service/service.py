@@ -15,14 +15,11 @@ from langgraph.types import StateSnapshot
 from pydantic import BaseModel
 from support_graph import graph
 
-from amends.integrations import answering  # amends
-from amends.integrations.langchain import protect  # amends
-from amends.integrations.web import UndoRoutes  # amends
-from amends.producers import undo_async  # amends
+import amends
 
-agent = protect(graph, contracts=["support_contracts"], chat="keep", undo_for="24h")  # amends
+agent = amends.chat(graph, contracts=["support_contracts"])
 app = FastAPI()
-app.mount("/amends", UndoRoutes(lambda request: request.cookies.get("customer")))  # amends
+app.mount("/amends", amends.UndoRoutes(lambda request: request.cookies.get("customer")))
 logger = logging.getLogger(__name__)
 
 Customer = Annotated[str, Cookie()]  # It stands in for a login. Each customer has one thread.
@@ -101,7 +98,7 @@ def act_as_colleague(customer: Customer):
 async def rewind(customer, id):
     """Undo and remove a turn and all later ones. Return the checkpoint before it."""
     turns = chats[customer]
-    receipt = await undo_async(id, thread=customer, by=customer, later=True)  # amends
+    receipt = await amends.undo_async(id, thread=customer, by=customer, later=True)
     if not receipt.is_undone and receipt.refusal != "unknown":  # amends
         raise HTTPException(409, f"An edit first undoes this request and all later ones. {receipt}")
     if id not in turns:
@@ -114,7 +111,7 @@ async def rewind(customer, id):
 
 async def stream(customer, request, input, branch):
     config: RunnableConfig = {"configurable": {"thread_id": customer, "customer": customer, **branch}}
-    with answering(request.id) as turn:  # amends
+    with amends.answering(request.id) as turn:
         try:
             async for message, _ in agent.astream(input, config, stream_mode="messages"):
                 if isinstance(message, AIMessage) and message.text:

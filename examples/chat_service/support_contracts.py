@@ -1,11 +1,13 @@
 import trips
 
-from amends.tools import contract
+import amends
 
 CUSTOMER = "input.config.configurable.customer"
 
-seats = contract("change_seat", effect="reversible", resources=[CUSTOMER], label="the change to seat {seat}")
-extras = contract("book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')", label="your {extra}")
+seats = amends.contract("change_seat", effect="reversible", resources=[CUSTOMER], label="the change to seat {seat}")
+extras = amends.contract(
+    "book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')", label="your {extra}"
+)
 
 
 @seats.capture(writes="input.seat")

@@ -8,9 +8,9 @@ from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from support_tools import book_extra, change_seat
 
-from amends.integrations import undo_last_request  # amends
+import amends
 
-FREE_TOOLS = [change_seat, undo_last_request]
+FREE_TOOLS = [change_seat, amends.undo_last_request]
 TOOLS = [*FREE_TOOLS, book_extra]
 model = support_model.ScriptedModel().bind_tools(TOOLS)
 

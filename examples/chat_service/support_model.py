@@ -9,14 +9,14 @@ from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage, BaseMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
 
-from amends.integrations import without_notes
+import amends
 
 troubled: set[str | None] = set()  # the messages that have had their outage or delay
 
 
 def respond(messages: list[BaseMessage]) -> AIMessage:
     """Ask for each seat, extra and undo that the customer has named, and then claim success."""
-    messages = without_notes(messages)  # only a real model understands them
+    messages = amends.without_notes(messages)  # only a real model understands them
     start = max(number for number, message in enumerate(messages) if message.type == "human")
     wishes = re.findall(r"\b(?:\d+[a-f]|hotel|car|limousine|undo|outage|slowly)\b", messages[start].text.lower())
     if messages[start].id in troubled:

@@ -6,15 +6,14 @@ import sys
 import boto3
 import stripe
 
-from amends.integrations import intercept
-from amends.producers import workflow
+import amends
 
 stripe.api_key = os.environ["STRIPE_KEY"]
 stripe.api_base = os.environ.get("STRIPE_URL", stripe.api_base)
-intercept(contracts=["stripe", "aws"], hosts={"api.stripe.com": stripe.api_base})
+amends.intercept(contracts=["stripe", "aws"], hosts={"api.stripe.com": stripe.api_base})
 
 
-@workflow.run("fulfil-{order}", on_existing="retry")
+@amends.workflow.run("fulfil-{order}")
 def fulfil(order: str, customer: str) -> None:
     charge = stripe.Charge.create(customer=customer, amount=1250, currency="eur", description=order)
     s3 = boto3.client("s3")

@@ -4,7 +4,7 @@ import os
 
 import stripe
 
-from amends.tools import KEY, Accepted, AlreadyUndone, NotUndone, StillThere, Undone, Unknown, compensable
+import amends
 
 
 class NotChargedError(Exception):
@@ -16,8 +16,8 @@ def api():
     return stripe.StripeClient(os.environ["STRIPE_KEY"], base_addresses={"api": address}, max_network_retries=0).v1
 
 
-@compensable("payments.charge", refused_by=(stripe.CardError, NotChargedError), key_ttl="24h")
-def charge(customer: str, card: str, cents: int, *, idempotency_key: str = KEY) -> dict[str, str]:
+@amends.compensable("payments.charge", refused_by=(stripe.CardError, NotChargedError))
+def charge(customer: str, card: str, cents: int, *, idempotency_key: str = amends.KEY) -> dict[str, str]:
     intent = api().payment_intents.create(
         {
             "customer": customer,
@@ -37,22 +37,22 @@ def charge(customer: str, card: str, cents: int, *, idempotency_key: str = KEY) 
     return {"id": intent.id}  # not the whole intent, which holds its client_secret
 
 
-@charge.undo(arguments={"payment": "output.id"}, key_ttl="24h", done_within="10d", residue="two statement lines")
-def refund(payment: str, *, idempotency_key: str = KEY) -> Undone | Accepted | NotUndone:
+@charge.undo(arguments={"payment": "output.id"}, done_within="10d", residue="two statement lines")
+def refund(payment: str, *, idempotency_key: str = amends.KEY) -> amends.Undone | amends.Accepted | amends.NotUndone:
     made = api().refunds.create({"payment_intent": payment}, {"idempotency_key": idempotency_key})
     if made.status == "succeeded":
-        return Undone(made.id)
+        return amends.Undone(made.id)
     if made.status in ("failed", "canceled"):
-        return NotUndone(f"{made.id} is {made.status}", retryable=False, key_refused=True)
-    return Accepted(f"{made.id} is {made.status}")  # pending or requires_action
+        return amends.NotUndone(f"{made.id} is {made.status}", retryable=False, key_refused=True)
+    return amends.Accepted(f"{made.id} is {made.status}")  # pending or requires_action
 
 
-@charge.verify(guards=True)
-def is_refunded(payment: str) -> AlreadyUndone | StillThere | Unknown:
+@charge.verify
+def is_refunded(payment: str) -> amends.AlreadyUndone | amends.StillThere | amends.Unknown:
     refunds = list(api().refunds.list({"payment_intent": payment}).auto_paging_iter())
     repaid = sum(each.amount for each in refunds if each.status == "succeeded")
     if repaid >= api().payment_intents.retrieve(payment).amount:
-        return AlreadyUndone(f"{repaid} cents were refunded")
+        return amends.AlreadyUndone(f"{repaid} cents were refunded")
     if any(each.status in ("pending", "requires_action") for each in refunds):
-        return Unknown("a refund is in progress")
-    return StillThere(f"only {repaid} cents were refunded")
+        return amends.Unknown("a refund is in progress")
+    return amends.StillThere(f"only {repaid} cents were refunded")

@@ -6,14 +6,14 @@ import httpx
 from fastapi import FastAPI, HTTPException
 from shop import reserve_stock
 
-from amends.integrations import intercept
+import amends
 from amends.integrations.asgi import WorkflowMiddleware
 
 BILLING = os.environ["BILLING_URL"]
 
 app = FastAPI()
 app.add_middleware(WorkflowMiddleware, agent="orders", root=True)
-intercept(propagate_to=[BILLING])
+amends.intercept(propagate_to=[BILLING])
 
 
 @app.post("/orders/{order}")

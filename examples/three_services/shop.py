@@ -11,7 +11,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from amends.tools import KEY, compensable
+import amends
 
 
 def folder() -> Path:
@@ -35,8 +35,8 @@ def read_records() -> list[tuple[str, str, str]]:
         return database.execute("SELECT system, action, id FROM records ORDER BY rowid").fetchall()
 
 
-@compensable("shop.reserve_stock")
-def reserve_stock(order: str, *, key: str = KEY) -> str:
+@amends.compensable("shop.reserve_stock")
+def reserve_stock(order: str, *, key: str = amends.KEY) -> str:
     return record("warehouse", "reserved", f"stock-{order}", key)
 
 
@@ -45,8 +45,8 @@ def release_stock(reservation: str) -> None:
     record("warehouse", "released", reservation)
 
 
-@compensable("shop.charge_card")
-def charge_card(order: str, *, key: str = KEY) -> str:
+@amends.compensable("shop.charge_card")
+def charge_card(order: str, *, key: str = amends.KEY) -> str:
     return record("bank", "charged", f"charge-{order}", key)
 
 
@@ -55,8 +55,8 @@ def refund(charge: str) -> None:
     record("bank", "refunded", charge)
 
 
-@compensable("shop.book_pickup")
-def book_pickup(order: str, *, key: str = KEY) -> str:
+@amends.compensable("shop.book_pickup")
+def book_pickup(order: str, *, key: str = amends.KEY) -> str:
     return record("carrier", "booked", f"pickup-{order}", key)
 
 

@@ -143,7 +143,7 @@ def test_sdk_script(bank, monkeypatch, stack):
     monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)
     monkeypatch.setattr(stripe, "api_key", TOKEN)
     monkeypatch.setattr(stripe, "api_base", bank.url)
-    monkeypatch.setattr("amends.integrations.intercept", lambda **options: stack.enter_context(intercept(**options)))
+    monkeypatch.setattr("amends.intercept", lambda **options: stack.enter_context(intercept(**options)))
     buckets = [boto3.resource("s3").create_bucket(Bucket=name) for name in ("receipts", "warehouse")]
     fulfil = runpy.run_path(str(ROOT / "examples" / "sdk_script" / "protected.py"))["fulfil"]
     customer = reset_bank(bank)

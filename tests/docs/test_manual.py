@@ -23,6 +23,7 @@ from tests.architecture.source_roots import PARTS, ROOT, portion
 from tests.security.certificates import Authority
 from tests.support.key_pairs import key_pair
 
+import amends
 from amends.common.config.loader import load_settings
 from amends.console.cli import plugins
 from amends.console.commands.config import sections
@@ -55,6 +56,18 @@ def test_code_in_the_documents_compiles_and_its_amends_imports_exist(text: str) 
             module = importlib.import_module(str(node.module))
             for alias in node.names:
                 assert hasattr(module, alias.name), f"{node.module} has no {alias.name}"
+        if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "amends":
+            assert node.attr in amends.__all__, f"amends has no {node.attr}"
+
+
+def test_the_guides_and_examples_take_each_name_that_amends_exports_from_there() -> None:
+    pages = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
+    for pattern in ("docs/guide/*.md", "docs/recipes/*.md", "examples/*/*.md", "examples/*/*.py"):
+        pages += ROOT.glob(pattern)
+    engines = {"amends.integrations.dbos", "amends.integrations.restate"}  # Their `protect` takes no agent.
+    for page in pages:
+        for module, names in re.findall(r"from (amends\.[\w.]+) import ([\w, ]+)", page.read_text("utf-8")):
+            assert module in engines or set(names.split(", ")).isdisjoint(amends.__all__), f"{page}: {names}"
 
 
 RunBlock = Callable[..., tuple[int, str]]

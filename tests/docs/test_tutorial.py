@@ -128,8 +128,8 @@ def test_the_starters_test_passes_only_for_undos_that_work():
     Path("shop.py").write_text(SHOP)
     Path(".dockerignore").write_text("credentials.json")
     chat, _, served = run("amends init shop").partition("step 2 is:")[2].strip().partition("\n\nUnder `langgraph dev`")
-    assert served.endswith("""graph = protect(graph, contracts=['shop', 'contracts.yaml'], chat="keep")""")
-    assert "from amends.integrations.langchain import protect" in chat
+    assert served.endswith("graph = amends.chat(graph, contracts=['shop', 'contracts.yaml'])")
+    assert "result = graph.invoke(" in chat
     assert len(chat.splitlines()) <= 10
     compile(chat, "chat", "exec")
     assert "\ncredentials.json\n" in Path("Dockerfile.amends.dockerignore").read_text()

@@ -70,7 +70,6 @@ def lines(framework, tmp_path):
     (tmp_path / "shop.py").write_text(DECORATORS[framework] + TOOL)
     command = [Path(sys.executable).with_name("amends"), "init", "shop"]
     printed = subprocess.check_output(command, cwd=tmp_path, text=True).partition("step 2 is:")[2]
-    assert f"from amends.integrations.{framework} import protect" in printed
     return printed.replace("['shop', 'contracts.yaml']", str(travel.CONTRACTS)).replace("...", "loop(task)")
 
 
@@ -79,7 +78,7 @@ def test_the_printed_lines_protect_a_chat_and_show_each_notice(framework, driver
     shown = []
     variables = build_variables(framework, driver, script) | {"text": PROMPT, "chat_id": THREAD, "print": shown.append}
     lines = lines.partition("\nUnder ")[0]
-    start = lines.index("with answering")
+    start = lines.index("with amends.answering")
     exec(lines[:start], variables)
     handler = compile(lines[start:], "chat", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 

@@ -8,6 +8,7 @@ import sys
 import types
 from contextlib import aclosing, nullcontext
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from tests.frameworks import travel
@@ -223,7 +224,7 @@ def example(request, model, backend, monkeypatch):
         if request.param == "anthropic":
             return asyncio.run(read())
         with connect(vendor, model, is_async=False) as client:
-            return answer(client, MODEL, prompt())
+            return answer(client, MODEL, prompt(), f"chat-{uuid4()}", "m1")[0]
 
     return run
 

@@ -1,4 +1,4 @@
-"""`examples/sdk_script`: five added lines protect a script, also when it is killed. On Kafka."""
+"""`examples/sdk_script`: four added lines protect a script, also when it is killed. On Kafka."""
 
 import difflib
 import subprocess
@@ -21,10 +21,10 @@ EXAMPLE = ROOT / "examples" / "sdk_script"
 DEADLINE_S = 180
 
 
-def test_the_protected_script_only_adds_five_lines_which_the_guide_shows():
+def test_the_protected_script_only_adds_four_lines_which_the_guide_shows():
     plain, protected = ((EXAMPLE / name).read_text().splitlines() for name in ("plain.py", "protected.py"))
     changes = [line for line in difflib.ndiff(plain, protected) if line[0] in "+-"]
-    assert len(changes) <= 5
+    assert len(changes) <= 4
     assert all(line.startswith("+") for line in changes)
     guide = (ROOT / "docs" / "guide" / "outgoing-calls.md").read_text()
     assert all(f"+{line[2:]}\n" in guide for line in changes)

@@ -7,8 +7,8 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
+import amends
 from amends.integrations.temporal import AmendsPlugin
-from amends.tools import contract
 
 
 @activity.defn
@@ -26,7 +26,7 @@ class Trip:
         raise ApplicationError("no hotel")  # the seat is released
 
 
-seat = contract("reserve_seat", effect="compensable", key_argument="request_id")
+seat = amends.contract("reserve_seat", effect="compensable", key_argument="request_id")
 
 
 @seat.undo(arguments={"reservation": "output"}, idempotency="natural", commutes=True)

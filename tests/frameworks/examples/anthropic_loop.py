@@ -1,8 +1,8 @@
 from travel_tools import SCHEMAS, book_car, book_flight
 
-from amends.integrations.tool_loop import protect
+import amends
 
-tools = protect([book_flight, book_car], contracts=["travel_tools"])
+tools = amends.protect([book_flight, book_car], contracts=["travel_tools"])
 
 
 async def answer(client, model, messages):

@@ -6,7 +6,7 @@ from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessage
 from langchain_core.outputs import ChatGeneration, ChatResult
 
-from amends.integrations.langchain import protect
+import amends
 
 OUTAGES = ["Oslo"]
 
@@ -31,4 +31,4 @@ class ScriptedModel(BaseChatModel):
 
 
 graph = create_agent(ScriptedModel(), [book_hotel])
-graph = protect(graph, chat="keep")
+graph = amends.chat(graph)

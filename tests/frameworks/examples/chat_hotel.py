@@ -1,10 +1,10 @@
 from pathlib import Path
 
-from amends.tools import KEY, Absent, InUse, Present, Step, StillThere, Undone, compensable, current_step
+import amends
 
 
-@compensable("hotel.book", label="the booking in {city}", refused_when="output.status == 'sold out'")
-def book_hotel(city: str, *, key: str = KEY) -> dict[str, str]:
+@amends.compensable("hotel.book", label="the booking in {city}", refused_when="output.status == 'sold out'")
+def book_hotel(city: str, *, key: str = amends.KEY) -> dict[str, str]:
     """Book a hotel."""
     if city == "Atlantis":
         return {"status": "sold out"}
@@ -18,15 +18,15 @@ def cancel(booking: str, city: str) -> None:
 
 
 @book_hotel.probe
-def find(step: Step) -> Present | Absent:
-    return Present({"id": step.key}) if Path(f"{step.key}.booking").exists() else Absent()
+def find(step: amends.Step) -> amends.Present | amends.Absent:
+    return amends.Present({"id": step.key}) if Path(f"{step.key}.booking").exists() else amends.Absent()
 
 
-@book_hotel.verify(guards=True)
-def check(booking: str, city: str) -> Undone | StillThere | InUse:
+@book_hotel.verify
+def check(booking: str, city: str) -> amends.Undone | amends.StillThere | amends.InUse:
     file = Path(f"{booking}.booking")
     if not file.exists():
-        return Undone()
-    if "hotel.move" in current_step().undone_first:  # This turn has changed the city. That tool's check decides.
-        return StillThere()
-    return StillThere() if file.read_text() == f"{city}\n" else InUse("the city was changed")
+        return amends.Undone()
+    if "hotel.move" in amends.current_step().undone_first:  # This turn has changed the city. That tool's check decides.
+        return amends.StillThere()
+    return amends.StillThere() if file.read_text() == f"{city}\n" else amends.InUse("the city was changed")

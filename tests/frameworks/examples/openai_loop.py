@@ -1,12 +1,12 @@
 from travel_tools import SCHEMAS, book_car, book_flight
 
-from amends.integrations.tool_loop import protect
+import amends
 
-tools = protect([book_flight, book_car], contracts=["travel_tools"], chat="keep")
+tools = amends.chat([book_flight, book_car], contracts=["travel_tools"])
 
 
-def answer(client, model, messages, chat_id=None):
-    with tools.task(thread=chat_id) as task:
+def answer(client, model, messages, chat_id, message_id):
+    with tools.turn(chat_id, message_id) as task:
         history = [*messages, {"role": "system", "content": task.note}] if task.note else [*messages]
         for _ in range(10):
             choice = client.chat.completions.create(model=model, messages=history, tools=SCHEMAS).choices[0]
@@ -22,4 +22,4 @@ def answer(client, model, messages, chat_id=None):
             for result in task.call_tools(calls):
                 history.append({"role": "tool", "tool_call_id": result.id, "content": result.text})
     messages[:] = history  # Only now, so that a retry does not see results that were undone.
-    return choice.message.content
+    return choice.message.content, task.turn.notice

@@ -8,11 +8,10 @@ from collections.abc import Sequence
 from amends.integrations.agents.subagents.frameworks import list_loaded
 
 _LINES = """\
-from amends.integrations import answering
-from amends.integrations.{adapter} import protect
+import amends
 
-{name} = protect({name}, contracts={sources}, chat="keep")
-with answering(message_id) as turn:  # For each message. A resent message has the same id.
+{name} = amends.chat({name}, contracts={sources})
+with amends.answering(message_id) as turn:  # For each message. A resent message has the same id.
     try:
         {call}
     finally:
@@ -43,10 +42,10 @@ _SERVED = """
 
 Under {servers}, which {loads}, step 2 is only:
 
-from amends.integrations.{adapter} import protect
+import amends
 
 # The client receives the notice as `amends_notice`; see `amends docs {page}`.
-{name} = protect({name}, contracts={sources}, chat="keep")"""
+{name} = amends.chat({name}, contracts={sources})"""
 
 # For each adapter whose framework has a server: what the server loads, and the page that describes it.
 _SERVERS = {
@@ -88,7 +87,7 @@ def render_chat(sources: Sequence[str]) -> str:
     """Return the lines for the project's framework."""
     adapter = _find_adapter()
     name, call = _USAGE[adapter]
-    lines = _LINES.format(adapter=adapter, name=name, sources=list(sources), call=call)
+    lines = _LINES.format(name=name, sources=list(sources), call=call)
     if adapter in _SERVERS:
-        lines += _SERVED.format(adapter=adapter, sources=list(sources), **_SERVERS[adapter])
+        lines += _SERVED.format(sources=list(sources), **_SERVERS[adapter])
     return lines

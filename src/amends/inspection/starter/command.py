@@ -89,9 +89,9 @@ def _list_steps(project: Project) -> list[str]:
     )
     return [
         review,
-        f"Protect your agent with protect(..., contracts={list(project.sources)}); see `amends docs tutorial`.\n"
-        "   If a queue retries its jobs, run the agent in answering(job_id), or plain code in\n"
-        '   workflow(job_id, on_existing="retry"); see `amends docs guide/jobs`.',
+        f"Protect your agent with amends.protect(..., contracts={list(project.sources)}); see `amends docs tutorial`.\n"
+        "   If a queue retries its jobs, run the agent in amends.answering(job_id), or declare plain code with\n"
+        '   @amends.job("fulfil-{order}"); see `amends docs guide/jobs`.',
         "Complete the TODOs in test_undos.py, and run it:\n     python -m pytest -s test_undos.py",
         f"Run amends on this machine, and start your agent in this directory:\n     amends up {sources}",
         f"For production, complete {SETTINGS}, and follow the top of compose.amends.yaml.",
