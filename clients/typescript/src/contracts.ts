@@ -21,6 +21,7 @@ export interface Undo {
   /** The longest time for which `run` can keep running. Default: `5m`. */
   settles_in?: Duration
   lease?: Duration
+  /** How long the service remembers an idempotency key. Default: `24h`. */
   key_ttl?: Duration
   window?: Duration
   residue?: string
@@ -40,6 +41,11 @@ export interface Contract {
   probe?: Handler<Probed>
   /** Returns whether the undo has taken effect. It gets the undo's values and key. */
   verify?: Handler<boolean>
+  /**
+   * Whether `verify` also runs before the undo, which is skipped if it returns true. Use false if the undo does more
+   * than `verify` can see. Default: true, unless the undo's `idempotency` is `natural`.
+   */
+  guards?: boolean
   /** Use `key` only if the tool sends its key to a service that recognises a repeat. Default: `neither`. */
   idempotency?: 'key' | 'natural' | 'neither'
   /** What happens to a call that equals an earlier one. Default: a model gets the `result`, and a program's runs. */
@@ -47,6 +53,7 @@ export interface Contract {
   lease?: Duration
   /** The longest time for which the service can keep working on a request whose answer was lost. Default: `1m`. */
   settles_in?: Duration
+  /** How long the service remembers an idempotency key. Default: `24h`. */
   key_ttl?: Duration
   resources?: string[]
   optional?: boolean
@@ -65,12 +72,12 @@ export interface Contract {
 export type Contracts = Record<string, Contract>
 
 /** Return a contract as the gateway takes it. JSON leaves out the undo's function. */
-export function declare(tool: string, { probe, verify, ...entry }: Contract): object {
+export function declare(tool: string, { probe, verify, guards, ...entry }: Contract): object {
   for (const [name, handler] of Object.entries({ probe, verify, 'undo.run': entry.undo && (entry.undo.run ?? {}) })) {
     if (handler && typeof handler !== 'function') throw new TaskError('invalid', `${tool}.${name} must be a function.`)
   }
   if (!entry.undo && (entry.effect === 'compensable' || entry.effect === 'reversible')) {
     warnOnce(`the tool ${tool} is ${entry.effect} but has no undo, so a rollback leaves its calls to an operator.`)
   }
-  return { ...entry, probe: probe && {}, verify: verify && {} }
+  return { ...entry, probe: probe && {}, verify: verify && { guards } }
 }

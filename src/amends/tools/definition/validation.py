@@ -69,7 +69,7 @@ def check_takes_handlers(tool: ToolDeclaration, handler: Handler) -> None:
     without an effect of its own can only have a guard, for the transactions in which it sends SQL.
     """
     of_any = handler.role in (Role.PROBE, Role.PREFLIGHT)
-    if tool.effect is Effect.NONE and handler.guards:
+    if tool.effect is Effect.NONE and handler.role is Role.VERIFY and handler.guards is not False:
         check_before_call(tool, handler)
     elif tool.effect is Effect.NONE or (not of_any and tool.effect not in UNDOABLE):
         raise ContractError(
@@ -186,12 +186,12 @@ def check_before_call(tool: ToolDeclaration, handler: Handler, supplied: tuple[s
     known = tool.shape.recorded
     role = handler.role
     if handler.needs_step or handler.takes_key:
-        why = "this guard's tool is not recorded" if handler.guards else f"a {role} runs before the call"
+        why = "this guard's tool is not recorded" if role is Role.VERIFY else f"a {role} runs before the call"
         raise ContractError(
             f"{handler.location}: {why}, so it cannot take the step or the key. It can take "
             f"these arguments of {tool.name}: {', '.join(known) or '(none)'}."
         )
-    if tool.shape.asynchronous < shape.asynchronous and not handler.guards:
+    if tool.shape.asynchronous < shape.asynchronous and role is not Role.VERIFY:
         raise ContractError(
             f"{handler.location}: {tool.name} is synchronous, so its {role} cannot be awaited. Make the {role} a plain "
             "function too, or make the tool a coroutine function."

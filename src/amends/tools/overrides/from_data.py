@@ -46,7 +46,7 @@ from amends.tools.arguments.amounts import AMOUNT_OPTIONS, amount_expressions
 from amends.tools.arguments.expressions import paths_read, with_parsed_reads
 from amends.tools.definition.accepted_undos import warn_of_unconfirmed_undo, with_landing_time
 from amends.tools.definition.expression_checks import checked_expression, find_resource_error
-from amends.tools.definition.handlers import Role
+from amends.tools.definition.handlers import Role, should_guard
 from amends.tools.definition.options import (
     END_OF_RUN,
     DataShape,
@@ -56,6 +56,7 @@ from amends.tools.definition.options import (
     build_contract,
     build_probe_terms,
     build_undo_terms,
+    check_guards,
     is_lane,
 )
 from amends.tools.definition.signature import Shape
@@ -83,7 +84,7 @@ _OF_UNDO = ("window", "residue")  # undo options that may also be given at the t
 _OPTIONS = {
     Role.UNDO: tuple(name for name in UndoOptions.__annotations__ if name not in _OF_CODE),
     Role.PROBE: tuple(ProbeOptions.__annotations__),
-    Role.VERIFY: (),
+    Role.VERIFY: ("guards",),
 }
 _OF_CALL = tuple(name for name in ToolOptions.__annotations__ if name not in END_OF_RUN)
 _KEYS = ("effect", *map(str, _OPTIONS), *_OF_UNDO, *_OF_CALL)
@@ -181,7 +182,10 @@ def _with_call(where: str, base: Contract, effect: Effect, options: Any, shape: 
     written = DataShape(where, "key" if shape is None else shape.key_name)
     spec = build_contract(effect, base.tool_name, written, options)
     spec = replace(spec, refused_by=options.get("refused_by", ()))
-    contract = replace(_overridden(base, spec, options), effect=effect, call=_overridden(base.call, spec.call, options))
+    call = _overridden(base.call, spec.call, options)
+    if "idempotency" in options and call.key_ttl_ms is None:
+        call = replace(call, key_ttl_ms=spec.call.key_ttl_ms)
+    contract = replace(_overridden(base, spec, options), effect=effect, call=call)
     if spec.attributes:
         replaced = AMOUNT_OPTIONS if "amount" in options else ()  # these replace those below as a whole
         kept = {name: value for name, value in base.attributes.items() if name not in replaced}
@@ -322,8 +326,14 @@ def _with_verify(where: str, contract: Contract, described: Mapping[str, Any]) -
         raise ContractError(
             f"{where} checks whether an undo took effect, but the tool has no undo. Add `undo`, or use `probe`."
         )
+    check_guards(where, given := spec.get("guards"))
+    if contract.verify is not None and given is not None and not _is_request(spec, Role.VERIFY):
+        return replace(contract, verify=replace(contract.verify, guards=given))
     request, fields = _requested(where, Role.VERIFY, spec, contract)
-    return replace(contract, verify=VerifyTerms(**fields, guards="in_use_when" in request.cases))
+    guards = should_guard(given, contract.undo, can_object="in_use_when" in request.cases)
+    if guards and "still_there_when" not in request.cases:
+        raise ContractError(f"{where} runs before the undo, and could never allow it. Add still_there_when.")
+    return replace(contract, verify=VerifyTerms(**fields, guards=guards))
 
 
 # --- the whole ------------------------------------------------------------------------------------------------------

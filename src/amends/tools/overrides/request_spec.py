@@ -2,6 +2,7 @@
 
     http: {method: GET, url: "{base}/issues/{output.number}"}
     undone_when: [404, "body.state == 'closed'"]
+    still_there_when: "body.state == 'open'"
 
 The contract stores this mapping as JSON in the handler's `specification`. Anyone who can write to the ledger can forge
 one, so the compensator validates it by the same rules as the agent. It contains no host and no secret. `{base}` and the
