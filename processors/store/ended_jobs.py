@@ -5,6 +5,8 @@ Only lookups read this. Routing does not, so replays and the console decide as t
 An entry has 16 bytes: a digest of the id, the ending, and the second until which it counts. The digest's first byte
 chooses a bucket, which holds its entries in order of arrival. The changelog stores a bucket in numbered pages. When a
 bucket grows, it drops its oldest pages if they have expired, or if it has exceeded its share of the limit.
+
+Ids that count for less than a day have buckets and room of their own, so that plain workflows never displace jobs.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from struct import Struct
 from amends.processors.model.state import Header
 from amends.processors.store.changelog import ENDED_PREFIX
 from amends.schemas.commands import Phase
-from amends.schemas.rules.jobs import Attempt
+from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, Attempt
 
 IDS_MAX = 16_000_000
 """The least room over all partitions. The setting `room_mb` can give each partition more than its share."""
@@ -26,6 +28,7 @@ _ENTRY = Struct(">11sBI")
 ID_BYTES = _ENTRY.size
 _PAGE_BYTES = 16 * _ENTRY.size
 _BUCKETS = 256
+_SHELVES = _LONG, _BRIEF = 0, _BUCKETS  # the first bucket of each kind of id
 _SAMPLE_MIN_MS = 3_600_000
 _MARGIN = 1.3  # buckets fill unevenly, and rates vary
 _SECOND_MAX = 2**32 - 1
@@ -55,12 +58,13 @@ class EndedJobs:
         if held is not None and _is_undone_with_parent(held):
             return None
         digest = _digest(workflow_id)
-        bucket = self._buckets[digest[0]]
-        at = bucket.rfind(digest)
-        if at < 0:
-            return None
-        _, index, until_s = _ENTRY.unpack_from(bucket, at)
-        return _ENDINGS[index] if now_ms < until_s * 1000 else None
+        for shelf in _SHELVES:
+            bucket = self._buckets[shelf + digest[0]]
+            if (at := bucket.rfind(digest)) >= 0:
+                _, index, until_s = _ENTRY.unpack_from(bucket, at)
+                if now_ms < until_s * 1000:
+                    return _ENDINGS[index]
+        return None
 
     def add(self, header: Header, now_ms: int) -> None:
         """Note a run that is being evicted."""
@@ -69,7 +73,8 @@ class EndedJobs:
             return
         until_s = min(_SECOND_MAX, _find_expiry_ms(header) // 1000) if ending else 0  # 0 hides an earlier entry
         digest = _digest(header.workflow_id)
-        number = digest[0]
+        is_brief = header.remember_for_ms <= PLAIN_REMEMBERED_MS and not header.parent_link
+        number = digest[0] + (_BRIEF if is_brief else _LONG)
         bucket = self._buckets[number]
         last_page = len(bucket) // _PAGE_BYTES
         bucket += _ENTRY.pack(digest, _ENDINGS.index(ending or Attempt.SUCCEEDED), until_s)
@@ -90,11 +95,15 @@ class EndedJobs:
         Ids leave in order of arrival, so the latest expiries of a bucket and of its first page show how long the
         bucket took to fill. There is no estimate until a quarter of the room is used, so that one batch causes none.
         """
-        used_bytes = sum(map(len, self._buckets.values()))
+        return max(self._estimate_need_bytes(shelf, now_ms) for shelf in _SHELVES)
+
+    def _estimate_need_bytes(self, shelf: int, now_ms: int) -> int:
+        buckets = [self._buckets[shelf + number] for number in range(_BUCKETS)]
+        used_bytes = sum(map(len, buckets))
         room_bytes = self._bucket_bytes_max * _BUCKETS
         if used_bytes < room_bytes // 4:
             return 0
-        bucket = max(self._buckets.values(), key=len)
+        bucket = max(buckets, key=len)
         first_ms = _find_last_expiry_ms(bucket[:_PAGE_BYTES])
         last_ms = _find_last_expiry_ms(bucket)
         period_ms = last_ms - now_ms

@@ -58,7 +58,15 @@ from amends.schemas.attributes.chats import (
 )
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
-from amends.schemas.attributes.jobs import CHOICE, COMMITTED, OWN_TABLE, RETRY_WITHIN, UNANSWERED, UNDONE_IDS
+from amends.schemas.attributes.jobs import (
+    CHOICE,
+    COMMITTED,
+    OWN_TABLE,
+    REMEMBER_FOR,
+    RETRY_WITHIN,
+    UNANSWERED,
+    UNDONE_IDS,
+)
 from amends.schemas.attributes.lookups import CHILD_SKIPS
 from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
 from amends.schemas.attributes.undos import REPLIES_WITHIN
@@ -152,7 +160,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
         undo_for_ms = min(max(0, int_attribute(event, UNDO_FOR)), UNDO_FOR_MAX_MS)
         workflow.put_header(replace(workflow.header, undo_for_ms=undo_for_ms))
         undo_requests.apply_notes(workflow, event)
-    if event.attributes.get(ON_EXISTING) == RETRY:
+    if event.attributes.get(ON_EXISTING) == RETRY or REMEMBER_FOR in event.attributes:
         waiting_jobs.read_options(workflow, event)
     if (unread := policy_error(workflow.header)) is not None:
         workflow.with_incident("policy_unreadable", f"{unread}; the default policy applies", offset, at_ms)

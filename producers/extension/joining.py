@@ -31,6 +31,7 @@ def configure(
     keeps_finished: bool = False,
     attributes: tuple[tuple[str, str], ...] = (),
     around_late_start: Callable[[], AbstractContextManager[None]] | None = None,
+    remembered_ms: int | None = None,
 ) -> None:
     """Set the options of a workflow that only integrations have. Call this before the workflow is entered.
 
@@ -47,6 +48,7 @@ def configure(
         attributes: Further ones for its STARTED.
         around_late_start: Puts the workflow's start off until its first side effect, and wraps that start. An error
             from it refuses this and every later side effect.
+        remembered_ms: The default of `remember_for`. It is 0 for a generated id, which never comes again.
     """
     new._session.thread = thread or new._session.thread
     new._session.keeps_answer |= keeps_answer
@@ -59,6 +61,8 @@ def configure(
         new._session.tracking = tracking
     if joining is not None:
         new._session.joining = joining
+    if remembered_ms is not None:
+        new._session.remembered_ms = remembered_ms
 
 
 def handle_of(entered: workflow) -> WorkflowHandle | None:

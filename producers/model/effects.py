@@ -234,10 +234,6 @@ class FindJob(Record):
     workflow_id: str = ""  # another workflow to ask about
 
 
-class CheckProcessor(Record):
-    """Raise `LedgerUnavailable` if this workflow's processor answers soon, and is older than this process."""
-
-
 class MatchSavepoint(Record):
     """Count a savepoint. Result: True if an earlier scope already took it at this position, so it needs no write."""
 
@@ -466,7 +462,6 @@ Effect = (
     | ListAbandoned
     | ReadLastStatus
     | FindJob
-    | CheckProcessor
     | MatchSavepoint
     | KeepSavepoint
     | DoubtSavepoint

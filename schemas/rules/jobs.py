@@ -2,11 +2,10 @@
 
 Suppose that a job creates a subscription and fails. Its retry finds the subscription, writes nothing and succeeds. The
 first attempt's undo then deletes the subscription. No later check can notice that, so a retry must not even read before
-the earlier attempt is undone. A lock would be no alternative, because it would have to cover reads. The default of
-`on_existing` stays `refuse`, because programs may rely on it to drop duplicates.
+the earlier attempt is undone. A lock would be no alternative, because it would have to cover reads.
 
-`judge_attempt` is that rule for `on_existing="retry"`, for the web and Celery middleware, and for `answering`, which
-the gateway uses too. Only the first keeps its id. The others derive an id for each attempt.
+`judge_attempt` is that rule for a root workflow, for the web and Celery middleware, and for `answering`, which the
+gateway uses too. Only the first keeps its id. The others derive an id for each attempt.
 
 With `retry_within`, a run has several *tries*, and is undone only when the job is given up. The processor keeps it open
 between them (`processors.transitions.waiting_jobs`), and a try gets the results of the earlier ones
@@ -33,6 +32,10 @@ from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
 RETRY = "retry"
 """The value of `on_existing` in a job's STARTED. Processors treat it like `refuse`."""
 
+# For how long an ended id is refused without `remember_for`.
+JOB_REMEMBERED_MS = 14 * 86_400_000  # SQS keeps a message for that long at most
+PLAIN_REMEMBERED_MS = 20 * 3_600_000  # a nightly workflow can keep its id
+CONSTANT_REMEMBERED_MS = 3_600_000  # such an id names a schedule
 
 # The values of `TAKEOVER`.
 NOW = "now"

@@ -14,6 +14,7 @@ from confluent_kafka import Producer
 from tests.support.kafka_helpers import eventually
 
 from amends.kafka.access.default_broker import load_kafka_settings
+from amends.kafka.admin.status_shards import WritableShards
 from amends.kafka.produce.transactions import Checkpointer
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.runtime.interfaces import BEFORE_CHECKPOINT
@@ -43,7 +44,9 @@ def main(moment: str) -> None:
     Checkpointer._send_offsets = freeze_inside
     kafka = load_kafka_settings(None)
     settings = ProcessorSettings(application_id=kafka.topic_prefix)
-    engine = TransactionalEngine(kafka, settings, state_machine_factory(kafka, settings), faults=freeze_before)
+    engine = TransactionalEngine(
+        kafka, settings, state_machine_factory(kafka, settings, WritableShards(kafka)), faults=freeze_before
+    )
     # The broker must not end the transaction while the test looks at it. Only the successor does that.
     object.__setattr__(engine._recovery, "transaction_timeout_ms", 600_000)
     threading.Thread(target=engine.run, daemon=True).start()

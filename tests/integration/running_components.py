@@ -65,7 +65,9 @@ def two_processors(settings: KafkaSettings) -> Iterator[list[Watched]]:
         folds.append(Watched(partition, terms))
         return folds[-1]
 
-    terms = PartitionConfig(settings.topics, frozenset(settings.lanes), grace_ms=4_000)
+    terms = PartitionConfig(
+        settings.topics, frozenset(settings.lanes), grace_ms=4_000, status_shards=settings.wanted_shards
+    )
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
     engines = [TransactionalEngine(settings, processor, fold) for _ in range(2)]
     threads = [threading.Thread(target=engine.run) for engine in engines]

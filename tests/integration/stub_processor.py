@@ -13,8 +13,8 @@ from amends.schemas.attributes.workflows import RULES
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import record_key
-from amends.schemas.rules.lookups import LOOKUP_KEY
-from amends.schemas.rules.versions import CURRENT_RULES
+from amends.schemas.rules.lookups import parse_lookup
+from amends.schemas.rules.versions import CURRENT_RULES, RULES_HEADER
 from amends.schemas.serialization.codec import decode, encode
 
 
@@ -67,9 +67,17 @@ class Answerer:
                     self._fold(record)
 
     def _fold(self, record: Record) -> None:
-        if record.key == LOOKUP_KEY:  # like a processor that may not write to the status topic, it gives no answer
-            return
         fact = decode(record.value)
+        if lookup := parse_lookup(fact):  # it remembers no ends
+            self._publisher.send(
+                self._settings.topics.status,
+                key=lookup.answer_key,
+                value=None,
+                headers=[(RULES_HEADER, b"%d" % CURRENT_RULES)],
+                partition=lookup.shard,
+                on_done=lambda _: None,
+            )
+            return
         assert isinstance(fact, StepEvent | WorkflowEvent)
         self.facts.append((record.offset, fact))
         self._folded[fact.workflow_id] = record.offset

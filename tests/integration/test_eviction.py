@@ -182,9 +182,10 @@ def test_a_rolled_back_workflow_is_looked_up_after_its_eviction_and_compaction(
 
 
 def test_a_resumed_parent_finds_its_evicted_child(settings: KafkaSettings, publisher: Publisher) -> None:
+    grace_ms = 3_000  # a child begins within half of it
     terms = PartitionConfig(
-        settings.topics, frozenset(settings.lanes), grace_ms=3_000
-    )  # a child begins within half of it
+        settings.topics, frozenset(settings.lanes), grace_ms=grace_ms, status_shards=settings.wanted_shards
+    )
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
     engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, terms))
     thread, runtime = threading.Thread(target=engine.run), kafka_runtime(settings)

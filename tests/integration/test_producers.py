@@ -91,7 +91,7 @@ async def test_an_id_in_use_is_refused_and_can_be_resumed(runtime: Runtime, proc
         first = await reserve("cup")
         wf.leave_open("3d")
     assert isinstance(wf.outcome, LeftOpen)
-    with pytest.raises(AlreadyRunning), workflow("w", runtime=runtime):
+    with pytest.raises(AlreadyRunning), workflow("w", on_existing="refuse", runtime=runtime):
         charge("cus_1", 1)
     async with workflow("w", on_existing="resume", runtime=runtime) as wf:
         assert await reserve("cup") == first

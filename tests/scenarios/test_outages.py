@@ -249,9 +249,10 @@ def test_a_jobs_retry_does_not_wait_for_a_reported_outage(sandbox, others):
     for id in [*map(str, range(others)), "order"]:
         fail_in_outage(pay, id)
     sandbox.advance("5m")
-    with pytest.raises(LedgerUnavailable, match="breaker_open"), workflow("order", on_existing="retry"):
+    earlier = len(sandbox.events())
+    with pytest.raises(LedgerUnavailable, match="breaker_open"), workflow("order"):
         pytest.fail("the job has run before its refund")
-    assert sum(getattr(each, "attributes", {}).get("on_existing") == "retry" for each in sandbox.events()) == 1
+    assert sum("on_existing" in each.attributes for each in sandbox.events()[earlier:]) == 1
     pay.error = None
     sandbox.advance("3m")
     with workflow("order", on_existing="retry"):

@@ -17,6 +17,7 @@ from tests.support.kafka_helpers import eventually
 
 from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
+from amends.kafka.admin.status_shards import WritableShards
 from amends.kafka.settings import KafkaSettings
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
@@ -57,7 +58,9 @@ def processor(kafka: KafkaSettings, *, refold: bool = False) -> Iterator[Running
     """A processor whose application id is the topics' prefix. What ends it is raised at the end of the block."""
     settings = ProcessorSettings(application_id=kafka.topic_prefix)
     check_start(kafka, refold=refold, application_id=settings.application_id)
-    engine = TransactionalEngine(kafka, settings, state_machine_factory(kafka, settings), refold=refold)
+    engine = TransactionalEngine(
+        kafka, settings, state_machine_factory(kafka, settings, WritableShards(kafka)), refold=refold
+    )
     raised: list[BaseException] = []
 
     def run() -> None:

@@ -15,6 +15,7 @@ from tests.support.kafka_helpers import eventually
 
 from amends.console.operations.read_topics import read_topics
 from amends.kafka import KafkaSettings
+from amends.kafka.admin.status_shards import WritableShards
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record
@@ -42,7 +43,9 @@ def create_installation(bootstrap_servers: str) -> KafkaSettings:
 
 def build_engine(settings: KafkaSettings, *, refold: bool = False) -> TransactionalEngine:
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
-    return TransactionalEngine(settings, processor, state_machine_factory(settings, processor), refold=refold)
+    return TransactionalEngine(
+        settings, processor, state_machine_factory(settings, processor, WritableShards(settings)), refold=refold
+    )
 
 
 @contextlib.contextmanager

@@ -38,7 +38,6 @@ from amends.producers.model.effects import (
     AwaitReport,
     AwaitRollback,
     AwaitStatus,
-    CheckProcessor,
     Effect,
     FindJob,
     Follow,
@@ -58,18 +57,18 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import AsksProcessors, ChecksOffsets, History
+from amends.producers.model.ledger import AsksProcessors, ChecksOffsets, History, KnownJob
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import SALT_SUFFIX, digest
-from amends.tools.errors import ContractError
+from amends.tools.errors import ContractError, LedgerUnavailable
 
 Look = AwaitStatus | AwaitEnd | AwaitRollback | AwaitPendingWrites | AwaitProcessed | AwaitApproval | AwaitReport
 _LOOKS = (AwaitStatus, AwaitEnd, AwaitRollback, AwaitPendingWrites, AwaitProcessed, AwaitApproval, AwaitReport)
 _ALWAYS_LATER = frozenset(
-    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus, FindJob, CheckProcessor}
+    {WriteEvent, Invoke, ReadImage, AskPreflight, Follow, ReadHistory, ReadLastStatus, FindJob}
     | {AwaitEnd, AwaitRollback, AwaitApproval, AwaitReport}
 )
 EVENT_EFFECTS = (WriteEvent, QueueEvent)
@@ -192,7 +191,7 @@ class Scope:
             late_start.run()
         if isinstance(effect, _LOOKS):
             found = self.status.changed.wait(*self._looked_for(effect))
-            if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
+            if found is None and self._awaits_start(effect):
                 self._require_known_ledger()
             return self._wait_result(effect, found)
         if isinstance(effect, ReadHistory):
@@ -201,14 +200,8 @@ class Scope:
             return self.events.read_others(effect)
         if isinstance(effect, AskPreflight):
             return _run_check(effect.check)
-        if isinstance(effect, CheckProcessor):
-            return TaskLookup(self._ledger, self.standing_within_ms).refuse_older_processor(self.terms.workflow_id)
         if isinstance(effect, FindJob):
-            if not isinstance(self._ledger, AsksProcessors):
-                return None
-            return TaskLookup(self._ledger, self.standing_within_ms).find_job(
-                effect.workflow_id or self.terms.workflow_id
-            )
+            return self._find_job(effect.workflow_id or self.terms.workflow_id)
         assert isinstance(effect, ReadLastStatus), effect
         return self._read_last_status(effect)
 
@@ -227,14 +220,14 @@ class Scope:
             await in_own_thread(late_start.run)
         if isinstance(effect, _LOOKS):
             found = await self.status.changed.wait_async(*self._looked_for(effect))
-            if found is None and isinstance(effect, AwaitStatus) and effect.is_required:
+            if found is None and self._awaits_start(effect):
                 await asyncio.to_thread(self._require_known_ledger)
             return self._wait_result(effect, found)
         if isinstance(effect, ReadOthers):
             return await asyncio.to_thread(self.events.read_others, effect)
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect.check)
-        if isinstance(effect, ReadLastStatus | FindJob | CheckProcessor):
+        if isinstance(effect, ReadLastStatus | FindJob):
             return await in_own_thread(lambda: self.perform(effect))
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
@@ -263,6 +256,21 @@ class Scope:
 
     def _find_offset_problem(self) -> str:
         return "" if self._checker is None else self._checker.find_offset_problem(self.terms.workflow_id)
+
+    def _awaits_start(self, effect: Look) -> bool:
+        if isinstance(effect, AwaitProcessed):
+            return self.status.latest is None
+        return isinstance(effect, AwaitStatus) and effect.is_required
+
+    def _find_job(self, workflow_id: str) -> KnownJob | None:
+        if not isinstance(self._ledger, AsksProcessors):
+            return None
+        try:
+            return TaskLookup(self._ledger, self.standing_within_ms).find_job(workflow_id)
+        except LedgerUnavailable as error:
+            if error.__cause__ is None:  # Kafka has answered
+                self._require_known_ledger()
+            raise
 
     def _require_known_ledger(self) -> None:
         """Raise if processors refuse this ledger. Asking only after their silence keeps the check off every start."""

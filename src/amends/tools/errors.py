@@ -145,7 +145,7 @@ class AlreadyRunning(_AboutStep):
 
 
 class AlreadyEnded(AlreadyRunning):
-    """A job with `on_existing="retry"` will not run again, so its queue can drop it.
+    """A workflow has ended for good and will not run again, so its queue can drop it.
 
     Attributes:
         has_succeeded: Whether the job is done. If not, an operator has rolled it back, or has accepted that an effect

@@ -28,7 +28,7 @@ from amends.producers import Succeeded, workflow
 from amends.schemas.commands import Phase, UndoCommand
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.tools import KEY, Secret, compensable
-from amends.tools.errors import AmendsError
+from amends.tools.errors import AmendsError, NotConfirmed
 
 ITEMS = ("first", "middle", "last")
 
@@ -146,17 +146,18 @@ async def test_an_outage_after_a_calls_effect_delays_its_outcome_or_leaves_the_s
     processed: ProcessedRuntime, struck: str, comes_back: bool
 ) -> None:
     AFTER[struck] = processed.ledger.down
-    async with workflow("w") as wf:
-        for item in ITEMS:
-            if item == struck:
-                assert await order(item) == f"id-{item}"  # the result is the agent's
-                with pytest.raises(AmendsError):
-                    await order("one more")
-                if comes_back:
-                    processed.ledger.up()
-                    wait_for(lambda: "open" not in step_statuses(processed))
-            elif comes_back or item not in ITEMS[ITEMS.index(struck) :]:
-                await order(item)
+    with contextlib.nullcontext() if comes_back else pytest.raises(NotConfirmed):
+        async with workflow("w") as wf:
+            for item in ITEMS:
+                if item == struck:
+                    assert await order(item) == f"id-{item}"  # the result is the agent's
+                    with pytest.raises(AmendsError):
+                        await order("one more")
+                    if comes_back:
+                        processed.ledger.up()
+                        wait_for(lambda: "open" not in step_statuses(processed))
+                elif comes_back or item not in ITEMS[ITEMS.index(struck) :]:
+                    await order(item)
     assert "one more" not in WORLD
     done = ["succeeded" if comes_back or item != struck else "open" for item in ITEMS if item in WORLD]
     assert [status for status in step_statuses(processed) if status != "not_executed"] == done

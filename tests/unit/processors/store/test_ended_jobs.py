@@ -7,7 +7,7 @@ import pytest
 from amends.processors.model.state import Header
 from amends.processors.store.ended_jobs import EndedJobs
 from amends.schemas.commands import Phase
-from amends.schemas.rules.jobs import Attempt
+from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, Attempt
 
 DAY_MS = 86_400_000
 
@@ -39,6 +39,16 @@ def test_the_latest_final_ending_counts_for_its_period():
     found = [jobs.find(f"job-{number}", None, DAY_MS - 1) for number in (1, 2, 3, 4)]
     assert found == [Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT, None]
     assert endings(jobs, [1, 2, 3], DAY_MS) == {None}
+
+
+def test_plain_workflows_do_not_displace_jobs():
+    jobs = EndedJobs(1_000)
+    changelog = finish(jobs, range(100))
+    for number in range(100, 20_000):
+        jobs.add(Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, remember_for_ms=PLAIN_REMEMBERED_MS), 0)
+    restored = restore(changelog | dict(jobs.changes()))
+    assert endings(restored, [*range(100), 19_999]) == {Attempt.SUCCEEDED}
+    assert endings(restored, [100]) == {None}
 
 
 def test_each_owner_continues_the_pages_and_deletes_the_expired_ones():

@@ -227,9 +227,11 @@ def test_an_id_in_use_is_refused_before_the_first_effect_and_nothing_is_done_to_
         charge("cus_1", 1)
         with pytest.raises(AlreadyRunning), workflow("w"):
             charge("cus_1", 2)
-        with pytest.raises(AlreadyRunning), workflow("w"):
+        with pytest.raises(AlreadyRunning), workflow("w", on_existing="refuse"):
+            charge("cus_1", 2)
+        with pytest.raises(AlreadyRunning), workflow("w", on_existing="refuse"):
             pass
-        with pytest.raises(ZeroDivisionError), workflow("w") as refused:
+        with pytest.raises(ZeroDivisionError), workflow("w", on_existing="refuse") as refused:
             _ = 1 / 0
         assert isinstance(refused.outcome, LeftOpen)
     assert WORLD == ["charge cus_1 1"]

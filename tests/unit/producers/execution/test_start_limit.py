@@ -85,11 +85,11 @@ def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
         with pytest.raises(LedgerUnavailable, match="no processor"), workflow("first"):
             charge()
         for number in range(WAITING_MAX):
-            waiting.enter_context(workflow(f"waiting-{number}", detached=True))
+            waiting.enter_context(workflow(f"waiting-{number}", on_existing="refuse", detached=True))
         skip(LAG_MAX_MS + 1)
-        with pytest.raises(LedgerUnavailable, match="overloaded"), workflow("job", on_existing="retry", detached=True):
+        with pytest.raises(LedgerUnavailable, match="overloaded"), workflow("job", detached=True):
             pytest.fail("a job has run ahead")
-        with workflow("late", detached=True) as late:
+        with workflow("late", on_existing="refuse", detached=True) as late:
             with pytest.raises(LedgerUnavailable, match="overloaded"):
                 charge()
             assert ledger.facts("late") == ledger.facts("job") == []
