@@ -78,7 +78,7 @@ from amends.schemas.attributes.undos import (
 )
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import CHANGED_SINCE, Failure, UndoEvent, UndoStatus
+from amends.schemas.facts import CHANGED_SINCE, REQUEST_NOT_ALLOWED, Failure, UndoEvent, UndoStatus
 
 _DIFFERS_AFTER_RESTORE = Failure(
     CHANGED_SINCE,
@@ -202,7 +202,7 @@ def _outcome_before_handler(member: ClaimedAttempt, answer: VerifyAnswer) -> Und
         return _verified(member.event(UndoStatus.UNDONE), answer)
     if isinstance(answer, Inconclusive):  # no attempt has sent anything
         error = answer.error or Failure("amends.NotRead", f"verify could not check the effect: {answer.evidence}")
-        return member.event(UndoStatus.FAILED, error=error, cause=answer)
+        return member.event(UndoStatus.FAILED, error=error, retryable=error.type != REQUEST_NOT_ALLOWED, cause=answer)
     if entry.unsettled:
         return member.event(UndoStatus.DEFERRED, evidence="the call's effect may not be visible yet")
     return _verified(member.event(UndoStatus.NOTHING_TO_UNDO), answer)

@@ -80,8 +80,28 @@ async def test_a_late_charge_is_refunded_if_the_probe_shows_its_key_and_otherwis
     assert (len(bank.refunds_at_ms), len(bank.sandbox.incidents())) == ((1, 0) if shows_key else (0, 1))
 
 
+async def test_a_refund_by_support_is_not_paid_again(bank):
+    bank.refunds_at_ms.append(bank.sandbox.now_ms)
+    await pay_and_fail(bank, status="returned", output={"id": "ch_1"})
+    assert (len(bank.refunds_at_ms), bank.sandbox.incidents()) == (1, [])
+
+
 @pytest.mark.parametrize("delay_s", [25, 480])
 async def test_a_late_refund_without_a_key_is_paid_once(bank, delay_s):
     bank.refund_delay_ms = delay_s * 1000
     await pay_and_fail(bank, status="returned", output={"id": "ch_1"})
     assert (len(bank.refunds_at_ms), bank.sandbox.incidents()) == (1, [])
+
+
+@pytest.mark.parametrize(("named", "refunds"), [("ch_00001", 0), ("ch_00002", 1)])
+async def test_a_refund_waits_behind_an_irreversible_call_that_names_its_charge(bank, named, refunds):
+    gateway = Gateway(GatewaySettings())
+    await gateway.open(Open(run_id=RUN, tools={"pay": PAY, "ship": {"effect": "irreversible"}}))
+    for tool, given, output in (("pay", {}, {"id": "ch_00001"}), ("ship", {"payment": named}, None)):
+        permit = await gateway.call(Call(run_id=RUN, id=tool, tool=tool, input=given))
+        outcome = Outcome(ticket=permit.ticket, status="returned", output=output)
+        await gateway.call(Call(run_id=RUN, id=tool, tool=tool, input=given, outcome=outcome))
+    await gateway.end(End(run_id=RUN, how="failed"))
+    await gateway.close()
+    bank.sandbox.advance("2h")
+    assert len(bank.refunds_at_ms) == refunds

@@ -103,7 +103,7 @@ def test_a_refund_that_bounces_after_its_undo_closed_is_an_incident(pipeline: Me
 
     @pay.verify
     def is_refunded() -> Undone | StillThere:
-        return StillThere() if closed_by == "callback" else Undone()
+        return StillThere() if closed_by == "callback" or not tokens else Undone()
 
     with pipeline.failing(pay):
         pay()

@@ -30,7 +30,8 @@ class Bank:
 
     def answer(self, seen):
         if seen.method == "GET":
-            return reply(503 if not self.lookups_work else 200 if seen.path[1:] in self.refunds else 404)
+            is_down = bool(self.saved) and not self.lookups_work  # from the first refund on
+            return reply(503 if is_down else 200 if seen.path[1:] in self.refunds else 404)
         key = seen.headers["idempotency-key"]
         if key not in self.saved:
             if self.saved or self.first_refunds:

@@ -57,14 +57,19 @@ def test_a_probe_waits(pipeline):
 
 @pytest.mark.parametrize("undo_status", [202, 204, 503])
 def test_a_verify_waits(pipeline, undo_status):
-    replies = [reply(undo_status), reply(429, retry_after="60"), reply(410)]
-    assert 60 <= waits(pipeline, replies, verify=VERIFY)[1] < 65
+    replies = [reply(200, {}), reply(undo_status), reply(429, retry_after="60"), reply(410)]
+    assert 60 <= waits(pipeline, replies, verify=VERIFY)[2] < 65
+
+
+def test_a_guard_waits(pipeline):
+    replies = [reply(429, retry_after="60"), reply(200, {}), reply(204), reply(410)]
+    assert 60 <= waits(pipeline, replies, verify=VERIFY)[0] < 65
 
 
 @pytest.mark.parametrize("undo_status", [202, 204])
 def test_a_verify_that_finds_the_effect_waits(pipeline, undo_status):
-    replies = [reply(undo_status), reply(200, {}, retry_after="60"), reply(410)]
-    assert 60 <= waits(pipeline, replies, verify=VERIFY)[1] < 65
+    replies = [reply(200, {}), reply(undo_status), reply(200, {}, retry_after="60"), reply(410)]
+    assert 60 <= waits(pipeline, replies, verify=VERIFY)[2] < 65
 
 
 @pytest.mark.parametrize("statuses", [[103], [102, 103, 100, 103], [199]])

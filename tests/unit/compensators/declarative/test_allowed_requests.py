@@ -84,7 +84,7 @@ def incident_text(pipeline):
 
 def test_the_files_own_requests_are_sent(pipeline, received):
     roll_back(pipeline, contract_from("git.open", ISSUE), StepStatus.UNKNOWN)
-    assert received == ["GET /issues/7", "DELETE /issues/7", "GET /issues/7"]
+    assert received == ["GET /issues/7", "GET /issues/7", "DELETE /issues/7", "GET /issues/7"]  # the probe is first
     assert pipeline.end() == ["COMPENSATED"]
 
 

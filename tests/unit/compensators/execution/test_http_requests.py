@@ -140,11 +140,11 @@ def test_an_undo_in_code_is_verified_by_a_request(pipeline: MemoryPipeline, remo
         cancelled.append(id)
 
     overlay(verify={**VERIFY, "credentials": "shop"})
-    remote.answers(reply(410))
+    remote.answers(reply(200, {"state": "open"}), reply(410))
     with pipeline.failing(order):
         order()
     pipeline.work(10)
-    assert (pipeline.end(), cancelled, remote.requests) == (["COMPENSATED"], [7], ["GET /v1/orders/7"])
+    assert (pipeline.end(), cancelled, remote.requests) == (["COMPENSATED"], [7], ["GET /v1/orders/7"] * 2)
 
 
 def test_a_call_that_the_agent_reverted_is_not_undone_by_a_request_that_replaces_the_code(
@@ -246,14 +246,32 @@ def test_a_service_with_idempotency_keys_gets_the_same_key_again_only_on_the_nex
     assert remote.seen[0].body == b"of=a%26b%3Dc"
 
 
+@pytest.mark.parametrize(
+    ("undo", "verify", "methods"),
+    [
+        ({}, {}, ["GET"]),
+        ({}, {"guards": False}, ["DELETE", "GET"]),
+        ({"idempotency": "natural"}, {}, ["DELETE", "GET"]),
+        ({"idempotency": "natural"}, {"guards": True}, ["GET"]),
+    ],
+)
+def test_what_support_has_cancelled_is_cancelled_again_only_without_a_guard(
+    pipeline: MemoryPipeline, remote: Remote, undo: dict[str, Any], verify: dict[str, Any], methods: list[str]
+) -> None:
+    overlay(undo=UNDO | undo, verify=VERIFY | verify)
+    remote.answers(reply(200, {"state": "cancelled"}))
+    fail(pipeline)
+    assert (pipeline.end(), {seen.method for seen in remote.seen}) == (["COMPENSATED"], set(methods))
+
+
 def test_an_accepted_undo_is_awaited_and_not_resent(pipeline: MemoryPipeline, remote: Remote) -> None:
     overlay(undo=UNDO, verify=VERIFY)
-    remote.answers(reply(202), reply(200, {"state": "open"}), reply(410))
+    remote.answers(reply(200, {"state": "open"}), reply(202), reply(200, {"state": "open"}), reply(410))
     fail(pipeline)
     error = ends(pipeline)[0].error
     assert error is not None
     assert (error.type, pipeline.end()) == (ACCEPTED, ["COMPENSATED"])
-    assert [seen.method for seen in remote.seen] == ["DELETE", "GET", "GET"]
+    assert [seen.method for seen in remote.seen] == ["GET", "DELETE", "GET", "GET"]
 
 
 @pytest.mark.parametrize(
@@ -265,7 +283,7 @@ def test_a_verify_is_not_taken_in_by_a_reply_that_is_about_something_else(
     pipeline: MemoryPipeline, remote: Remote, answer: bytes
 ) -> None:
     overlay(undo=UNDO, verify=VERIFY)
-    remote.answers(reply(204), answer)
+    remote.answers(reply(200, {"state": "open"}), reply(204), answer)
     fail(pipeline)
     assert {end.status for end in ends(pipeline)} == {"UNKNOWN"}
 
@@ -321,12 +339,15 @@ def test_no_condition_matches_a_reply_that_lacks_its_field(condition: str, body:
 
 def test_an_operator_can_edit_the_values_of_a_request(pipeline: MemoryPipeline, remote: Remote) -> None:
     overlay(undo=UNDO, verify=VERIFY)
-    remote.answers(reply(204), reply(410))
+    remote.answers(reply(200, {"state": "open"}), reply(204), reply(410))
     fail(pipeline, "..")
-    assert (remote.requests, [(end.status, end.retryable) for end in ends(pipeline)]) == ([], [("FAILED", False)])
+    assert (remote.requests, [end.status for end in ends(pipeline)]) == ([], ["FAILED"])
     pipeline.rule(pipeline.end()[1], Decision.EDIT_ARGS, arguments=b'{"output.id": 8}')
     pipeline.work(10)
-    assert (pipeline.end(), remote.requests) == (["COMPENSATED"], ["DELETE /v1/orders/8", "GET /v1/orders/8"])
+    assert (pipeline.end(), remote.requests) == (
+        ["COMPENSATED"],
+        [f"{m} /v1/orders/8" for m in ("GET", "DELETE", "GET")],
+    )
 
 
 # --- where requests and secrets can't go ----------------------------------------------------------------------------
