@@ -1,7 +1,7 @@
 # A complete amends installation on one machine. See docs/operations/deployment.md.
 #
 #   docker compose up -d --build                     start Kafka, Redis, processors, compensators and example services
-#   docker compose logs web                          show the login token for the console at http://localhost:8470
+#   docker compose exec web cat /tmp/console.login-token    show the token for the console at http://localhost:8470
 #   docker compose run --rm demo --scene killed      kill an agent during a call and watch the rollback
 #   docker compose run --rm console workflows list   run any amends command
 #   docker compose --profile faust up -d             add a second installation that uses the Faust engine
@@ -185,7 +185,7 @@ services:
     healthcheck: *progress
     stop_grace_period: 40s
 
-  # The web console. It prints a new login token at each start, and rebuilds its database from Kafka.
+  # The web console. At each start, it generates a new login token and rebuilds its database from Kafka.
   web:
     <<: *part
     command: [console]
@@ -197,7 +197,6 @@ services:
       AMENDS_CONSOLE__PUBLIC_URL: http://localhost:${CONSOLE_PORT:-8470}
       AMENDS_CONSOLE__ALLOWED_HOSTS: web
       AMENDS_CONSOLE__DATABASE: /tmp/console.db
-      AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN: "true"
     depends_on: *with-topics
     healthcheck: *progress
 

@@ -77,7 +77,8 @@ def running_console(path: Path) -> Iterator[tuple[httpx.Client, int]]:
         no_kafka.bind(("127.0.0.1", 0))  # never listens, so connections are refused
         env = {name: value for name, value in os.environ.items() if not name.startswith("AMENDS_")}
         env["AMENDS_KAFKA__BOOTSTRAP_SERVERS"] = f"127.0.0.1:{no_kafka.getsockname()[1]}"
-        command = [str(Path(sys.executable).with_name("amends")), "console", f"--port={port}", f"--database={path}"]
+        command = [str(Path(sys.executable).with_name("amends")), "console", "--development"]
+        command += [f"--port={port}", f"--database={path}"]
         with (
             subprocess.Popen(command, env=env, stdout=log, stderr=log) as process,
             httpx.Client(base_url=f"http://127.0.0.1:{port}", trust_env=False, timeout=60) as http,

@@ -55,7 +55,7 @@ class Console:
     def __init__(self, here: BenchEnvironment) -> None:
         port = free_port()
         own = {"AMENDS_PROCESSOR__GRACE_MS": str(GRACE_MS), "AMENDS_CONSOLE__REWIND_ALONE_WORKFLOWS_MAX": str(10**9)}
-        self.part = here.parts.amends("console", "console", "--port", str(port), environment=own)
+        self.part = here.parts.amends("console", "console", "--development", "--port", str(port), environment=own)
         self._client = httpx.Client(base_url=f"http://127.0.0.1:{port}/api/v1", timeout=WITHIN_S, trust_env=False)
 
     def post(self, path: str, **body: object) -> Any:

@@ -39,7 +39,7 @@ def _measure(here: BenchEnvironment, each_agent: int, lease: str) -> Figures:
     parts, port, workflows = here.parts, free_port(), each_agent * AGENTS
     killed, survivor = (parts.amends(name, "processor", "--instance", name) for name in ("killed", "survivor"))
     parts.amends("compensator", "compensator", "bench.tools", "bench.outage.tools", "--lane", LANE)
-    parts.amends("console", "console", "--port", str(port))
+    parts.amends("console", "console", "--development", "--port", str(port))
     warm(parts, 5)
 
     began = time.monotonic()

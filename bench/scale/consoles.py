@@ -35,7 +35,9 @@ def run(partitions: int) -> Figures:
         store = stack.enter_context(contextlib.closing(Store(postgres.url(), found.settings.topics)))
         parts = [found.parts.amends("processor", "processor")]
         for count, name in enumerate(("one", "two"), 1):
-            parts.append(found.parts.amends(name, "console", "--port", "0", "--database", postgres.url()))
+            parts.append(
+                found.parts.amends(name, "console", "--development", "--port", "0", "--database", postgres.url())
+            )
             _await(lambda: "reads the partitions" in parts[-1].log_tail(20), "the console did not join its group")
             _ingest(found, store, _rename(job[:1], f"warm-up-{name}"))
             events = _rename(job, name)

@@ -6,6 +6,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -53,11 +54,17 @@ def component(arguments: list[str], env: dict[str, str], log: Path) -> Iterator[
 
 
 @contextlib.contextmanager
-def running_console(env: dict[str, str], directory: Path, ready: str = "/healthz") -> Iterator[str]:
-    """Run `amends console` with its database and log in `directory`, and yield its URL once `ready` answers 200."""
+def running_console(
+    env: dict[str, str], directory: Path, ready: str = "/healthz", options: tuple[str, ...] = ("--development",)
+) -> Iterator[str]:
+    """Run `amends console` with its database and log in `directory`, and yield its URL once `ready` answers 200.
+
+    With the default `options`, it has a login only if `env` configures one.
+    """
     port, log = env.get("AMENDS_CONSOLE__PORT") or str(free_port()), directory / "console.log"
     url = f"http://127.0.0.1:{port}"
-    with component(["console", "--port", port, "--database", str(directory / "console.db")], env, log) as process:
+    arguments = ["console", "--port", port, "--database", str(directory / "console.db"), *options]
+    with component(arguments, env, log) as process:
 
         def is_ready() -> bool:
             assert process.poll() is None, log.read_text()
@@ -70,6 +77,15 @@ def running_console(env: dict[str, str], directory: Path, ready: str = "/healthz
         with httpx.Client(base_url=url, trust_env=False) as http:
             eventually(is_ready, DEADLINE_S)
         yield url
+
+
+def find_token_file(log: Path) -> Path:
+    """Return the file of the login token that a console's log names."""
+    return Path(eventually(lambda: re.findall(r"the login token is in (.+\.login-token)", log.read_text()))[-1])
+
+
+def read_login_token(log: Path) -> str:
+    return find_token_file(log).read_text().strip()
 
 
 @dataclass

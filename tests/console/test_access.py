@@ -11,7 +11,7 @@ from playwright.sync_api import sync_playwright
 from tests.console import shop as tools
 from tests.console.browser.chromium import FLAGS
 from tests.console.browser.user import DEADLINE_MS
-from tests.console.deployment import DEADLINE_S
+from tests.console.deployment import DEADLINE_S, read_login_token
 from tests.support.kafka_helpers import eventually
 from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provider
 from tests.support.scripted_model import running_model
@@ -140,15 +140,15 @@ def test_a_token_does_not_count_for_the_two_person_rule(deployment):
     eventually(lambda: deployment.shop.wires("wire-two") == 1, DEADLINE_S)
 
 
-def test_the_login_token_is_printed_once_and_opens_the_console(deployment, page):
+def test_the_login_token_stays_out_of_the_log_and_opens_the_console(deployment, page):
     log = deployment.directory / "console.log"
-    secret = re.search(r"Login token: (\S+)", log.read_text())[1]
+    secret = read_login_token(log)
     deployment.http.get("/login", params={"token": secret})
     page.goto("/audit")
     page.get_by_label("Token").fill(secret)
     page.get_by_role("button", name="Log in with a token").click()
     page.wait_for_url(f"{deployment.url}/audit")
-    assert log.read_text().count(secret) == 1
+    assert secret not in log.read_text()
 
 
 def test_an_operator_logs_in_with_oidc_asks_the_advisor_confirms_and_logs_out(deployment, model, page):

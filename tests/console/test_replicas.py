@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import psycopg
 import pytest
-from tests.console.deployment import DEADLINE_S
+from tests.console.deployment import DEADLINE_S, read_login_token
 from tests.support.console_databases import new_postgres_url
 from tests.support.kafka_helpers import ROOT, eventually
 
@@ -95,7 +95,7 @@ def test_a_killed_replica_loses_no_login_and_another_finishes_its_bulk_action(he
         d.shop.recover()
         for client in (first, second):
             poll(client, "/healthz")
-        token = re.search(r"Login token: (\S+)", (d.directory / "first.log").read_text())[1]
+        token = read_login_token(d.directory / "first.log")
         first.post("/login", data={"token": token})
         second.cookies = first.cookies
         csrf = {"csrf_token": re.search(r'name="csrf_token" value="(\w+)"', first.get("/").text)[1]}

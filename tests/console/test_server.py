@@ -10,7 +10,7 @@ import sys
 
 import httpx
 import pytest
-from tests.console.deployment import AMENDS, component, running_console
+from tests.console.deployment import AMENDS, component, find_token_file, read_login_token, running_console
 from tests.support.kafka_helpers import eventually
 from tests.support.remote_services import dead_remote
 
@@ -57,7 +57,11 @@ def test_without_kafka_it_shows_its_last_state_and_its_age(headless_deployment, 
         arguments = ["console", "--port", "0", "--database", str(tmp_path / "console.db"), "--rebuild"]
         with component(arguments, env, log) as process:
             url = eventually(lambda: log.read_text().partition("the console is at ")[2].partition("\n")[0])
-            assert get(f"{url}/api/v1/incidents").json()["total"] == 0
+            assert get(f"{url}/api/v1/incidents").status_code == 401  # it is started as a user would start it
+            login = {"AMENDS_CONSOLE__URL": url, "AMENDS_CONSOLE__TOKEN_FILE": str(find_token_file(log))}
+            code, out, _ = deployment.cli("incidents", "list", api=True, **login)
+            assert (code, order in out) == (0, False)
+            assert read_login_token(log) not in log.read_text()
             process.send_signal(signal.SIGTERM)
             assert process.wait(60) == 0
 

@@ -15,7 +15,15 @@ import uuid
 import httpx
 import pytest
 from tests.console import shop as tools
-from tests.console.deployment import AMENDS, DEADLINE_S, Deployment, component, doctor, running_console
+from tests.console.deployment import (
+    AMENDS,
+    DEADLINE_S,
+    Deployment,
+    component,
+    doctor,
+    read_login_token,
+    running_console,
+)
 from tests.console.shop import LANE, running_shop
 from tests.support.kafka_helpers import ROOT, eventually
 
@@ -153,7 +161,7 @@ def test_the_console_signs_and_copies_of_its_decisions_are_ignored(site):
     site.turn_signing_on()
     env = site.env | {KEY_FILE: str(site.directory / "first.pem"), "AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN": "true"}
     with site.processor(), running_console(env, site.directory) as site.url:
-        token = re.search(r"Login token: (\S+)", (site.directory / "console.log").read_text())[1]
+        token = read_login_token(site.directory / "console.log")
         login = {"api": True, "AMENDS_CONSOLE__TOKEN": token}
         assert site.decide("pause", "--lane", LANE, api=True)[0] != 0  # loopback is no longer enough
         assert site.decide("pause", "--lane", LANE, **login)[0] == 0

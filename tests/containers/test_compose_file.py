@@ -109,7 +109,7 @@ def test_the_console_starts_by_default_with_a_login_on_the_published_port() -> N
     (name,) = parts("console")
     settings = load_settings(ConsoleSettings, "console", environment(name))
     assert "profiles" not in services()[name]
-    assert settings.generate_login_token
+    assert f"cat {settings.database.with_suffix('.login-token')} " in (ROOT / "docker-compose.yml").read_text()
     assert services()[name]["ports"] == [f"127.0.0.1:{urlsplit(settings.public_url).port}:{settings.port}"]
     assert f":{settings.port}/healthz" in services()[name]["healthcheck"]["test"][-1]
 
@@ -239,8 +239,7 @@ def test_third_party_images_are_pinned_and_amends_images_are_built() -> None:
 def test_the_file_contains_no_secret() -> None:
     for name, service in services().items():
         for variable, value in environment(name, shell={}).items():
-            is_switch = (variable, value) == ("AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN", "true")
-            assert is_switch or not SECRET.search(variable), f"{name}: {variable}"
+            assert not SECRET.search(variable), f"{name}: {variable}"
             assert "@" not in value or variable == "KAFKA_CONTROLLER_QUORUM_VOTERS", f"{name}: {variable}"
         assert "env_file" not in service
     assert "secrets" not in compose()

@@ -80,6 +80,13 @@ def test_replicas_share_a_database_from_a_secret_and_are_replaced_one_by_one(hel
     assert objects["PodDisruptionBudget"]["spec"]["selector"] == spec["selector"]
 
 
+def test_a_replica_can_write_its_generated_token(helm):
+    made = helm.template({**BASE, "console": {**LOGINS["generated"], "databaseSecret": {"name": "console-db"}}})
+    (deployment,) = (found for found in made.of("Deployment") if "console" in found["metadata"]["name"])
+    (mount,) = (each for each in containers(made)["console"]["volumeMounts"] if each["mountPath"] == "/app/.amends")
+    assert {"name": mount["name"], "emptyDir": {}} in deployment["spec"]["template"]["spec"]["volumes"]
+
+
 def test_the_values_of_an_older_chart_give_one_console_on_sqlite(helm):
     made = helm.template({**BASE, "console": {**OIDC, "replicas": None, "databaseSecret": None}})
     (spec,) = (found["spec"] for found in made.of("Deployment") if "console" in found["metadata"]["name"])

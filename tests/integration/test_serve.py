@@ -12,6 +12,7 @@ from pathlib import Path
 import httpx
 import psutil
 import pytest
+from tests.console.deployment import read_login_token
 from tests.support import pager
 from tests.support.kafka_helpers import eventually, with_topics
 from tests.support.processes import left_running, new_mark
@@ -132,6 +133,7 @@ def test_two_replicas_undo_once_through_crashes_and_a_drain(start, kafka, topic_
         assert "NO PAGER" in unpaged.log.read_text()
         assert "NO PAGER" not in paged.log.read_text()
         assert not unpaged.find_services("gateway")
+        assert read_login_token(unpaged.log) not in unpaged.log.read_text()
         assert open_task(gateway_port, "another-token-of-a-client").status_code == 401
         assert eventually(lambda: open_task(gateway_port, TOKEN).json().get("workflow_id"), interval_s=0.5)
         fail_after("charge", *"abcdef")
@@ -182,7 +184,7 @@ def test_redis_is_used_only_if_it_is_configured(start, kafka, topic_prefix):
     ("name", "value", "message"),
     [
         ("AMENDS_CONFIG_FILE", "", "needs the HOST:PORT of your Kafka"),
-        ("AMENDS_CONSOLE__HOST", "0.0.0.0", "the console needs a login"),
+        ("AMENDS_CONSOLE__TOKENS_FILE", "tokens.json", "nobody could log in"),
         ("AMENDS_CONSOLE__PORT", "{taken}", "set AMENDS_CONSOLE__PORT"),
         ("AMENDS_NOTIFIER__SLAK_URL", "http://127.0.0.1:{taken}", "did you mean AMENDS_NOTIFIER__SLACK_URL"),
         ("AMENDS_NOTIFIER__APPROVAL_SLACK_URL", "http://127.0.0.1:{taken}", "only for escalations or approvals"),

@@ -83,7 +83,7 @@ class AccessSettings(Section):
     tokens_file: Path | None = None
     """The file of hashed API tokens that `amends tokens` maintains. Setting it enables API tokens."""
     generate_login_token: bool = False
-    """Generate an admin token at each start and print it once. The login page and the API accept it."""
+    """Keep an admin token in a private file beside the database. Without another login, the console always does."""
     session_ms: int = Field(default=12 * 3_600_000, ge=1_000, le=30 * 86_400_000)
     """How long a login lasts."""
 
@@ -158,3 +158,7 @@ class AccessSettings(Section):
     def has_login(self) -> bool:
         """Whether any way to log in is configured. If so, the console requires a login, also on loopback."""
         return bool(self.oidc_issuer or self.proxy_user_header or self.tokens_file or self.generate_login_token)
+
+    def with_login(self) -> Self:
+        """Return these settings, with a generated token if no login is configured."""
+        return self if self.has_login else self.model_copy(update={"generate_login_token": True})

@@ -26,7 +26,7 @@ class ConsoleSettings(AccessSettings):
     """The API token that operator commands send to `url`."""
 
     host: str = Field(default="127.0.0.1", min_length=1)
-    """The address on which the console listens. Any address other than loopback requires a login."""
+    """The address on which the console listens."""
     port: int = Field(default=8470, ge=0, le=65_535)
     """The port on which the console listens; 0 picks a free port and logs it."""
     database: Path | SecretStr | None = None

@@ -7,7 +7,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 from tests.console.browser.user import PROXY_LOGIN, incident_path, press
-from tests.console.deployment import running_console
+from tests.console.deployment import read_login_token, running_console
 from tests.support.kafka_helpers import eventually
 from tests.support.scripted_model import running_model
 
@@ -28,12 +28,11 @@ def deployment_env(model):
 
 def test_a_new_installation_asks_for_its_token_and_says_how_to_begin(deployment, visit, tmp_path):
     env = {name: value for name, value in deployment.env.items() if name not in PROXY_LOGIN}
-    env["AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN"] = "true"
     env["AMENDS_KAFKA__TOPIC_PREFIX"] += "-new"
     env["AMENDS_PROCESSOR__APPLICATION_ID"] += "-new"
     create_topics(load_settings(KafkaSettings, "kafka", env))
-    with running_console(env, tmp_path) as url:
-        (token,) = re.findall(r"Login token: (\S+)", (tmp_path / "console.log").read_text())
+    with running_console(env, tmp_path, options=()) as url:
+        token = read_login_token(tmp_path / "console.log")
         page = visit("/approvals", user=None, url=url)
         page.get_by_label("Token").fill("wrong")
         page.keyboard.press("Enter")

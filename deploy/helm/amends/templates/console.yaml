@@ -73,6 +73,9 @@ spec:
           {{- if not $shared }}
             - name: database
               mountPath: /var/lib/amends
+          {{- else if $own.settings.generate_login_token }}
+            - name: login-token
+              mountPath: /app/.amends
           {{- end }}
       {{- include "amends.volumes" $mounted | nindent 6 }}
       {{- if not $shared }}
@@ -83,6 +86,9 @@ spec:
           {{- else }}
           emptyDir: {}
           {{- end }}
+      {{- else if $own.settings.generate_login_token }}
+        - name: login-token
+          emptyDir: {}
       {{- end }}
 {{- if gt $replicas 1 }}
 ---

@@ -47,7 +47,7 @@ from amends.console.client.messages import PREFIX
 DESCRIPTION = """\
 Read the state of workflows and incidents, and act on them.
 
-- Send an API token as `Authorization: Bearer TOKEN`. A console on loopback without a login needs none.
+- Send an API token as `Authorization: Bearer TOKEN`. The console of `amends up` needs none.
 - Every role may read. Each route that acts names the role that it needs.
 - A response has `data`, or `items` and `next` for a paged list, and `state`, which says how current the data is.
 - An error has `error`, a stable code, and `message`.

@@ -1,7 +1,7 @@
 """Authenticates requests, with the sessions and secrets that all replicas of a console share.
 
 A generated login token appears as `token:login` in the audit trail. Every replica accepts the token until the one that
-printed it stops, or for three minutes after a crash. The sessions that it has opened last their full time.
+owns it stops, or for three minutes after a crash. The sessions that it has opened last their full time.
 
 A proxy's headers count only on connections from `proxy_addresses`; `X-Forwarded-For` is ignored. With signed decisions,
 a proxy on the console's own host must send `proxy_secret`.
@@ -68,13 +68,14 @@ async def use_database[**P, T](method: Callable[P, T], *arguments: P.args, **opt
 
 
 class Access:
-    """The login state of a console. `login_token` is the generated token, which the caller prints once.
+    """The login state of a console.
 
     Thread-safe. The methods that authenticate, log in or log out block on the database, and raise StoreError.
 
     Args:
         secret: Authenticates the stored logins, so that write access to the database is not enough to create one.
         audit: Adds an entry to the audit trail.
+        login_token: The generated token, if it is kept from one start to the next.
     """
 
     def __init__(
@@ -86,12 +87,13 @@ class Access:
         clock: Callable[[], int] = wall_clock_ms,
         secret: bytes = b"",
         audit: Audit | None = None,
+        login_token: str = "",
     ) -> None:
         self.settings = settings
         self._audit = audit
         self._audit_once = lru_cache(maxsize=1_000)(self._write_audit)
         self.clock = clock
-        self.login_token = generate_token() if settings.generate_login_token else None
+        self.login_token = (login_token or generate_token()) if settings.generate_login_token else None
         # The key protects forms and pending OIDC logins. It opens no session.
         seed = ExpiringValues(database, "key", str).setdefault("forms", secrets.token_hex(32))
         self.key = hmac.digest(secret, f"forms {seed}".encode(), "sha256")

@@ -39,6 +39,7 @@ def protect(
     database: Database | None = None,
     secret: bytes = b"",
     audit: Audit | None = None,
+    login_token: str = "",
 ) -> Access:
     """Protect an app that has all its routes. Serve it with `UVICORN_OPTIONS`.
 
@@ -53,7 +54,10 @@ def protect(
         RuntimeError: A route has no access rule.
     """
     check_login(settings, host=host, signing=signing)
-    access = Access(settings, database or MemoryDatabase(), signing=signing, clock=clock, secret=secret, audit=audit)
+    database = database or MemoryDatabase()
+    access = Access(
+        settings, database, signing=signing, clock=clock, secret=secret, audit=audit, login_token=login_token
+    )
     app.include_router(LoginRoutes(access, render_login).build_router())
     _check_rules(app)
 

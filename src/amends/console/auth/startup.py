@@ -1,8 +1,8 @@
 """Refuses to start a console that strangers or agents could use without logging in.
 
-The console refuses to start without a login if it listens on an address other than loopback, if it is reached under a
-host name other than `localhost`, or if decisions are signed. Once any login method is configured, every user must log
-in, also on loopback. With an `https` address in `public_url`, cookies are `Secure`.
+Only the console of `amends up` or the demo can do without a login. It then refuses to start if it is reached under a
+host name other than `localhost`, or if decisions are signed. With an `https` address in `public_url`, cookies are
+`Secure`.
 
 `/healthz` and `/livez` need no login and show no workflow data. `/metrics` includes tool names and amounts, so it needs
 a login wherever the pages do.
@@ -18,11 +18,7 @@ from amends.console.access_settings import AccessSettings
 from amends.console.auth.tokens import read_tokens
 from amends.schemas.inputs.hosts import is_loopback
 
-_WAYS = """Set up one of these (see `amends docs operations/console#login`):
-- a login token, printed at start: AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN=true
-- OIDC: AMENDS_CONSOLE__OIDC_ISSUER, AMENDS_CONSOLE__OIDC_CLIENT_ID and AMENDS_CONSOLE__PUBLIC_URL
-- an authenticating proxy: AMENDS_CONSOLE__PROXY_USER_HEADER and AMENDS_CONSOLE__PROXY_ADDRESSES
-- API tokens: AMENDS_CONSOLE__TOKENS_FILE, then `amends tokens create NAME --role ROLE`"""
+_WAYS = "Set AMENDS_CONSOLE__GENERATE_LOGIN_TOKEN=true, or see `amends docs operations/console#login`"
 
 
 def check_login(settings: AccessSettings, *, host: str, signing: bool) -> None:

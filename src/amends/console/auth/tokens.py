@@ -53,6 +53,21 @@ def generate_token() -> str:
     return f"amends_{secrets.token_urlsafe(32)}"
 
 
+def keep_login_token(path: Path) -> str:
+    """Return the token in a private file, which is generated at the first start. Raises `SettingsWrong`."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch(0o600)
+        path.chmod(0o600)
+        token = path.read_text(errors="replace").strip()
+        if not token.startswith("amends_"):
+            token = generate_token()
+            path.write_text(f"{token}\n")
+    except OSError as error:
+        raise SettingsWrong(f"cannot keep the login token in {path}: {error.strerror}") from None
+    return token
+
+
 def hash_token(token: str) -> str:
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()
 

@@ -93,7 +93,7 @@ class ApiConnection:
             problem = "needs a login" if self._token is None else "rejected the token"
             return self._stop(
                 f"the console at {self.url} {problem}: set AMENDS_CONSOLE__TOKEN or AMENDS_CONSOLE__TOKEN_FILE to a "
-                "token from `amends tokens create`"
+                "token from `amends tokens create`, or to the console's login token"
             )
         return self._stop(error.message, FAILED if error.error == "no_route" else _EXIT_CODES.get(status, FAILED))
 

@@ -11,7 +11,7 @@ from amends.console.auth.install import protect
 from amends.console.server import health
 
 
-def create_app(services: Services, *, signing: bool = False, secret: bytes = b"") -> FastAPI:
+def create_app(services: Services, *, signing: bool = False, secret: bytes = b"", login_token: str = "") -> FastAPI:
     """Return the app. Raises SettingsWrong.
 
     Args:
@@ -34,5 +34,6 @@ def create_app(services: Services, *, signing: bool = False, secret: bytes = b""
         database=services.store.database,
         secret=secret,
         audit=services.store.note_activity,
+        login_token=login_token,
     )
     return app

@@ -20,9 +20,7 @@ app = typer.Typer()
 
 @app.command("console")
 def console(
-    host: Annotated[
-        str | None, typer.Option("--host", help="The address to listen on. Default: 127.0.0.1. Others need a login.")
-    ] = None,
+    host: Annotated[str | None, typer.Option("--host", help="The address to listen on. Default: 127.0.0.1.")] = None,
     port: Annotated[
         int | None, typer.Option("--port", min=0, max=65_535, help="The port. Default: 8470; 0 picks a free port.")
     ] = None,
@@ -34,10 +32,12 @@ def console(
     ] = None,
     rebuild: Annotated[bool, typer.Option("--rebuild", help="Empty the database and read the topics again.")] = False,
     kafka: Kafka = None,
+    is_for_development: Annotated[bool, typer.Option("--development", hidden=True)] = False,  # needs no login
 ) -> None:
     """Serve the web console and its JSON API.
 
-    Runs until SIGTERM or Ctrl-C. Without Kafka, it shows the last state that it has read, and how old that is.
+    Runs until SIGTERM or Ctrl-C. Without Kafka, it shows the last state that it has read, and how old that is. If no
+    login is configured, it generates a token, and prints the path of the private file that holds it.
 
     Exit codes: 0 stopped, 1 the `web` extra is not installed, 2 invalid settings or an unusable port or database.
     """
@@ -55,4 +55,4 @@ def console(
     # Unlike the other components, the console also starts if no broker listens at the default address.
     cluster = load_settings(KafkaSettings, "kafka", bootstrap_servers=kafka)
     check_dev_server(cluster, only_warns=True)
-    serve(settings, cluster, rebuild=rebuild)
+    serve(settings if is_for_development else settings.with_login(), cluster, rebuild=rebuild)

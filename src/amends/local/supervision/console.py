@@ -23,4 +23,4 @@ def console_port(wanted: int | None) -> int:
 def start_console(parts: ManagedProcesses, port: int, database: Path | None = None) -> tuple[ManagedProcess, str]:
     """Start the console with its database, by default in the run's folder. Return its process and URL."""
     options = ("--host", "127.0.0.1", "--port", str(port), "--database", str(database or parts.folder / "console.db"))
-    return parts.amends("console", "console", *options), f"http://127.0.0.1:{port}"
+    return parts.amends("console", "console", "--development", *options), f"http://127.0.0.1:{port}"
