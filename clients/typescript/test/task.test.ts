@@ -52,6 +52,17 @@ test('an error undoes the task, and is the cause of the TaskError', async () => 
   assert.deepEqual(shop.log, ['order pen', 'cancel pen'])
 })
 
+test('what support has cancelled is cancelled again only with `guards: false`', async () => {
+  for (const guards of [undefined, false]) {
+    const failing = runTask({ contracts: { order: { ...contracts.order, guards } } }, async (task) => {
+      shop.orders.delete((await order(task, 'pen')).id)
+      throw new Error('No courier.')
+    })
+    await assert.rejects(failing, undone)
+  }
+  assert.deepEqual(shop.log, ['order pen', 'order pen', 'cancel undefined'])
+})
+
 test('a failure that the program swallows still fails the task', async () => {
   const swallowing = runTask({ contracts }, async (task) => {
     await order(task, 'pen')
