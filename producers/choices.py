@@ -11,9 +11,10 @@ from amends.producers.execution import clock
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import ScopeRunner
 from amends.producers.flows.intent import heartbeat
-from amends.producers.model.job_results import encode_result
+from amends.producers.model.job_results import encode_choice
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN
+from amends.tools.arguments.credentials import CredentialText
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.definition.signature import Shape, inspect_callable
 from amends.tools.errors import ContractError
@@ -93,7 +94,8 @@ def _record[R](scope: Scope, name: str, choose: Callable[..., Any], value: R) ->
     """Queue the choice. The job's next call waits until it is in the ledger."""
     scope.require_open()
     shape = _inspect(choose)
-    payload = "" if shape.returns_secret else encode_result(value, shape.result, scope.secrets)
+    marked = [each for each in tuple(scope.secrets) if type(each) is not CredentialText]  # a name must not fail a job
+    payload = "" if shape.returns_secret else encode_choice(value, shape.result, marked)
     if not payload:
         raise TypeError(
             f"the choice {name!r} cannot be recorded, so a retry could not repeat it. Return up to 64 KiB without "

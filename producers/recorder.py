@@ -22,6 +22,7 @@ from amends.producers.execution.drivers import drive, drive_async, unwrap_result
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.model.effects import CallFlow, Effect, Invoke, Raised, Result, Returned
+from amends.producers.model.hidden_arguments import hide_arguments
 from amends.producers.model.interceptor import EventObserver
 from amends.producers.model.outcome import Call, NotDone, Reported
 from amends.schemas._record import replace
@@ -176,6 +177,7 @@ class RecordedStep:
                 logger.exception("%s could not be recorded", contract.tool_name)
                 return False
             self._call = replace(self._call, contract=contract, contract_bytes=contract_bytes, secrets=scope.secrets)
+            self._call = hide_arguments(self._call)
             self._send = CallExecution(scope, self._call, None, self._observer)
             self._flow = _SplitFlow(runner.flow(self._send.call))
             return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 import logging
 import traceback
@@ -42,6 +43,7 @@ from amends.schemas.payload.codec import decode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.answers import Accepted, NotUndone, Present, Unknown
 from amends.tools.arguments.call_conditions import find_origin, find_probed_origin
+from amends.tools.arguments.credentials import hide_in_result
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
 from amends.tools.arguments.refusals import REFUSAL, is_refused
@@ -146,7 +148,10 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
             return verify_answer(value)
         case Role.PROBE:
             is_secret = asked.step is not None and has_secret(asked.step.input)
-            answer = probe_answer(value, asked.key if asked.step is None else asked.step.key, is_secret=is_secret)
+            recorded = value
+            if isinstance(value, Present):
+                recorded = dataclasses.replace(value, output=hide_in_result(_contract(asked), value.output))
+            answer = probe_answer(recorded, asked.key if asked.step is None else asked.step.key, is_secret=is_secret)
             return _with_arguments(asked, answer, value.output) if isinstance(value, Present) else answer
         case Role.CAPTURE:
             assert asked.step is not None, "a capture needs its step for the comparison"
@@ -156,7 +161,7 @@ def _classify_value(asked: Invocation, value: object) -> Answer:
         case Role.FORWARD if (contract := _contract(asked)) is not None and is_refused(contract, value):
             return Refused(Failure("amends.ReturnedError", REFUSAL), retryable=True)
         case Role.FORWARD:
-            sent = _with_arguments(asked, call_answer(value), value)
+            sent = _with_arguments(asked, call_answer(hide_in_result(_contract(asked), value)), value)
             if isinstance(sent, Succeeded) and (taken := _acceptance(asked, value)) is not None:
                 return Uncertain(taken, sent)
             return sent

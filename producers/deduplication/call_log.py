@@ -104,6 +104,7 @@ from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
+from amends.tools.arguments.credentials import HIDDEN
 from amends.tools.arguments.secrets import has_secret
 
 logger = logging.getLogger(__name__)
@@ -221,6 +222,8 @@ class CallLog:
         if call.gone:
             self._steps[call.gone].is_doubted = True
             return self._begin(call, self._steps[call.gone].call_id, self._steps[call.gone], attempt, wall_ms)
+        if call.fetches:
+            return self._begin_fetch(call, self._steps[call.fetches], attempt, wall_ms)
         undone = self.replay.take_undone(call) if call.status.turns else None
         if undone is not None and SUCCEEDED in undone.attempts.values():
             return Recorded(undone.step_id, undone.payload)
@@ -270,6 +273,12 @@ class CallLog:
         elif step is None and self._remembered and self.kept is None:
             attempt = self._mark_if_reworded(call, attempt, wall_ms)
         return self._begin(call, identity, step, attempt, wall_ms, retried)
+
+    def _begin_fetch(self, call: Admit, step: KnownStep, attempt: str, wall_ms: int) -> Admission:
+        """Begin an attempt that only fetches a credential. With a new one, the later calls would not be recognised."""
+        is_built_on = any(not each.here and each.sent_at() > step.sent_at() for each in self._steps.values())
+        admission = self._begin(call, step.call_id, step, attempt, wall_ms)
+        return replace(admission, expected=step.payload) if is_built_on and type(admission) is Admitted else admission
 
     def _list_like(self, call: Admit, wall_ms: int) -> Iterator[tuple[KnownStep, Likeness]]:
         """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
@@ -493,7 +502,7 @@ class CallLog:
             if own and read_late and not statuses:  # the step's before-image is stale, so the next try is a new step
                 return Pending(step.step_id, open=True)
             fetches_result = (self.kept is not None and step.payload is None) or step.step_id in self.open_writes.lost
-            joins_the_request = once and (fetches_result or not step.present)
+            joins_the_request = once and (fetches_result or call.fetches == step.step_id or not step.present)
             if not statuses or joins_the_request:
                 continue
             self._matched_as[admitted.call_id] = step.step_id
@@ -794,7 +803,8 @@ class CallLog:
         step.undo_arguments = event.undo_arguments or step.undo_arguments
         is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
         if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
-            is_whole = event.payload_digest is None and NOT_REPLAYABLE not in event.attributes
+            lacks_credential = HIDDEN.search(event.output_payload or b"")  # the rest can be replayed
+            is_whole = event.payload_digest is None and (lacks_credential or NOT_REPLAYABLE not in event.attributes)
             step.payload = _unless_cut(event.output_payload) if is_whole and (step.kept or kept) else None
         if event.status is SUCCEEDED:
             step.present = True

@@ -229,7 +229,7 @@ class KeptCalls:
         self.verified.add(step.step_id)
         write = self.sent.get(step.step_id)
         is_certain = write is not None and write.has_succeeded and step.step_id not in self._built_on
-        return Recorded(step.step_id, known.payload, write, is_certain)
+        return replace(known, to_verify=write, is_certain=is_certain)
 
     def _check_new(self, call: Admit) -> None:
         value = name_value(call.contract, call.touches)

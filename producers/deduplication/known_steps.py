@@ -21,9 +21,12 @@ from msgspec import Struct, field
 
 from amends.producers.model.effects import Admit, Pending, Recorded, StatusView
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, is_rolled_back
+from amends.schemas.commands import Phase
 from amends.schemas.contract import CallTerms, Contract, Idempotency
 from amends.schemas.facts import StepStatus
+from amends.schemas.rules.repeats import can_send_again
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
+from amends.tools.arguments.credentials import HIDDEN
 from amends.tools.runner import NOTHING_UNRECORDED, Unrecorded
 
 # Every call compares these several times, and a global is quicker to read than an enum's attribute.
@@ -121,7 +124,10 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
     terms = call.contract.call
     keyed = terms.idempotency is not Idempotency.NEITHER
     if step.present:
-        return Recorded(step.step_id, step.payload)
+        is_equal = step.call_digest == call.call_digest and call.own_key is None  # a request has its own rules
+        can_send = call.status.phase is Phase.RUNNING and step.attempts.get(step.own_attempt) is not STARTED
+        can_fetch = can_fetch_credential(call.contract, step.payload, wall_ms - step.first_wall_ms)
+        return Recorded(step.step_id, step.payload, can_fetch=is_equal and can_send and can_fetch)
     if step.open() and (not keyed or step.attempts.get(step.own_attempt) is STARTED):
         return Pending(step.step_id, open=True)
     if not (step.open() or step.unknown()):
@@ -131,6 +137,12 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
     if call.contract.captures and step.captured is None:
         return Pending(step.step_id, open=False)  # a new before-image might show the step's own effect
     return None
+
+
+def can_fetch_credential(contract: Contract, payload: bytes | None, age_ms: int) -> bool:
+    """Return whether a recorded result lacks a credential with which the service would answer the call's key again."""
+    has_key = contract.call.idempotency is Idempotency.KEY
+    return has_key and bool(HIDDEN.search(payload or b"")) and can_send_again(contract, age_ms)
 
 
 def is_key_expired(terms: CallTerms, step: KnownStep, wall_ms: int) -> bool:

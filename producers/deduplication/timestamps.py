@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from amends.schemas.payload.placeholders import SecretDigest
+from amends.schemas.payload.placeholders import SecretDigest, is_marked_secret
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?|(?<![\d.])\d{10}(?:\d{3})*(?:\.\d+)?(?!\d)")
 """A date with a time of day, or a Unix time in seconds or a smaller unit."""
@@ -25,7 +25,7 @@ class Stamped(NamedTuple):
 
 def split_times(arguments: Mapping[str, Any], *, ignores_secrets: bool) -> Stamped:
     """Take the times out of decoded arguments."""
-    kept = {name: it for name, it in arguments.items() if not (ignores_secrets and isinstance(it, SecretDigest))}
+    kept = {name: it for name, it in arguments.items() if not (ignores_secrets and is_marked_secret(it))}
     try:
         text = _as_text(kept)
     except ValueError:  # `str` refuses an integer of thousands of digits

@@ -1,6 +1,6 @@
 """The producer's data types, effects and pure rules that integrations use. No I/O, so pure modules can import this."""
 
-from amends.producers.deduplication.known_steps import decoded_contract
+from amends.producers.deduplication.known_steps import can_fetch_credential, decoded_contract
 from amends.producers.flows.child_workflows import KnownChildren, ParentReference
 from amends.producers.flows.gate import UNDECLARED_ACTIVITY
 from amends.producers.flows.intent import ScopeConfig, workflow_event
@@ -35,6 +35,7 @@ from amends.producers.model.error_messages import (
     success_not_written,
     workflow_rolled_back,
 )
+from amends.producers.model.hidden_arguments import hide_arguments
 from amends.producers.model.interceptor import CallInterceptor, CallObserver
 from amends.producers.model.ledger import (
     NEWEST,
@@ -101,12 +102,14 @@ __all__ = [
     "Write",
     "build_workflow_report",
     "build_workflow_story",
+    "can_fetch_credential",
     "decoded_contract",
     "failure",
     "filter_by_run",
     "find_tries",
     "has_changes",
     "has_live_owner",
+    "hide_arguments",
     "is_cancelled_flow",
     "is_gone_flow",
     "is_rollback_over",

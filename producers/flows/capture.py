@@ -44,7 +44,7 @@ def before_image(call: Call, admitted: Admitted, limits: Limits, subject: str) -
     if why := _unannotated_id(call):
         yield Withdraw(admitted)
         raise error_messages.capture_not_recordable(subject, why)
-    read: Result = yield ReadImage(call.capture, call.arguments)
+    read: Result = yield ReadImage(call.capture, call.as_given)
     if isinstance(read, Raised):
         yield Withdraw(admitted)
         if not isinstance(read.error, Exception):
@@ -86,7 +86,7 @@ def predicted_image(
     if call.capture is None or call.capture.predicts is None:
         return None
     predicts = dataclasses.replace(call.capture.predicts, injected=call.capture.injected)
-    read: Result = yield ReadImage(predicts, {**call.arguments, "captured": decode_payload(captured)})
+    read: Result = yield ReadImage(predicts, {**call.as_given, "captured": decode_payload(captured)})
     if not isinstance(read, Raised):
         image, why = _recordable(read.value, limits)
         if input_bytes + len(captured) + len(image) > limits.input_bytes_max + limits.captured_bytes_max:
@@ -116,7 +116,7 @@ def with_after_image(outcome: StepEvent, call: Call, limits: Limits) -> Generato
     if not wanted or outcome.status is not StepStatus.SUCCEEDED or outcome.written is not None:
         return outcome
     assert call.capture is not None
-    read: Result = yield ReadImage(call.capture, call.arguments)
+    read: Result = yield ReadImage(call.capture, call.as_given)
     if isinstance(read, Raised):
         if not isinstance(read.error, Exception):
             raise read.error

@@ -21,7 +21,7 @@ from amends.schemas.contract import Contract
 from amends.tools.calling.exemption import call_exempt
 
 Preflight = Callable[[Contract, Mapping[str, Any]], str | Awaitable[str | None] | None]
-"""A preflight check for a workflow or a runtime. It receives the contract and the arguments as they are recorded."""
+"""A preflight check for a workflow or a runtime. It receives the contract and the arguments, without marked secrets."""
 
 
 def run_preflight(
@@ -34,9 +34,9 @@ def run_preflight(
     """
     if admitted.again:
         return
-    asked: list[Callable[[], Any]] = [partial(call_exempt, check, call.contract, call.arguments) for check in checks]
+    asked: list[Callable[[], Any]] = [partial(call_exempt, check, call.contract, call.as_given) for check in checks]
     if call.preflight is not None:
-        asked.insert(0, partial(call.preflight.call, call.arguments, key=""))
+        asked.insert(0, partial(call.preflight.call, call.as_given, key=""))
     for check in asked:
         answer: Result = yield AskPreflight(check)
         if isinstance(answer, Raised):

@@ -12,6 +12,7 @@ from amends.schemas.attributes.jobs import LASTING, NOT_REPLAYABLE
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
+from amends.tools.arguments.credentials import find_credentials
 from amends.tools.arguments.secrets import has_marked_class, redact_secrets
 from amends.tools.http_errors import find_http_status
 
@@ -40,7 +41,13 @@ def mark_if_lasting(outcome: StepEvent, error: BaseException) -> StepEvent:
 
 
 def encode_result(value: object, rebuild: Callable[[bytes], object], secrets: Collection[str]) -> str:
-    """Return the payload of a result, or "" if it is too large, has a secret or would not come back as it is."""
+    """Like `encode_choice`, but also return "" if a field is named like a credential."""
+    payload = encode_choice(value, rebuild, secrets)
+    return "" if payload and find_credentials(decode_payload(payload.encode())) else payload
+
+
+def encode_choice(value: object, rebuild: Callable[[bytes], object], secrets: Collection[str]) -> str:
+    """Return the payload of a value, or "" if it is too large, has a secret or would not come back as it is."""
     with suppress(Exception):  # the job has succeeded regardless
         payload = encode_payload(value)
         if len(payload) <= RESULT_BYTES_MAX and not has_marked_class(value) and _is_rebuilt(value, payload, rebuild):

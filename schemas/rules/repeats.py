@@ -25,7 +25,7 @@ from typing import Any
 from amends.schemas.contract import Contract, Effect, Idempotency, find_reads, stays_after_undo
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import canonical_digest, decode_payload, decoded_form
-from amends.schemas.payload.placeholders import SecretDigest, UnreadablePayload
+from amends.schemas.payload.placeholders import UnreadablePayload, is_marked_secret
 from amends.schemas.rules.data_flow import RECORD, UNKNOWN_ID, deciding, newly_made, target_of, values_in
 
 
@@ -136,7 +136,7 @@ def digest_work(contract: Contract, arguments: Mapping[str, Any]) -> str:
     for name, value in decoded_form(dict(arguments)).items():
         if isinstance(value, list) and contract.resources:
             work[name] = sorted(map(canonical_digest, value))
-        elif not isinstance(value, SecretDigest):
+        elif not is_marked_secret(value):
             work[name] = value
     return canonical_digest(work)
 

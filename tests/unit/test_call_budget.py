@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_361,
-    "agent, job S": 1_094,
+    "agent, job H": 2_421,
+    "agent, job S": 1_114,
     "state machine, job H": 1_298,
     "state machine, job S": 1_619,
 }

@@ -103,6 +103,18 @@ async def test_every_request_can_arrive_twice_at_once_and_again_later(start, san
     assert (await client.call("2"))["do"] == "stop"
 
 
+@pytest.mark.parametrize("is_other_gateway", [False, True])
+async def test_a_clients_credentials_stay_out_of_the_ledger(start, sandbox, is_other_gateway):
+    client = start()
+    await client.open()
+    login = {"input": {"password": "correct-horse"}}
+    permit = await client.call(**login)
+    reporter = start(client.run_id) if is_other_gateway else client
+    await reporter.report(permit, output={"id": "b-1", "accessToken": "token-of-ada"}, **login)
+    ledger = repr(sandbox.events())
+    assert [each for each in ("b-1", "correct-horse", "token-of-ada") if each in ledger] == ["b-1"]
+
+
 async def test_an_expired_permit_is_renewed_and_is_no_failure(start):
     client = start()
     await client.open()

@@ -40,6 +40,7 @@ from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.schemas.payload.values import to_json_value
 from amends.schemas.rules.call_results import complete_labels
 from amends.schemas.rules.data_flow import call_digest, canonical_call
+from amends.tools.arguments.credentials import digest_credentials
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AmendsError, NotApproved, OutsideWorkflow
@@ -316,7 +317,7 @@ class Calls:
     def _options_of_wrapper(self, tool: KnownTool, call: ToolCall, is_retry: bool) -> CallOptions:
         """Return the id of a wrapper's own step, which leaves the model's id to the first call that it makes."""
         recorded = tool.entry.bind(_recordable(tool, call), dict, asynchronous=True).arguments
-        digest = call_digest(canonical_call(tool.entry.tool.name, recorded))[:16]
+        digest = call_digest(canonical_call(tool.entry.tool.name, digest_credentials(call.name, recorded)))[:16]
         return CallOptions(call_id=self.journal.id_of_wrapper(call.id or uuid4().hex, digest, is_retry=is_retry))
 
     def _step_afterwards(self, tool: KnownTool, route: Route, passing: ToolInvocation) -> RecordedStep | None:

@@ -68,7 +68,9 @@ class ActivityCalls(ActivityInterceptor):
         name = call.contract.tool_name
         call = replace(call, repeatable=False)
         if name == tool.name and call.call_id is None:
-            digest = call_digest(canonical_call(name, call.arguments))
+            as_given = replace(call, arguments=call.as_given, plain=None)  # as releases up to 0.9.0 recorded it
+            is_former = call.plain is not None and self._handle.has_earlier_call(self._handle.digest(as_given))
+            digest = call_digest(canonical_call(name, call.as_given if is_former else call.arguments))
             call = replace(call, call_id=own_call_id(self.activity_id, digest))
             if isinstance(tool, ForeignTool) and tool.parameters.function is not None:
                 call = replace(call, rebuilder=tool.parameters.function.result)

@@ -148,7 +148,7 @@ class Gate:
             name = call.contract.tool_name
             declared = known[name][1] if name in known else {}
             known[name] = call.contract, {**(call.checks or {}), **declared}
-            first = PlannedCall(name, dict(call.arguments), money_of(call.amount()), call.contract)
+            first = PlannedCall(name, dict(call.as_given), money_of(call.amount()), call.contract)
         calls = list_calls(first, self._planned, {name: contract for name, (contract, _) in known.items()})
         tools = [GatedTool(*known[name], tuple(each for each in calls if each.tool == name)) for name in known]
         return tools, Plan(request.workflow_id, request.tenant, tuple(known), calls)

@@ -15,23 +15,21 @@ import base64
 import binascii
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import lru_cache
 from typing import Any
 from urllib.parse import SplitResult, parse_qsl, unquote
 
 from amends.schemas.payload.codec import Cut, SecretDigest
+from amends.tools.arguments.credentials import CREDENTIAL_NAME, normalize_name
 
 HIDDEN = SecretDigest("")
 
 _DEPTH_MAX = 40
 _CREDENTIAL_LENGTH_MIN = 8  # a shorter one could be part of any value
 
-_WORD_BREAK = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|[^A-Za-z0-9]+")
-_SECRET_NAME = re.compile(
-    r"(?:^|_)(?:\w*token|\w*secret|\w*password|passwd|pwd|passphrase|authorization|auth|cookie|signature|sig|jwt|otp|pin"
-    r"|credentials?|cv[cv]2?|security_code|assertion|code_verifier|(?:card|cc|account)_?(?:number|num|no)|pan"
-    r"|(?:api|access|secret|private|app|application|subscription|signing|auth|encryption|master)_?key"
-    r"|\w*password(?:_?[0-9]|_confirm|_confirmation|_hash)|(?:password|secret|token)_(?:value|string))$"
+_SECRET_NAME = re.compile(  # In a tool's own arguments, these further names are too often ordinary data.
+    rf"{CREDENTIAL_NAME.pattern}|(?:^|_)(?:\w*token|pwd|authorization|auth|cookie|signature|sig|otp|pin|credentials?"
+    r"|security_code|assertion|code_verifier|account_?(?:number|num|no)|pan|(?:app|application|subscription|auth)_?key"
+    r"|(?:password|secret|token)_(?:value|string))$"
 )
 _SECRETS_NAME = re.compile(r"(?:^|_)(?:tokens|secrets|passwords|cookies|(?:api|access|secret|private)_?keys)$")
 _SECRET_VALUE = re.compile(
@@ -46,14 +44,9 @@ _CARD = re.compile(r"(?:4|5[1-5]|2[2-7]|35|6)[0-9]*(?<=^.{16})|3[47][0-9]{13}|3[
 _CARD_HOLDERS = ("card", "source", "credit_card")
 
 
-@lru_cache(maxsize=4_096)
-def _normalize(name: str) -> str:
-    return _WORD_BREAK.sub("_", name).strip("_").lower()
-
-
 def is_secret_name(name: str) -> bool:
     """Return whether a field or header of this name usually holds a credential or card data."""
-    return _SECRET_NAME.search(_normalize(name[-100:])) is not None
+    return _SECRET_NAME.search(normalize_name(name[-100:])) is not None
 
 
 class Redactor:
@@ -66,8 +59,8 @@ class Redactor:
     """
 
     def __init__(self, names: Collection[str] = (), keep: Collection[str] = (), credentials: Collection[str] = ()):
-        self._names = set(map(_normalize, names))
-        self._keep = set(map(_normalize, keep))
+        self._names = set(map(normalize_name, names))
+        self._keep = set(map(normalize_name, keep))
         self._credentials: set[str] = set()
         self.found: list[Any] = []
         self.add_credentials(credentials)
@@ -88,11 +81,11 @@ class Redactor:
 
     def redact_query(self, query: Mapping[str, Any]) -> dict[str, Any]:
         """Return a query with a placeholder for each parameter that is a credential."""
-        secret = [name for name in query if is_query_credential(name) and _normalize(name) not in self._keep]
+        secret = [name for name in query if is_query_credential(name) and normalize_name(name) not in self._keep]
         return {**query, **{name: self._hide(query[name]) for name in secret}}
 
     def _field(self, parent: str, name: str, value: Any, depth: int) -> Any:
-        normalized = _normalize(name[-100:])
+        normalized = normalize_name(name[-100:])
         if value is None or value == "" or isinstance(value, bool | SecretDigest):
             return value
         if normalized in self._keep and isinstance(value, str | int | float):

@@ -10,8 +10,8 @@ encrypted.
 
 A `Secret` field makes its whole model or dataclass secret, whereas a `SecretStr` field hides only itself. The repr of
 an opaque object is never recorded, but its digest is fast to compute, so it does not protect a guessable password.
-Other results are recorded as they are, so do not return secrets. That includes every field of an ORM row or API object
-that is a dict, a dataclass or a pydantic model.
+Results are recorded as they are, except for the fields that `credentials` hides by their names. That includes every
+field of an ORM row or API object that is a dict, a dataclass or a pydantic model.
 
 A call with a secret may store it in any form, so its after-image is recorded as a digest, and an incident omits the
 current value. Its before-image is recorded as it is, because the undo writes it back.
@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import hashlib
 import inspect
 import json
 import re
@@ -29,7 +30,8 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from typing import Annotated, Any, cast
 
 from amends.common.annotations import read_annotations
-from amends.schemas.payload.codec import SecretDigest, opaque_in
+from amends.schemas.payload.codec import canonical, former_form, opaque_in
+from amends.schemas.payload.placeholders import is_marked_secret
 from amends.schemas.payload.values import DEPTH_MAX, fields_of
 from amends.tools.arguments.pydantic_types import is_model, is_model_class, is_root_model, secret_classes
 from amends.tools.arguments.type_hints import evaluated
@@ -44,6 +46,7 @@ def percent_encoded(data: bytes) -> str:
 
 
 AnyCallable = Callable[..., Any]
+_SECRET_ROUNDS = 10_000  # about 3 ms, to slow down dictionary attacks on a recorded digest
 _SHORT_MAX = 3
 _ITEMS_DEPTH_MAX = 3  # a container may hold itself
 _WORD_MIN = 12  # a word of this length within a secret is redacted on its own, such as the token after "Bearer"
@@ -85,10 +88,16 @@ def revealed(value: object) -> object:
     return reveal() if callable(reveal) else value
 
 
+def digest_secret(tool_name: str, name: str, value: object) -> str:
+    """Return the slow digest of a tool's argument."""
+    salt = f"amends\n{tool_name}\n{name}".encode(errors="replace")
+    return hashlib.pbkdf2_hmac("sha256", canonical(former_form(revealed(value))), salt, _SECRET_ROUNDS).hex()
+
+
 def has_secret(recorded: Mapping[str, Any]) -> bool:
     """Return whether a call's recorded arguments leave out a secret."""
     has_masked_field = any(each.type.startswith("pydantic.types.Secret") for each in opaque_in(recorded))
-    return has_masked_field or any(isinstance(value, SecretDigest) for value in recorded.values())
+    return has_masked_field or any(map(is_marked_secret, recorded.values()))
 
 
 def redact_secrets(secrets: Iterable[str], message: str) -> str:

@@ -39,7 +39,7 @@ def prices(tmp_path, pipeline):
     return folder
 
 
-def set_and_disconnect(folder, *changes):
+def set_and_disconnect(folder, *changes, **more):
     """Send the calls at once, and return their results."""
     results = []
 
@@ -53,7 +53,8 @@ def set_and_disconnect(folder, *changes):
             ),
         )
         for id, (item, price) in enumerate(changes):
-            params = {"name": "set", "arguments": {"item": item, "price": price}, "_meta": {"dev.amends/workflow": "w"}}
+            arguments = {"item": item, "price": price, **more}
+            params = {"name": "set", "arguments": arguments, "_meta": {"dev.amends/workflow": "w"}}
             relay.from_client(json.dumps({"id": id, "method": "tools/call", "params": params}).encode())
         await relay.drain()
         await relay.close()
@@ -67,7 +68,8 @@ def held(folder):
 
 
 def test_parallel_writes_are_restored_and_a_new_item_is_removed(pipeline, prices):
-    set_and_disconnect(prices, ("cup", "6"), ("cup", "7"), ("mug", "1"))
+    set_and_disconnect(prices, ("cup", "6"), ("cup", "7"), ("mug", "1"), password="correct-horse")
+    assert "correct-horse" not in repr(pipeline.all_facts())
     assert held(prices) == {"cup": "7", "mug": "1"}
     pipeline.work(30)
     assert (held(prices), pipeline.end()) == ({"cup": "5"}, ["COMPENSATED"])

@@ -57,9 +57,13 @@ class CallIds:
                 self._claim(id, _UNKNOWN)
         return self._claim(id, digest(turn))
 
-    def for_child(self, call_id: str, number: int, tool: str, arguments: Mapping[str, Any]) -> str:
+    def for_child(
+        self, call_id: str, number: int, tool: str, arguments: Mapping[str, Any], former: object = None
+    ) -> str:
         """Return the last part of the id of a call's child workflow. Calls of one response can share an id, too."""
-        return self._claim(f"{call_id}/{number}", digest([tool, arguments]))
+        id = f"{call_id}/{number}"
+        was_claimed = self._owners.get(digest(id)) == digest([tool, former])  # see `omit_marked`
+        return id if was_claimed else self._claim(id, digest([tool, arguments]))
 
     def find_owner(self, call_id: str) -> str | None:
         """Return the digest of the response that made a recorded step, or None if that was not saved."""

@@ -11,6 +11,7 @@ from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.toolbox import KnownTool
 from amends.producers.extension import WorkflowHandle
+from amends.tools.arguments.credentials import digest_credentials
 
 
 class CallNames:
@@ -45,7 +46,7 @@ class CallNames:
 
     def name_child(self, call: ToolCall, tool: KnownTool, number: int) -> str:
         """Return the last part of the id of a call's child workflow. No secret argument is a part of it."""
-        part = self.ids.for_child(call.id or "", number, call.name, omit_secrets(call, tool))
+        part = self.ids.for_child(call.id or "", number, call.name, omit_secrets(call, tool), omit_marked(call, tool))
         self.save()
         return part
 
@@ -56,6 +57,11 @@ class CallNames:
 
 def omit_secrets(call: ToolCall, tool: KnownTool) -> dict[str, Any]:
     """Return the arguments of a call whose digest may be recorded."""
+    return digest_credentials(call.name, omit_marked(call, tool))
+
+
+def omit_marked(call: ToolCall, tool: KnownTool) -> dict[str, Any]:
+    """Return the arguments as releases up to 0.9.0 digested them, with those that are only named like credentials."""
     secrets = {name for each in (tool.entry.tool, *tool.tools) for name in each.shape.secrets}
     return {name: value for name, value in call.arguments.items() if name not in secrets}
 

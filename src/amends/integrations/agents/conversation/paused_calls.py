@@ -25,7 +25,7 @@ from amends.producers.extension.model import Call, Ledger, decoded_contract
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import COMPARE, HANDLER, Contract
 from amends.schemas.payload.codec import decode_payload, encode_payload
-from amends.schemas.payload.placeholders import SecretDigest
+from amends.schemas.payload.placeholders import is_marked_secret
 from amends.tools.arguments.expressions import paths_read
 
 logger = logging.getLogger(__name__)
@@ -73,7 +73,7 @@ class PausedCalls:
         tool = call.contract.tool_name
         # The earlier calls come from the ledger, so this one is compared in the form that it would have there.
         arguments = decode_payload(encode_payload(dict(call.arguments)))
-        visible = {name for name, value in arguments.items() if not isinstance(value, SecretDigest)}
+        visible = {name for name, value in arguments.items() if not is_marked_secret(value)}
         names = _find_target_names(call.contract, visible)
         for each in earlier if names is not None else ():
             has_same_target = all(arguments.get(name) == each.arguments.get(name) for name in names or ())

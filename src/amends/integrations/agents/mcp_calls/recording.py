@@ -26,7 +26,7 @@ from amends.integrations.propagation.settings import load_service_settings
 from amends.integrations.propagation.tickets import InvalidTicketError
 from amends.producers import RecordedStep, recorder
 from amends.producers.extension import WorkflowHandle, clock, follow
-from amends.producers.extension.model import Call
+from amends.producers.extension.model import Call, hide_arguments
 from amends.schemas.attributes.contracts import CALLED_AS
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus
@@ -200,7 +200,7 @@ class ProxiedCall:
         if invocation is not None and self._is_models_tool:
             contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
         arguments = request.arguments if plan.step_input is None else plan.step_input
-        call = Call(contract, b"", arguments)
+        call = hide_arguments(Call(contract, b"", arguments))
         self._contract = contract
         if invocation is not None:
             # An overwrite may have to restore a value, and a SQL statement may be a query.

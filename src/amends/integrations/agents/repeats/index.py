@@ -24,6 +24,7 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import encode_payload
 from amends.schemas.rules.data_flow import ids_in
 from amends.schemas.rules.repeats import Fate, may_overlap, sets_value
+from amends.tools.arguments.credentials import digest_credentials
 from amends.tools.arguments.resource_keys import resource_digests
 
 logger = logging.getLogger(__name__)
@@ -246,7 +247,8 @@ def build_key(tool: KnownTool, call: ToolCall) -> str:
     if not (is_one_step and declares_effects(tool.entry.contract) and tool.repeats_by_arguments()):
         return ""
     secrets = tool.entry.tool.shape.secrets
-    return digest({name: value for name, value in call.arguments.items() if name not in secrets})
+    arguments = {name: value for name, value in call.arguments.items() if name not in secrets}
+    return digest(digest_credentials(call.name, arguments))
 
 
 def _build_event(workflow_id: str, step_id: str, tool_name: str, arguments: Mapping[str, Any]) -> StepEvent:

@@ -71,7 +71,7 @@ def _check_value(call: Call, last: Write, bytes_max: int) -> Generator[Effect, A
     written = (last.outcome.written if last.outcome else None) or last.started.written
     if call.capture is None or written is None:
         return None
-    read = yield ReadImage(call.capture, call.arguments)
+    read = yield ReadImage(call.capture, call.as_given)
     if isinstance(read, Raised):
         if not isinstance(read.error, Exception):
             raise read.error

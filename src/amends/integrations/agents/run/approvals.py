@@ -28,13 +28,14 @@ it waits, with `approval_within` or `AMENDS_PRODUCER__APPROVAL_WITHIN_MS`.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 from amends.integrations.agents.adapter import Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
 from amends.integrations.agents.approvals.requests import HeldCall
 from amends.integrations.agents.conversation.call_ids import digest
-from amends.integrations.agents.conversation.call_names import omit_secrets
+from amends.integrations.agents.conversation.call_names import omit_marked, omit_secrets
 from amends.integrations.agents.errors import ApprovalOverdue
 from amends.integrations.agents.run.context import RunContext
 from amends.tools.errors import AmendsError, NotApproved
@@ -70,12 +71,14 @@ def decline(run: RunContext, *ids: str, is_replaced: bool = False) -> None:
 def is_edited(run: RunContext, id: str, call: ToolCall) -> bool:
     """Return whether a call that waited for an operator is resumed with other arguments."""
     before = run.held.find_resumed(id, call.id) if run.held is not None and run.is_resuming else None
-    return before is not None and before.digest not in ("", _digest_call(run, call))
+    if before is None:
+        return False
+    return before.digest not in ("", _digest_call(run, call), _digest_call(run, call, omit_marked))
 
 
-def _digest_call(run: RunContext, call: ToolCall) -> str:
+def _digest_call(run: RunContext, call: ToolCall, omit: Callable[..., object] = omit_secrets) -> str:
     with suppress(AmendsError):  # the call reports a contract that does not fit
-        return digest([call.name, omit_secrets(call, run.toolbox.find(call))])
+        return digest([call.name, omit(call, run.toolbox.find(call))])
     return ""
 
 

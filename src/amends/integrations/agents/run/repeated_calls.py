@@ -24,8 +24,10 @@ from amends.producers.extension.model import (
     AskPreflight,
     CallFlow,
     Effect,
+    Raised,
     Result,
     Returned,
+    can_fetch_credential,
     is_cancelled_flow,
     is_gone_flow,
     read_label,
@@ -93,7 +95,14 @@ def answer_lost(
     result = call.result(write.started.output_payload)
     if is_repeat and write.is_news and result is not MISSING:
         _note_replay(root, write, invocation)
-        return Returned(result)
+        payload = write.started.output_payload
+        age_ms = clock.wall_ms() - write.started.timestamp_ms
+        if call.own_key is None and can_fetch_credential(call.contract, payload, age_ms):
+            fetched, outcome = yield from handle.resend_flow(call, write.started)
+            is_interrupted = isinstance(fetched, Raised) and not isinstance(fetched.error, Exception)
+            if outcome.status is StepStatus.SUCCEEDED or is_interrupted:
+                return fetched
+        return Returned(call.replay(payload))
     if found.verdict is Verdict.WAIT:
         _question(new, _INTERRUPTED, found, result, invocation)
     doubt = ""
