@@ -109,7 +109,7 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
         undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
         found[UNDONE_TOOLS] = list_undone_tools(workflow)
         found[UNDONE_ITEMS] = list_undone_items(workflow)
-    elif header.phase is Phase.SUCCEEDED:
+    elif header.phase is Phase.SUCCEEDED and header.undone_tools:
         found[UNDONE_TOOLS] = list_skipped_tools(workflow)
     found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
     return {name: value for name, value in found.items() if value}

@@ -250,8 +250,8 @@ def test_so_does_a_job(ledger):
         job()
 
 
-def test_a_plain_workflow_warns(ledger, caplog):
-    with workflow("order") as flow:
+def test_a_workflow_that_refuses_retries_warns(ledger, caplog):
+    with workflow("order", on_existing="refuse") as flow:
         book("room")
         ledger.down()
     assert not flow.outcome.in_ledger

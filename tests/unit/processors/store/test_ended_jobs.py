@@ -82,10 +82,10 @@ def test_an_id_costs_at_most_32_bytes():
 
 
 def run_hours(ids_max, hours, short_share=0.0):
-    """End 4,000 jobs an hour. They are remembered for a day, and some only for two hours."""
+    """End 4,000 jobs an hour. They are remembered for 20 hours, and some only for two."""
     jobs = EndedJobs(ids_max)
     for number in range(hours * 4_000):
-        at_ms, period_ms = number * 900, 7_200_000 if number % 10 < 10 * short_share else DAY_MS
+        at_ms, period_ms = number * 900, 7_200_000 if number % 10 < 10 * short_share else PLAIN_REMEMBERED_MS
         jobs.add(
             Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, remember_for_ms=period_ms), at_ms
         )
@@ -95,7 +95,7 @@ def run_hours(ids_max, hours, short_share=0.0):
 @pytest.mark.parametrize("short_share", [0, 0.8])
 def test_the_estimated_room_is_enough_for_the_longest_period_and_not_much_more(short_share):
     need = run_hours(40_000, 12, short_share).estimate_need_bytes(DAY_MS // 2) // 16
-    assert 96_000 <= need <= 2 * 96_000
+    assert 80_000 <= need <= 2 * 80_000
     jobs, now_ms = run_hours(need, 26, short_share), 26 * 3_600_000
     assert jobs.forgotten_until_ms <= now_ms
     assert jobs.estimate_need_bytes(now_ms) == 0
