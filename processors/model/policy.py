@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import Header
+from amends.processors.model.state import Header, Step
 from amends.schemas.commands import Phase
+from amends.schemas.contract import Around, Contract, Effect
 from amends.schemas.policy import DEFAULT, Policy, UnreadablePolicy, decode_policy
 
 POLICY_BYTES_MAX = 4_096
@@ -26,6 +27,14 @@ def policy_of(header: Header) -> Policy:
         return decode_policy(header.policy.encode())
     except UnreadablePolicy:
         return DEFAULT
+
+
+def find_around(header: Header, step: Step, contract: Contract | None) -> Around | None:
+    """Return what the tool, or else the policy, says of earlier undos while this step waits for an operator."""
+    if contract is not None and contract.around_waiting is not None:
+        return contract.around_waiting
+    policy = policy_of(header)
+    return policy.before_irreversible if step.effect is Effect.IRREVERSIBLE else policy.around_waiting
 
 
 def policy_error(header: Header) -> str | None:

@@ -145,6 +145,20 @@ def made_record_of(creation: Step, overwrite: Step) -> bool:
     return shares_resource or not newly_made(flow.makes or (), flow.uses).isdisjoint(_ids(overwrite))
 
 
+def list_needs(step: Step) -> set[str]:
+    """Return the names by which a call can rely on an earlier one, which has them in `list_provisions`."""
+    return set() if step.flow is None else {*_ids(step), *step.flow.after, *_own_resources(step)}
+
+
+def list_provisions(step: Step) -> set[str]:
+    made = () if step.flow is None else newly_made(step.flow.makes or (), step.flow.uses)
+    return {step.step_id, *made, *_own_resources(step)}
+
+
+def _own_resources(step: Step) -> set[str]:
+    return declared_resources(step) - _services(step) - {UNKNOWN_ID}
+
+
 def works_on_record_of(later: Step, step: Step, contract: Contract | None) -> bool:
     """Whether a later call names the record that a step's undo looks for, and not just its service or collection."""
     if _has_created(later):
@@ -152,7 +166,7 @@ def works_on_record_of(later: Step, step: Step, contract: Contract | None) -> bo
     returned = record_address(step, contract, "output")
     names = as_resources(returned) | set(map(id_digest, returned))
     if later.tool_name != step.tool_name and not later.generated_id:
-        names |= declared_resources(step) - _services(step) - {UNKNOWN_ID}
+        names |= _own_resources(step)
     return not names.isdisjoint(declared_resources(later) | _ids(later))
 
 

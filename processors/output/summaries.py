@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.abandoned_steps import is_abandoned
 from amends.processors.aggregate.covered_steps import may_be_undone_late
+from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.undo_rechecks import can_recheck, may_land_after_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import (
@@ -211,7 +212,7 @@ def fate(workflow: Workflow, step: Step) -> str:
     outcome = "stays in effect" if stays else _OF_UNDO[undo.state]
     if undo.state not in CLOSED_UNDO:
         if (later := find_awaited_step(workflow, step)) is not None:
-            return f"waits for the decision on {later.tool_name}, a later write to the same record"
+            return f"waits for the decision on {later.tool_name}, {describe_awaited(workflow, step)}"
         if workflow.coverage.is_used and may_be_undone_late(workflow, step, workflow.contract_of(step)):
             return "waits for up to ten minutes, because the agent's own undo got no answer and may still land"
         is_retry = undo.state is UNDO_DUE and undo.attempt
@@ -249,6 +250,19 @@ def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:
     is_due = step.undo is not None and step.undo.state is UNDO_DUE
     number = workflow.waiting().get(step.number) if is_due and workflow.abandoned else None
     return None if number is None else workflow.steps[number]
+
+
+def describe_awaited(workflow: Workflow, step: Step) -> str:
+    """Return what the result of `find_awaited_step` is to this step."""
+    is_relied_on = step.number in (workflow.safeguards.relied_on or ())
+    return "a later call that relies on it" if is_relied_on else "a later write to the same record"
+
+
+def describe_kept(workflow: Workflow, step: Step) -> str:
+    """Return a sentence that names the other calls which `accept-loss` on a step keeps, or "" if there are none."""
+    kept = [f"{each.tool_name} (call {each.number + 1})" for each in list_kept_with(workflow, step)]
+    names = ", ".join(kept[:LINES_MAX]) + (f" and {len(kept) - LINES_MAX} more" if kept[LINES_MAX:] else "")
+    return f"Accepting the loss also keeps {names} in effect, because {step.tool_name} relies on that." if kept else ""
 
 
 def find_sent_key(step: Step, contract: Contract | None) -> str:
@@ -294,5 +308,7 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
         parts.append(f"Agent {header.agent_id or '(unnamed)'}, ledger offset {header.started_offset}.")
         parts += [f"When this was {when}:", *workflow_report(workflow).split("\n")]
     if incident.closed_at_ms is None:
+        if step is not None and step.number in workflow.abandoned and (kept := describe_kept(workflow, step)):
+            parts.append(f"{kept} To leave only this call in effect, use `accept-harmless`.")
         parts += f"To do: {what_to_do(incident.kind, incident_id)}".split("\n")
     return "\n".join(map(escape_line, parts))

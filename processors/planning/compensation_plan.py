@@ -1,9 +1,9 @@
 """Compute the next commands for a workflow. The plan is derived from state and never stored.
 
 A step that is open or unknown, or whose undo is running or backing off, blocks only the steps that it depends on. A
-step that is an incident blocks nothing, unless the policy or the tool says `halt`, and one whose service is down blocks
-little (see `overtaking`). Consecutive undos in one lane form
-one command (see `batches`), and independent ones are sent separately. Probes have no side effects, so they wait for no
+step that is an incident blocks only the steps that it relies on (see `reliance`), unless the policy or the tool says
+otherwise, and one whose service is down blocks little (see `overtaking`). Consecutive undos in one lane form one
+command (see `batches`), and independent ones are sent separately. Probes have no side effects, so they wait for no
 other step.
 """
 

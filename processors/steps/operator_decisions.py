@@ -65,9 +65,13 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
         return step
     if DESTROYED_NOTHING in event.attributes and step.destroys is None:
         step = replace(step, destroys=False)
-    if undo.state is UndoState.OPEN:
-        return replace(step, undo=replace(undo, pending=event.decision.value, pending_by=event.by))
-    return close_by_operator(step, replace(undo, pending=event.decision.value, pending_by=event.by), offset, at_ms)
+    return decide_undo(step, undo, event.decision, event.by, offset, at_ms)
+
+
+def decide_undo(step: Step, undo: Undo, decision: Decision, by: str, offset: int, at_ms: int) -> Step:
+    """Close an undo with `mark_undone` or `accept_loss`, or note that decision until the open attempt ends."""
+    undo = replace(undo, pending=decision.value, pending_by=by)
+    return replace(step, undo=undo) if undo.state is UndoState.OPEN else close_by_operator(step, undo, offset, at_ms)
 
 
 def apply_probe_request(step: Step, event: Resolution, contract: Contract | None) -> Step:

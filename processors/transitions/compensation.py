@@ -19,6 +19,7 @@ from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
 from amends.processors.aggregate.safeguards.manual_reverts import guard_reverted
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
+from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
@@ -49,6 +50,7 @@ from amends.processors.model.step_queries import (
     undo_arguments_for,
 )
 from amends.processors.steps import call_attempts, undo_attempts
+from amends.processors.steps.operator_decisions import decide_undo
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.processors.transitions import parent_side
 from amends.schemas.attributes.contracts import DECLARED
@@ -61,8 +63,12 @@ REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"
 """Incident kinds that a later event can resolve, by supplying the outcome, the output or the contract."""
 
 
-def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
-    """Store a step, advance it if it is marked for compensation, and advance the steps that it affects."""
+def put(workflow: Workflow, step: Step, offset: int, at_ms: int, *, is_decided_alone: bool = False) -> None:
+    """Store a step, advance it if it is marked for compensation, and advance the steps that it affects.
+
+    Args:
+        is_decided_alone: If the step's loss has just been accepted, the calls that it relies on are still undone.
+    """
     number = step.number
     if (
         step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
@@ -74,6 +80,9 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     if step.notes != NO_NOTES and abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
         step = abandoned_steps.review(workflow, step, offset, at_ms)
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
+    if step.undo is not None and not is_decided_alone and _is_new_loss(before, step.undo):
+        for kept in list_kept_with(workflow, step):
+            _keep(workflow, workflow.steps[kept.number], step.undo.pending_by, offset, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:
         changed = _advance_with_others(workflow, number, offset, at_ms)
@@ -91,6 +100,23 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
         review_relative_calls(workflow, offset, at_ms)
     if was_being_finished:
         mark_unwanted_jobs(workflow, offset, at_ms)
+
+
+def _is_new_loss(before: Undo | None, undo: Undo) -> bool:
+    return undo.state is UndoState.LOSS and (before is None or before.state is not UndoState.LOSS)
+
+
+def _keep(workflow: Workflow, step: Step, by: str, offset: int, at_ms: int) -> None:
+    """Accept the loss of a step that a lost call relies on, unless an attempt may have undone it already."""
+    undo = step.undo
+    if undo is None or undo.pending or undo.state in CLOSED_UNDO:
+        return
+    if undo.state is UNDO_DUE and undo.doubt:
+        reason = f"{step.tool_name} is to stay in effect with a later call, but it may have been undone already"
+        step = undo_attempts.with_undo_dead(step, undo_attempts.UNDO_FAILED, reason, offset, at_ms)
+    else:
+        step = decide_undo(step, undo, Decision.ACCEPT_LOSS, by, offset, at_ms)
+    put(workflow, step, offset, at_ms, is_decided_alone=True)
 
 
 def mark_unwanted_jobs(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -367,8 +393,8 @@ def _with_undo(workflow: Workflow, step: Step, contract: Contract | None, offset
     if kind == "resend":
         return step
     if step.loss_accepted_by and undo is None and due.undo is not None:
-        accepted = replace(due.undo, pending=Decision.ACCEPT_LOSS.value, pending_by=step.loss_accepted_by)
-        return undo_attempts.close_by_operator(due, accepted, offset + 1, at_ms)  # this event may be the call's outcome
+        after = offset + 1  # this event may be the call's outcome
+        return decide_undo(due, due.undo, Decision.ACCEPT_LOSS, step.loss_accepted_by, after, at_ms)
     return undo_attempts.with_undo_dead(due, kind, reason, offset, at_ms)
 
 

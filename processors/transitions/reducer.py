@@ -72,7 +72,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
-from amends.schemas.rules.incident_decisions import is_probe_request
+from amends.schemas.rules.incident_decisions import is_probe_request, keeps_earlier_calls
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
@@ -412,7 +412,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         after = operator_decisions.apply_undo_decision(step, event, workflow.contract_of(step), offset, at_ms)
     if after.probes > step.probes:
         after = outages.after_probe(after, event.attributes, workflow.contract_of(step), at_ms)
-    put(workflow, after, offset, at_ms)
+    put(workflow, after, offset, at_ms, is_decided_alone=not keeps_earlier_calls(event))
     if event.decision is Decision.PRESENT:
         _correct_first_tries(workflow, after, offset, at_ms)
 

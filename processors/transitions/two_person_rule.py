@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 
+from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_of
 from amends.processors.model.state import Header, Step, StoredIncident, UnconfirmedDecision, replace, truncate_text
@@ -27,7 +28,13 @@ from amends.schemas.attributes.incidents import UNCONFIRMED, UNCONFIRMED_BY
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Party, Resolution
 from amends.schemas.keys import digest
 from amends.schemas.rules import approvals
-from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, counts_as, decision_label, is_same_person
+from amends.schemas.rules.incident_decisions import (
+    ACKNOWLEDGED,
+    counts_as,
+    decision_label,
+    is_same_person,
+    keeps_earlier_calls,
+)
 
 UNCONFIRMED_MAX = 64
 UNREADABLE = "unreadable"
@@ -87,8 +94,11 @@ def describe_unconfirmed(waiting: UnconfirmedDecision) -> str:
     return f"{decided}. It counts once another person has decided the same."
 
 
-def may_release_guarded_undo(workflow: Workflow, event: Resolution) -> bool:
-    """Whether a decision may release a withheld undo of this workflow whose tool needs two operators for `retry`."""
+def affects_guarded_undo(workflow: Workflow, event: Resolution) -> bool:
+    """Whether a decision keeps another call, or may release its withheld undo, and that needs two operators."""
+    if keeps_earlier_calls(event) and (step := workflow.find(event.step_id or "")) is not None:
+        kept = map(workflow.contract_of, list_kept_with(workflow, step))
+        return any(contract is not None and Decision.ACCEPT_LOSS in contract.second_person for contract in kept)
     if DESTROYED_NOTHING not in event.attributes:
         return False
     contracts = (workflow.contract_of(workflow.steps[number]) for number in workflow.safeguards.deleting)
@@ -103,7 +113,7 @@ def _needs_two(workflow: Workflow, event: Resolution, at_ms: int) -> bool:
     contract = workflow.contract_of(step) if step is not None else None
     of_tool = () if contract is None else contract.second_person
     is_listed = not counts_as(event).isdisjoint((*of_tool, *policy_of(header).second_person))
-    if not (is_listed or may_release_guarded_undo(workflow, event)):
+    if not (is_listed or affects_guarded_undo(workflow, event)):
         return False
     return _is_current(workflow, step, event, at_ms)
 

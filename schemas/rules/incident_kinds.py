@@ -182,8 +182,9 @@ _KINDS = {
         at_stake=_IN_EFFECT,
         check="Find out what the call did, for example by reading the email, and who is affected.",
         press="If the call destroyed no data and can stay, use `accept-harmless`, which releases the undos that it "
-        "holds back. `accept-loss` does not release them. Or make up for the call, for example with a correction, and "
-        "then use `mark-undone`. Only `mark-undone` lets a job's retry run, which makes the call again.",
+        "holds back. `accept-loss` keeps those calls too, or leaves them to their own incidents. Or make up for the "
+        "call, for example with a correction, and then use `mark-undone`. Only `mark-undone` lets a job's retry run, "
+        "which makes the call again.",
         decisions=_BY_HAND,
         may_be_harmless=True,
     ),

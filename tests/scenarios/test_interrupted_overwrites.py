@@ -178,9 +178,10 @@ def test_a_record_that_another_writer_changed_is_not_deleted_by_the_undo_of_its_
 
 
 @pytest.mark.parametrize(("overwrites", "left"), [(False, ["answered"]), (True, ["plain", "answered"])])
-def test_calls_on_one_resource_wait_for_each_other_only_if_they_overwrite_it(sandbox, overwrites, left):
+def test_with_go_on_calls_on_one_resource_wait_for_each_other_only_if_they_overwrite_it(sandbox, overwrites, left):
     messages = []
-    post = compensable("chat.post", resources=["input.channel"])(lambda channel, text: messages.append(text))
+    declare = compensable("chat.post", resources=["input.channel"], around_waiting="go_on")
+    post = declare(lambda channel, text: messages.append(text))
     post.capture(overwrites=overwrites)(lambda: {"sent_at": 0})
     post.undo(arguments={"text": "input.text"})(lambda text: InUse() if text == "answered" else messages.remove(text))
     with sandbox.failing_workflow():

@@ -27,6 +27,8 @@ class SafeguardIndex(Struct):
     targeted: set[tuple[int, str, bytes | None]] = field(default_factory=set)  # what `by_target` was derived from
     waiting: dict[int, int] | None = None  # see `overwrites.find_waiting`; None until it is computed again
     was_waiting: frozenset[int] = frozenset()  # its last result
+    relied_on: dict[int, int] | None = None  # see `reliance.find_relied_on`; None until it is computed again
+    reliance_basis: dict[int, tuple[object, ...]] = field(default_factory=dict)  # what `relied_on` was derived from
     unrelated: dict[int, int] = field(default_factory=dict)  # per step, a bit mask of later writes to other records
     compared: dict[int, tuple[object, ...]] = field(default_factory=dict)  # what `unrelated` was derived from
 
@@ -34,6 +36,11 @@ class SafeguardIndex(Struct):
         """Bring one step up to date. `deletes` says whether its undo deletes data."""
         number = step.number
         self.waiting = None
+        is_abandoned = None if step.undo is None else outstanding and step.undo.state is UNDO_DEAD
+        basis = step.flow, step.first_offset, step.effect, contract, is_abandoned
+        if self.reliance_basis.get(number) != basis:
+            self.reliance_basis[number] = basis
+            self.relied_on = None
         if number in self.compared and self.compared[number] != record_of(step):
             self.unrelated = {}
             self.compared = {}

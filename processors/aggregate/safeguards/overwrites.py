@@ -26,6 +26,7 @@ from bisect import bisect_left
 
 from amends.processors.aggregate.safeguards.index import record_of
 from amends.processors.aggregate.safeguards.records import is_overwrite
+from amends.processors.aggregate.safeguards.reliance import find_held_back
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.same_record import made_record_of, may_be_same_record
 from amends.processors.model.state import ABSENT, UNDO_DUE, Step
@@ -83,9 +84,9 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
     """Map each step whose due undo waits to the abandoned step that it waits for."""
     overwrites = workflow.safeguards.overwrites
     steps = workflow.steps
-    if overwrites.keys().isdisjoint(workflow.abandoned):
-        return {}
-    waiting: dict[int, int] = {}
+    waiting = find_held_back(workflow)
+    if overwrites.keys().isdisjoint(workflow.abandoned) and overwrites.keys().isdisjoint(waiting):
+        return waiting
     blocking = changed = 0  # bit masks of the later overwrites that block, and of those that another writer has changed
     for _, number in reversed(workflow.order):
         step = steps[number]
@@ -93,6 +94,8 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
         if number in workflow.abandoned:
             blocking |= overwrote << number
             changed |= (overwrote and find_open_incident(step.incidents, "changed_since") is not None) << number
+        elif number in waiting:
+            blocking |= overwrote << number
         elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:
             removes = _removes(workflow, step)
             later = _find_related(workflow, step, blocking if overwrote else changed if removes else 0)

@@ -210,9 +210,10 @@ def resolve(
 
     Use `retry` to run the undo again, or `edit-args` to run it with other arguments. Use `mark-undone` if you reverted
     the effect yourself. If the outcome of the call is unknown, use `present` (it took effect) or `mark-absent` (it had
-    no effect). There, `retry` asks the probe again. Use `accept-loss` to leave the effect in place, or
-    `accept-harmless` if the call also destroyed no data. Use `undo-anyway` to run an undo that amends withheld, or to
-    restore data that has changed since the call.
+    no effect). There, `retry` asks the probe again. Use `accept-loss` to leave the effect in place, together with the
+    earlier calls that it relies on, such as a parcel's payment. Use `accept-harmless` if the call destroyed no data,
+    and those calls are to be undone. Use `undo-anyway` to run an undo that amends withheld, or to restore data that has
+    changed since the call.
 
     The decision applies only to the version of the incident that is shown. `undo-anyway`, and any decision that could
     undo a call twice, needs --accept-risk.
@@ -262,6 +263,7 @@ def _show_decision(row: Incident, request: ActionRequest, by: str, planned: Acti
             ("incident", f"{row.incident_id} (version {row.version})"),
             ("summary", row.summary),
             ("decision", request.action.value),
+            ("effect", planned.warning),
             ("no effect", "confirmed: the retry takes a new idempotency key" if request.no_effect else ""),
             ("replaces", _replaced_decision(row, events[0])),
             ("record offsets", unread),

@@ -44,6 +44,7 @@ class IncidentDecision:
     other_names: bool = False  # edit_args: the names need not be those of the recorded undo
     forced: bool = False  # retry: run the undo although it was withheld, or others have changed its target
     is_harmless: bool = False  # accept_loss: the operator confirms that the call destroyed no data
+    holds_back: bool = False  # the call relies on earlier calls, whose undos wait for this decision
 
 
 class Refused(Exception):  # noqa: N818 - named after the condition
@@ -136,7 +137,7 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
     if incident.state is IncidentState.CLOSED:
         by = f" by {incident.closed_by}" if incident.closed_by else ""
         raise Refused(f"incident {incident.incident_id} was closed{by}: nothing is left to decide", late=True)
-    possible = decision_names(incident.kind)
+    possible = decision_names(incident.kind, holds_back=resolution.holds_back)
     if not possible or (not incident.workflow_id and incident.kind != BREAKER_OPEN):
         raise Refused(
             f"an incident of kind {incident.kind!r} cannot be closed by a decision: "

@@ -41,7 +41,9 @@ def choose_leading(
     incident: Incident, options: Sequence[ActionOption], *, is_supported: bool
 ) -> tuple[list[ActionOption], bool]:
     """Return the leading options, and whether they are a recommendation, which the facts must support."""
-    for option in options if is_supported else ():
+    holds_back = any(option.action is Action.ACCEPT_HARMLESS for option in options)
+    may_keep_others = holds_back and _RECOMMENDED.get(incident.kind) is Action.ACCEPT_LOSS
+    for option in options if is_supported and not may_keep_others else ():
         if option.action is _RECOMMENDED.get(incident.kind) and not (option.risk or option.unavailable):
             return [option], True
     findings = _FINDINGS.get(incident.kind, [action for action in Action if action is not Action.ACKNOWLEDGE])

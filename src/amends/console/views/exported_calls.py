@@ -34,6 +34,7 @@ from amends.processors.aggregate.safeguards.withholding import is_withheld
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CallStatus, Step, UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident, undo_arguments_for
+from amends.processors.output.summaries import describe_awaited
 from amends.schemas.attributes.calls import OWN_KEY
 from amends.schemas.attributes.jobs import REWRITTEN
 from amends.schemas.attributes.undos import CALLBACK
@@ -382,7 +383,7 @@ def _list_dangers(step_id: str, call: _Call, context: RunContext) -> Iterator[st
         if is_withheld(step) or is_changed or is_untried or undo.made_again_by >= 0:
             yield from _list_incidents(step)
     elif step.number in state.waiting():
-        yield "a later write to the same record needs an operator first"
+        yield f"{describe_awaited(state, step)} needs an operator first"
     elif is_covered_by_another(state, step):
         yield "the undo of an earlier call also reverts it, so run only that one"
     elif call.origin is Origin.UNCLEAR and (undo is None or not undo.overruled):

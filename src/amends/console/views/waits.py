@@ -12,7 +12,7 @@ from amends.console.views.times import format_timestamp
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, OPEN, UNDO_DUE, UNKNOWN, Step, truncate_text
 from amends.processors.model.step_queries import call_status, lease_ends_ms, settles_at_ms
-from amends.processors.output.summaries import find_awaited_step
+from amends.processors.output.summaries import describe_awaited, find_awaited_step
 from amends.schemas.commands import Phase
 from amends.schemas.contract import lane_of
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
@@ -102,7 +102,7 @@ def _describe_outcome_wait(workflow: Workflow, step: Step, obstacles: Obstacles)
 def _describe_undo_wait(workflow: Workflow, step: Step, obstacles: Obstacles) -> str:
     lane = _find_lane(workflow, step)
     if (later := find_awaited_step(workflow, step)) is not None:
-        return f"an operator to decide on {later.tool_name}, a later write to the same record"
+        return f"an operator to decide on {later.tool_name}, {describe_awaited(workflow, step)}"
     if obstacle := _find_obstacle(workflow, step, obstacles):
         return obstacle
     if step.undo is not None and step.undo.accepted_until_ms > step.undo.opened_at_ms:

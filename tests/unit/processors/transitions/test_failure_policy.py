@@ -53,6 +53,7 @@ def fails(ledger: Ledger, step: str, contract: Contract = CHARGE, epoch: int = 0
     [
         Policy(),
         FINISH,
+        Policy(around_waiting=Around.GO_ON, before_irreversible=Around.GO_ON),
         Policy(failed_calls_max=0, failed_by=frozenset({FailedBy.DEADLINE}), around_waiting=Around.HALT),
     ],
 )
@@ -175,7 +176,7 @@ def test_by_default_an_undo_that_waits_for_an_operator_blocks_nothing(ledger: Le
 
 @pytest.mark.parametrize("policy", [Policy(around_waiting=Around.HALT), Policy(before_irreversible=Around.HALT)])
 def test_a_halt_keeps_earlier_steps_until_an_operator_has_decided(ledger: Ledger, policy: Policy) -> None:
-    if policy.before_irreversible is Around.GO_ON:
+    if policy.before_irreversible is None:
         begun(ledger, policy)
         ledger.did("charge", CHARGE)
         ledger.did("mail", contract_of("mail", undo=None))

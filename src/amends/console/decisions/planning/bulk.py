@@ -99,6 +99,8 @@ def plan_member(action: Action, member: BulkMember, reason: str, evidence: str, 
     plan = _plan_member(request, context)
     if plan.risk:  # a risk is accepted only for one subject at a time
         raise Refused(plan.risk)
+    if plan.warning:  # a preview does not list the other calls that a decision keeps
+        raise Refused(f"{plan.warning} Decide this incident on its own.")
     return plan
 
 

@@ -16,6 +16,7 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import find_pause_version
 from amends.console.decisions.planning.dispatch import plan_request
 from amends.console.decisions.planning.history import RunHistory
+from amends.console.decisions.planning.incident_plans import describe_kept_calls
 from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.planning.step_plans import STEP_ACTIONS, find_waiting_steps
@@ -80,7 +81,8 @@ def _on_incident(incident: Incident, context: Context) -> Iterator[ActionOption]
         return
     run = (incident.workflow_id, incident.workflow_offset)
     pending = parse_approval_request(incident)
-    decisions = decision_names(incident.kind) if incident.workflow_id or incident.kind == BREAKER_OPEN else ()
+    names = decision_names(incident.kind, holds_back=bool(describe_kept_calls(incident, context)))
+    decisions = names if incident.workflow_id or incident.kind == BREAKER_OPEN else ()
     for action, row in ACTIONS.items():
         if not (action in decisions or incident.kind in row.kinds or action is Action.ACKNOWLEDGE):
             continue

@@ -7,7 +7,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.plan import Plan
 from amends.processors.model.policy import policy_of
-from amends.processors.transitions.two_person_rule import may_release_guarded_undo
+from amends.processors.transitions.two_person_rule import affects_guarded_undo
 from amends.schemas.commands import Incident
 from amends.schemas.facts import Decision, Resolution
 from amends.schemas.rules.incident_decisions import counts_as, is_same_person
@@ -26,7 +26,7 @@ def needs_two(plan: Plan, context: Context) -> bool:
     history = context.history(plan.history_id, plan.workflow_offset)
     if event.approved_by or history.workflow is None:
         return bool(event.approved_by)
-    if may_release_guarded_undo(history.workflow, event):
+    if affects_guarded_undo(history.workflow, event):
         return True
     decisions: set[str] = set(policy_of(history.workflow.header).second_person)
     for step_id in [shown.step_id for shown in event.shown] or [event.step_id or ""]:

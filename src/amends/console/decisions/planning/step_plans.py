@@ -10,6 +10,7 @@ from amends.console.decisions.planning.plan import Conflict, Plan, warn_of_attem
 from amends.console.decisions.planning.workflow_plans import checksum, find_run
 from amends.processors.model.state import UNDO_DUE, UNDO_OPEN, UNKNOWN, Step
 from amends.processors.model.step_queries import call_status
+from amends.processors.output.summaries import describe_kept
 from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas.attributes.decisions import BEFORE_UNDO, IF_UNKNOWN
 from amends.schemas.facts import Decision, Party, Resolution
@@ -77,4 +78,7 @@ def plan_step_decision(request: ActionRequest, context: Context) -> Plan:
         is_new = other.offset > history.entries[-1].offset
         return is_new and isinstance(other.event, Resolution) and other.event.step_id == step.step_id
 
-    return Plan((event,), "", is_rival, *run.instance, version=version, warning=warn_of_attempt(step), step=step)
+    warning = warn_of_attempt(step)
+    if request.action is Action.ACCEPT_LOSS and history.workflow is not None:
+        warning = f"{describe_kept(history.workflow, step)} {warning}".strip()
+    return Plan((event,), "", is_rival, *run.instance, version=version, warning=warning, step=step)
