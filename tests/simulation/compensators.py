@@ -443,8 +443,13 @@ class CompensatorProcess(Process):
         async def run_handler(asked: Any, source: None) -> object:
             if asked.role is Role.CAPTURE:
                 return self._compare(command, owner)
-            assert asked.role is Role.UNDO
             tool, arguments = pipeline.tools[command.tool_name], decode_payload(asked.arguments)
+            if asked.role is Role.VERIFY:
+                if not arguments or pipeline.happens(pipeline.mix.query_fails):
+                    return Inconclusive(RESET)
+                is_gone = pipeline.world.is_gone(tool, arguments, self._shown_before_ms(tool))
+                return IsUndone() if is_gone else IsStillThere()
+            assert asked.role is Role.UNDO
             if arguments:  # a call without a result may have none
                 pipeline.world.undo(tool, arguments, command.key, owner, pipeline.schedule.now_ms, refuse=False)
             return Succeeded()

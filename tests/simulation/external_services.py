@@ -43,6 +43,7 @@ APPROVAL_MS = 6_000
 NEXT_PAYMENTS_FROM = 9_000
 """The number of the first effect that a user makes outside amends."""
 FIRST_TRIES_FROM = 8_000
+DEFAULT_KEY_TTL_MS = 24 * 3_600_000
 
 
 class Declined(Exception):  # noqa: N818 - the declared refusal of every tool here
@@ -180,6 +181,7 @@ class ToolExtras:
     resources: tuple[str, ...] | None = None  # replaces the declaration of its account
     has_short_ids: bool = False  # its service numbers the effects from 1
     status: str = ""  # an argument that looks like an id, but names nothing
+    has_defaults: bool = False  # it leaves `key_ttl` and `guards` to the library
 
 
 NO_EXTRAS = ToolExtras()
@@ -195,8 +197,22 @@ def _declared(tool: str, kind: Kind, account: str, extras: ToolExtras) -> tuple[
         arguments = {"id": "output.id"} if extras.agent_tool or not kind.from_input else contract.undo.arguments
         undo = replace(contract.undo, covers=extras.covers, agent_tool=extras.agent_tool, arguments=arguments)
         contract = replace(contract, undo=undo)
+    if extras.has_defaults:
+        contract = _with_defaults(contract)
     contract = with_landing_time(contract, declares_settles_in=not kind.undo_lands_late)
     return contract, encode(contract)
+
+
+def _with_defaults(contract: Contract) -> Contract:
+    """Rely on a key for a day, and let `verify` guard an undo that is not safe to repeat."""
+    call, undo, verify = contract.call, contract.undo, contract.verify
+    if call.idempotency is KEY:
+        call = replace(call, key_ttl_ms=call.key_ttl_ms or DEFAULT_KEY_TTL_MS)
+    if undo is not None and undo.idempotency is KEY:
+        undo = replace(undo, key_ttl_ms=undo.key_ttl_ms or DEFAULT_KEY_TTL_MS)
+    if undo is not None and verify is not None:
+        verify = replace(verify, guards=undo.idempotency is not NATURAL)
+    return replace(contract, call=call, undo=undo, verify=verify)
 
 
 def contract_of(tool: str, kind: Kind, account: str = "") -> Contract:

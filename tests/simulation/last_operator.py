@@ -1,7 +1,8 @@
 """The operator who comes when a run is at rest, and decides every open incident as its runbook says.
 
-It looks only at the call that an incident names, and tells the truth about it. An effect that no incident names
-therefore stays for the oracle to find. Its decisions are built by the console's own code.
+It looks only at the call that an incident names, and tells the truth about it. With that call's loss, it accepts the
+other calls that the console lists. Any other effect therefore stays for the oracle to find. Its decisions are built by
+the console's own code.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from random import Random
 from tests.simulation.decoding import decoded, encoded
 from tests.simulation.diary import Ending, RunId, Shown
 from tests.simulation.external_services import AppliedEffect
+from tests.simulation.ledger_history import Case
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
 
@@ -20,6 +22,7 @@ from amends.console.decisions.incidents import IncidentDecision, Refused, build_
 from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, build_rollback_event
 from amends.console.views.read_model import LatestByKey
 from amends.console.views.steps import LedgerEntry
+from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.facts import Decision, Fact
@@ -152,7 +155,8 @@ class LastOperator(Process):
         """Do at the service what the decision says."""
         pipeline = self._pipeline
         if decision is Decision.ACCEPT_LOSS:
-            pipeline.diary.accepted.update(each.number for each in effects if each.remains)
+            kept = [] if incident.kind in ACKNOWLEDGED else list_effects_kept_with(pipeline, incident)
+            pipeline.diary.accepted.update(each.number for each in effects + kept if each.remains)
         elif decision is Decision.MARK_UNDONE:
             for effect in self._list_revertible(incident, effects):
                 pipeline.schedule.log(self.name, f"reverts {effect} by hand")
@@ -175,6 +179,19 @@ class LastOperator(Process):
 
     def _write(self, event: Fact) -> None:
         self._pipeline.write(self, event, lambda result: None)
+
+
+def list_effects_kept_with(pipeline: Pipeline, incident: Incident) -> list[AppliedEffect]:
+    """Return the effects of the other calls that the console names now, before an operator accepts a loss."""
+    if not pipeline.mix.finishes_calls:  # its runs have older rules
+        return []
+    number = pipeline.partition_of(incident.workflow_id)
+    case = Case(pipeline.broker.whole(pipeline.topics.ledger, number), pipeline.terms, set(), number)
+    runs = (each for each in case.runs(incident.workflow_id) if each.header.started_offset == incident.workflow_offset)
+    steps = [kept for run in runs if (step := run.find(incident.step_id or "")) for kept in list_kept_with(run, step)]
+    references = {forward_key(each.step_id) for each in steps}
+    effects = (*pipeline.world.effects, *pipeline.world.first_tries.values())
+    return [each for each in effects if each.reference in references and each.remains]
 
 
 def read_open_incidents(pipeline: Pipeline) -> list[Incident]:

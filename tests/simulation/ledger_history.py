@@ -22,6 +22,7 @@ from amends.processors.model.step_queries import call_status
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.children import AS_OF, CHILD_STARTED_OFFSET
+from amends.schemas.attributes.decisions import DESTROYED_NOTHING, IN_ADVANCE
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.undos import PROVISIONAL
 from amends.schemas.commands import Phase
@@ -45,6 +46,7 @@ from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.lane_reports import NEVER_ARMED
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.undo_requests import CONFIRM
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 TRIGGERS = frozenset({WorkflowStatus.FAILED, WorkflowStatus.ROLLBACK_REQUESTED})
 _DEAD = UndoState.DEAD
@@ -110,6 +112,7 @@ class Case:
         self.undo_started: dict[str, list[tuple[int, str, int]]] = defaultdict(list)
         self.dead: dict[int, list[tuple[int, list[str]]]] = defaultdict(list)  # run -> (offset, dead steps)
         self._lost: dict[str, int] = {}  # step -> offset at which its loss was first accepted
+        self.kept_others: dict[str, int] = {}  # step -> offset of an accepted loss that keeps what the step relies on
         self.outages_ms: dict[str, int] = {}  # tool -> when its outage was first reported
         self.declared: dict[str, frozenset[str]] = {}  # step -> its declared dependencies
         self.absent: dict[str, int] = {}  # attempt -> when it was proven absent
@@ -330,6 +333,8 @@ class Case:
         if isinstance(event, Resolution) and event.decision is Decision.ACCEPT_LOSS:
             decided = workflow.find(event.step_id or "")
             if decided is not None and decided.undo is not None and decided.undo.state is UndoState.LOSS:
+                if decided.undo.over_offset == offset and not {DESTROYED_NOTHING, IN_ADVANCE} & event.attributes.keys():
+                    self.kept_others.setdefault(decided.step_id, offset)
                 self._lost.setdefault(decided.step_id, offset)
         dead = [step.step_id for step in workflow.steps if step.undo is not None and step.undo.state is _DEAD]
         kept = self.dead[header.started_offset]
@@ -393,6 +398,31 @@ class Case:
             return False
         is_irreversible = step.effect is Effect.IRREVERSIBLE
         return (policy.before_irreversible if is_irreversible else policy.around_waiting) is Around.HALT
+
+    def holds_its_bases(self, workflow: Workflow, step_id: str) -> bool:
+        """Whether the default applies to a step: while it cannot be undone, the calls that it relies on stay."""
+        policy, step = self.policies.get(workflow.header.started_offset, Policy()), workflow.find(step_id)
+        around = policy.before_irreversible if step.effect is Effect.IRREVERSIBLE else policy.around_waiting
+        return around is None and workflow.header.rules >= RULES_OF_1_0
+
+    def list_holders(self, workflow: Workflow, offset: int) -> set[str]:
+        """Return the steps that, at `offset`, waited for an operator or had been kept with their bases."""
+        lost = (step_id for step_id, at in self.kept_others.items() if at <= offset and workflow.find(step_id))
+        return {*self.waiting_at(workflow.header.started_offset, offset), *lost}
+
+    def list_bases(self, workflow: Workflow, holders: Set[str]) -> set[str]:
+        """Return the steps that these may hold back, by the ids and resources that the agents have recorded."""
+        bases: set[str] = set()
+        for later in sorted(workflow.steps, key=lambda step: -step.first_offset):
+            is_stuck = later.step_id in holders or later.step_id in bases
+            if not (is_stuck and later.flow and self.holds_its_bases(workflow, later.step_id)):
+                continue
+            needs = {*later.flow.uses, *later.flow.touches, *later.flow.after}
+            for step in workflow.steps:
+                names = (*(step.flow.makes or ()), *step.flow.touches) if step.flow else ()
+                if step.first_offset < later.first_offset and needs & {step.step_id, *names}:
+                    bases.add(step.step_id)
+        return bases
 
     def waiting_at(self, run_offset: int, offset: int) -> frozenset[str]:
         """Return the steps that were waiting for an operator at `offset`."""

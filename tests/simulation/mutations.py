@@ -512,13 +512,22 @@ def halt_policy_is_ignored(patch: pytest.MonkeyPatch) -> None:
     _override_undo_policy(patch, around_waiting=Around.GO_ON, before_irreversible=Around.GO_ON)
 
 
+def nothing_is_held_back(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.aggregate.safeguards.overwrites.find_held_back", lambda workflow: {})
+
+
+def accepted_losses_keep_nothing(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.transitions.compensation.list_kept_with", lambda workflow, step: [])
+
+
 def sequential_policy_is_ignored(patch: pytest.MonkeyPatch) -> None:
     _override_undo_policy(patch, parallel_undos=True)
 
 
 def _override_undo_policy(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     real = policy.policy_of
-    patch.setattr("amends.processors.aggregate.workflow.policy_of", lambda header: replace(real(header), **changes))
+    for module in ("aggregate.workflow", "model.policy"):
+        patch.setattr(f"amends.processors.{module}.policy_of", lambda header: replace(real(header), **changes))
 
 
 # --- covering undos, and agents' own undos ----------------------------------------------------------------------------

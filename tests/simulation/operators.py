@@ -8,12 +8,14 @@ from random import Random
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import APPROVAL_MS, AppliedEffect
+from tests.simulation.last_operator import list_effects_kept_with
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.schedule import Process
 
 from amends.console.decisions.rollback import UNDOABLE, OperatorRequest, build_rollback_event, target_from_status
 from amends.console.views.read_model import LatestByKey, WorkflowFilter
 from amends.processors.engines.in_memory.engine import StoredRecord
+from amends.schemas.attributes.decisions import DESTROYED_NOTHING
 from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import forward_key
@@ -91,8 +93,11 @@ class Operator(Process):
         arguments = self._edited(incident, there)
         if arguments is not None:
             decision = Decision.EDIT_ARGS
+        is_harmless = False
         if decision is Decision.ACCEPT_LOSS:
-            pipeline.diary.accepted.update(each.number for each in there)
+            kept = list_effects_kept_with(pipeline, incident)
+            is_harmless = bool(kept) and rng.random() < 0.3
+            pipeline.diary.accepted.update(each.number for each in (there if is_harmless else there + kept))
         event = Resolution(
             incident.workflow_id,
             decision,
@@ -103,6 +108,7 @@ class Operator(Process):
             version=incident.version,
             reason="looked at the remote",
             undo_arguments=arguments,
+            attributes={DESTROYED_NOTHING: "true"} if is_harmless else {},
         )
         for _ in range(rng.choice((1, 1, 2))):  # a second click
             self._unanswered += 1

@@ -96,6 +96,7 @@ class FaultMix:
     is_beside_0_5: bool = False  # agents and compensators write what those of 0.5.0 did
     compacts: bool = False  # the compacted topics lose all but the last record of each key, again and again
     remember_for_ms: int = 0  # of the retried jobs, which then ask the processor before they begin
+    root_remember_ms: int = 0  # of the other roots, which run again after a rollback unless they resume
     fail_on: tuple[type[Exception], ...] = ()  # the errors for which a job is given up at once
     chooses: bool = False  # each try of a job would choose differently, but records its choice with `once`
     has_transactions: bool = False  # a job's keyed tools also write a row in its transaction
@@ -104,7 +105,8 @@ class FaultMix:
     @property
     def may_reuse_ids(self) -> bool:
         """Whether a workflow id can get a second run, because of a retry or after the first run's grace period."""
-        return self.retries_jobs or self.late_restarts > 0 or self.grace_ms < LONG_GRACE_MS
+        is_retried = self.retries_jobs or self.root_remember_ms > 0
+        return is_retried or self.late_restarts > 0 or self.grace_ms < LONG_GRACE_MS
 
     @classmethod
     def none(cls) -> FaultMix:

@@ -62,6 +62,7 @@ from tests.simulation.scripts import (
     with_consent,
     with_covering,
     with_declared_resources,
+    with_defaults,
     with_deferred_work,
     with_detached_workflows,
     with_hidden_pending_undos,
@@ -86,6 +87,7 @@ from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import Succeeded
 from amends.producers.model.effects import Instant
 from amends.schemas.facts import Carry, Timeout, TimeoutKind, UndoEvent, UndoStatus
+from amends.schemas.rules.jobs import JOB_REMEMBERED_MS, PLAIN_REMEMBERED_MS
 
 FAULT_PERIOD_MS = 40_000
 AHEAD_MAX_MS = SETTLE_MS - LANDS_MAX_MS - LAG_MAX_MS
@@ -134,7 +136,7 @@ LAYERS |= {"declared resources": 0.5, "short ids": 0.4, "retried jobs": 0.2}
 LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6, "kept turns": 0.5, "undo": 0.3}
 LAYERS |= {"beside 0.5": 0.05, "compaction": 0.3, "remembered jobs": 0.5, "fail_on": 0.5, "queued jobs": 0.15}
 LAYERS |= {"parallel calls": 0.3, "choices": 0.6, "transactions": 0.6, "lapses": 0.6, "older turns": 0.08}
-LAYERS |= {"cut-off calls": 0.9}
+LAYERS |= {"cut-off calls": 0.9, "defaults": 0.85}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -154,6 +156,7 @@ SINCE |= {"kept turns": 4_000_000_000, "undo": 5_000_000_000, "beside 0.5": 8_00
 SINCE |= dict.fromkeys(("compaction", "remembered jobs", "fail_on", "queued jobs", "parallel calls"), 9_000_000_000)
 SINCE |= dict.fromkeys(("choices", "transactions", "lapses"), 10_000_000_000)
 SINCE |= dict.fromkeys(("older turns", "cut-off calls"), 11_000_000_000)
+SINCE |= {"defaults": 17_100_400_000}
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -163,6 +166,7 @@ BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
 BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs", "beside 0.5", "compaction", "remembered jobs"}
 BESIDE_PROGRESS |= {"fail_on", "queued jobs", "parallel calls", "choices", "transactions", "lapses", "cut-off calls"}
+BESIDE_PROGRESS |= {"defaults"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -323,8 +327,21 @@ def draw_scenario(
         scripts = [with_queued_job(script, queued, is_complete=mix.demands_progress) for script in scripts]
         mix.partitions = max(mix.partitions, queued.choice((1, 2)))
         layers |= {"shards"}
+    has_defaults = "defaults" in layers and not mix.is_beside_0_5
+    if has_defaults:
+        usual = Random(f"{seed} defaults")
+        scripts = [with_defaults(script, usual) for script in scripts]
+        layers |= {"cut-off calls"}  # only such an agent states its rules
+        if usual.random() < 0.7:  # a protected agent has rules of its own for its id
+            layers -= {"acquiring"}
+        is_chat = mix.thread or {"kept turns", "abandoning"} <= layers
+        if not (mix.retention_ms or is_chat or layers & {"acquiring", "retried jobs"}):
+            mix.root_remember_ms = PLAIN_REMEMBERED_MS
+            layers |= {"shards"}
+        if not mix.retention_ms:
+            layers |= {"remembered jobs"}
     if {"remembered jobs", "retried jobs"} <= layers and not mix.is_beside_0_5:
-        mix.remember_for_ms = REMEMBER_FOR_MS
+        mix.remember_for_ms = JOB_REMEMBERED_MS if has_defaults else REMEMBER_FOR_MS
         mix.grace_ms = REMEMBERED_GRACE_MS
         layers |= {"shards"}
     mix.fail_on = (Declined,) if "fail_on" in layers else ()

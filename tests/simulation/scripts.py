@@ -365,6 +365,24 @@ def with_short_ids(script: Script, rng: Random) -> Script:
     return _with_extras(script, disguise)
 
 
+def with_defaults(script: Script, rng: Random) -> Script:
+    """Let every tool use the library's defaults, and most policies leave open what waits for an operator."""
+    policy = script.policy
+    if policy is not None and rng.random() < 0.8:
+        policy = replace(policy, around_waiting=None, before_irreversible=rng.choice((None, None, *Around)))
+    tools = (
+        Tool(t.name.removeprefix(f"{t.kind.lane}."), t.kind, t.account, replace(t.extras, has_defaults=True))
+        for t in script.tools
+    )
+    return replace(
+        script,
+        tools=tuple(tools),
+        policy=policy,
+        children=tuple(replace(child, script=with_defaults(child.script, rng)) for child in script.children),
+        queued=tuple((call, with_defaults(job, rng)) for call, job in script.queued),
+    )
+
+
 def _with_extras(script: Script, choose: Callable[[Tool], ToolExtras]) -> Script:
     tools = tuple(Tool(t.name.removeprefix(f"{t.kind.lane}."), t.kind, t.account, choose(t)) for t in script.tools)
     children = tuple(replace(child, script=_with_extras(child.script, choose)) for child in script.children)

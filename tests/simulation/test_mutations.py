@@ -147,6 +147,8 @@ MUTATIONS = (
     Mutation(m.failures_past_the_pivot_undo, 6, "compensators", 1, POLICIES),
     Mutation(m.failed_calls_are_not_counted, 6, "mixed", 17, POLICIES),
     Mutation(m.halt_policy_is_ignored, 3, "compensators", 36, POLICIES),
+    Mutation(m.nothing_is_held_back, 3, "compensators", 1, (*SPECIAL_TOOLS, "defaults")),
+    Mutation(m.accepted_losses_keep_nothing, 3, "compensators", 81, (*SPECIAL_TOOLS, "defaults")),
     Mutation(m.sequential_policy_is_ignored, 3, "mixed", 19, POLICIES + RESOURCES),
     Mutation(m.covered_steps_block_nothing, 3, "compensators", 8, COVERED + RESOURCES),
     Mutation(m.covered_steps_are_never_undone_alone, 3, "compensators", 391, COVERED),

@@ -476,6 +476,7 @@ def test_guarantees_that_do_not_depend_on_assumption_a1_hold_without_it(first: i
 def test_most_runs_use_the_current_protocol() -> None:
     mixes = [draw_scenario(seed)[0].mix for seed in range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + 500)]
     assert 0 < sum(mix.is_beside_0_5 for mix in mixes) < 50
+    assert 250 < sum(bool(mix.root_remember_ms or mix.remember_for_ms) for mix in mixes) < 450
 
 
 def test_a_loss_accepted_before_the_automatic_attempts_end_blocks_nothing() -> None:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import pytest
 from tests.simulation.ledger_history import Case
-from tests.simulation.run import ALL_LAYERS_FROM, Run, draw_scenario
+from tests.simulation.run import SINCE, Run, draw_scenario
 from tests.unit.console.store.conftest import FakeKafka
 
 from amends.console.store import ledger_writer
 from amends.kafka.records import Record
 
 
+FIRST_SEED = SINCE["cut-off calls"]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("database", "first"), [("postgres", ALL_LAYERS_FROM + 33), *(("sqlite", ALL_LAYERS_FROM + n) for n in (0, 10, 20))]
+    ("database", "first"), [("postgres", FIRST_SEED + 33), *(("sqlite", FIRST_SEED + n) for n in (0, 10, 20))]
 )
 def test_every_run_has_the_processors_phase_and_steps(database, first, open_store, monkeypatch):
     """A replay of one run cannot see the partition's idle gaps, so no seed here has a timeout that a gap excuses."""
