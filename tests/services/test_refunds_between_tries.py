@@ -34,7 +34,7 @@ from amends.tools import (
 class Shop:
     """Its handlers open their own connections, as they must in a compensator."""
 
-    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True, has_key=True):
+    def __init__(self, path, *, stores_row=True, has_probe=True, has_provider=True, has_key=True, guards=None):
         self.path = path
         self.db = sqlite3.connect(path)
         self.db.execute("create table payments (key primary key)")
@@ -64,7 +64,7 @@ class Shop:
             is_found = step.key in (self.charged if has_provider else self.list_rows())
             return Present({"id": step.key}, evidence=step.key) if is_found else Absent()
 
-        @charge.verify
+        @charge.verify(guards=guards)
         def check(id: str):
             self.on_verify()
             if id in self.refunded:
@@ -183,7 +183,7 @@ def test_a_caller_that_is_interrupted_inside_verify_keeps_its_key(sandbox, open_
 @FAILURES
 @pytest.mark.parametrize("run", [Shop.run_job, Shop.run_turn])
 def test_a_verify_that_misses_only_the_uncommitted_row_refuses_nothing(sandbox, open_shop, how, run):
-    shop = open_shop()
+    shop = open_shop(guards=False)  # As a guard, it would take the missing row for a refund.
     shop.reads_row = True
     fail(sandbox, shop, partial(run, shop), how)
     assert "cannot be found" not in str(run(shop))
