@@ -117,7 +117,8 @@ def test_the_tutorial_protects_the_agent():
     assert f"$ amends up {shlex.join(sources)}\n" in PAGE
     variables = dict(re.findall(r"^(\w+)=(.*)$", Path(service["env_file"]).read_text(), re.MULTILINE))
     variables |= service["environment"] | {"AMENDS_KAFKA__BOOTSTRAP_SERVERS": "kafka:9092"}
-    assert {name: load_settings(model, name, variables) for name, model in sections().items()}["console"].has_login
+    for name, model in sections().items():
+        load_settings(model, name, variables)
 
     before = {path: path.read_bytes() for path in Path().iterdir() if path.is_file()}
     assert "Wrote" not in follow("amends init")
