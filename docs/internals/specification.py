@@ -325,9 +325,9 @@ def check_ownership(command: UndoCommand, between: list[Event]) -> str:
 
 @dataclass
 class Work:
-    """A job with `on_existing="retry"`, or a chat's message, over all of its deliveries."""
+    """A job, or a chat's message, over all of its deliveries."""
 
-    # "retry_within" and "remember_for" for a job, "chat" and "keep" for a chat, "undo_for", and "probe" for its tools
+    # "retry_within" for a job, "chat" and "keep" for a chat, "undo_for", and "probe" for its tools
     options: set[str]
     state: str = "unknown"  # or "waiting" for a retry, "kept", "undone", "succeeded" or "revoked"
     calls: list[str] = field(default_factory=list)  # The calls that amends knows to be in effect.
@@ -364,12 +364,9 @@ def roll_back(work: Work) -> None:
 
 
 def let_hours_pass(work: Work) -> None:
-    """Outlast `retry_within` and the grace period, but not `remember_for`, `undo_for` or a thread's memory."""
+    """Outlast `retry_within` and the grace period, but not `undo_for`. Work that has ended stays remembered."""
     if work.state == "waiting":  # The queue has given the job up.
         roll_back(work)
-    if not work.options & {"remember_for", "undo_for", "chat"}:  # A late delivery now does the work a second time.
-        work.state = "unknown"
-        work.calls.clear()
 
 
 def take_back(work: Work, changed: set[str]) -> str:

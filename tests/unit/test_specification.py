@@ -345,16 +345,8 @@ def play_compensator(seed: int) -> Case:
 
 # --- jobs and chats ---------------------------------------------------------------------------------------------------
 
-DURATIONS = {"retry_within": "1h", "remember_for": "7d", "undo_for": "7d"}
-KINDS_OF_WORK = [
-    "",
-    "retry_within",
-    "remember_for",
-    "retry_within remember_for",
-    "chat",
-    "chat keep",
-    "chat keep probe",
-]
+DURATIONS = {"retry_within": "1h", "undo_for": "7d"}
+KINDS_OF_WORK = ["", "retry_within", "chat", "chat keep", "chat keep probe"]
 CALLS_BY_END = {"success": ["charge", "ship"], "error": ["charge"], "kill": ["charge", "ship"]}
 CHANGES_BY_UNDO: dict[str, set[str]] = {"undo": set(), "undo after a change": {"charge"}}
 
@@ -405,7 +397,7 @@ class Shop:
 
     def run(self, end: str) -> None:
         if not self.thread:
-            with producers.workflow("work", on_existing="retry", **self.options):
+            with producers.workflow("work", **self.options):
                 self.make_calls(end, lambda name: self.tools[name]())
             return
         with answering("work"), protect(list(self.tools.values()), **self.options).task(thread=self.thread) as task:
