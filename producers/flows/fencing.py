@@ -49,7 +49,7 @@ def is_strict(contract: Contract, *, approved: bool) -> bool:
     return contract.fence == STRICT or approved or contract.effect is EffectClass.IRREVERSIBLE
 
 
-def may_collide(asked: Admit) -> bool:
+def may_collide(asked: Admit, wall_ms: int) -> bool:
     """Return whether it would do harm if another process made the same call. Often the service deduplicates the two."""
     terms = asked.contract.call
     if asked.repeatable:
@@ -57,7 +57,8 @@ def may_collide(asked: Admit) -> bool:
     if asked.tool_call_id is not None or asked.contract.captures:  # our before-image may show the other's effect
         return True
     if terms.idempotency is Idempotency.KEY:
-        return terms.key_ttl_ms is not None  # the other process's key may have expired
+        age_ms = wall_ms - asked.status.started_at_ms  # no key is older; it counts double, because clocks differ
+        return terms.key_reusable_ms is not None and 2 * age_ms >= terms.key_reusable_ms
     return terms.idempotency is Idempotency.NEITHER
 
 

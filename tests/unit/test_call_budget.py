@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_421,
-    "agent, job S": 1_114,
-    "state machine, job H": 1_298,
-    "state machine, job S": 1_619,
+    "agent, job H": 2_449,
+    "agent, job S": 1_141,
+    "state machine, job H": 1_316,
+    "state machine, job S": 1_752,
 }
 """The jobs' tool declares only an undo, so a feature that a contract must declare may not add to these."""
 

@@ -115,6 +115,7 @@ def test_a_replanned_call_is_matched_to_a_step_from_the_history():
         (CallTerms(Idempotency.NEITHER), False, None, True),
         (CallTerms(Idempotency.KEY, key_ttl_ms=None), False, None, False),
         (CallTerms(Idempotency.KEY, key_ttl_ms=3_600_000), False, None, True),
+        (CallTerms(Idempotency.KEY, key_ttl_ms=86_400_000), False, None, False),
         (CallTerms(Idempotency.NATURAL), False, None, False),
         (CallTerms(Idempotency.NATURAL), True, None, True),
         (CallTerms(Idempotency.NATURAL), False, "c1", True),
@@ -122,7 +123,7 @@ def test_a_replanned_call_is_matched_to_a_step_from_the_history():
 )
 def test_other_writers_matter_unless_the_service_deduplicates(terms, captures, tool_call_id, collides):
     asked = Admit(contract(call=terms, captures=captures), "charge", None, False, RUNNING, tool_call_id=tool_call_id)
-    assert may_collide(asked) is collides
+    assert may_collide(asked, RUNNING.started_at_ms + 3_000_000) is collides
 
 
 @pytest.mark.parametrize("text", ["input.id", "output.id || input.id", "@.input.id", "not_null(output.id, input.id)"])
