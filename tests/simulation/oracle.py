@@ -60,7 +60,9 @@ class Limit(Enum):
     LATE_CHILD = (
         "That run still shows as undone while the child's call waits for an operator, but both have an incident."
     )
-    PAST_AN_OPERATOR = "An incident opens, and by default amends still refunds the payment"
+    PAST_AN_OPERATOR = (
+        "If amends sees no such link, or the two calls are in different workflows, it still refunds the payment"
+    )
     LEFT_BY_A_SAVEPOINT = (
         "If a rollback to a savepoint leaves an undo waiting, that undo may run after the agent's next calls. "
         "`undo_to` reports it as waiting, but a resumed agent can make calls without having seen that report."
