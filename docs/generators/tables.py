@@ -45,7 +45,8 @@ def list_keys() -> str:
         "`undo` or `restore` in Python": ("python", *UndoOptions.__annotations__),
         "`probe` in Python": ("python", *ProbeOptions.__annotations__),
         "`capture` in Python": ("python", *CaptureOptions.__annotations__),
-        "`verify` or `preflight` in Python": ("python",),
+        "`verify` in Python": ("python", "guards"),
+        "`preflight` in Python": ("python",),
     }
     for role, options in from_data._OPTIONS.items():
         places[f"`{role}` as a request"] = (*from_data._request_keys(role), *options)

@@ -6,6 +6,7 @@ their consequences: no effect remains that should be undone, and none is undone 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -74,13 +75,22 @@ def is_asked_by_parent(event: object) -> bool:
 
 def _check_undone_once(case: Case) -> Iterable[str]:
     assert case.status is not None
-    excused = {incident.tool_name.removeprefix("chaos.") for incident in case.open_incidents}
+    excused = _list_relied_on(case, {incident.tool_name.removeprefix("chaos.") for incident in case.open_incidents})
     for effect in case.effects:
         if len(effect.undone_serials) > 1:
             yield f"2: {effect.identity} was undone {len(effect.undone_serials)} times"
         may_remain = _may_keep_effects(case) and not _is_rolled_back(case, effect.kind)
         if effect.remains and not may_remain and effect.kind not in excused:
             yield f"1: {effect.identity} remains without an open incident (workflow: {case.status.phase})"
+
+
+def _list_relied_on(case: Case, kinds: set[str]) -> set[str]:
+    """Return these kinds of call, and those whose effects they have named, directly or through other calls."""
+    found = set(kinds)
+    for _, event in reversed(case.events):
+        if isinstance(event, StepEvent) and event.input_payload and event.tool_name.removeprefix("chaos.") in found:
+            found.add(json.loads(event.input_payload).get("built_on", "").rpartition("-")[0])
+    return found
 
 
 def _may_keep_effects(case: Case) -> bool:
@@ -182,8 +192,16 @@ def _check_incidents(case: Case) -> Iterable[str]:
         if incident.kind == "child_waits":
             continue  # the child's own incidents are checked separately
         is_excused = incident.tool_name in WITHOUT_PROBE and incident.kind == "unknown" and _reported_success(case)
+        is_excused |= incident.kind == "abandoned_call" and _stays_unknown_to_agent(case, incident.tool_name)
         if incident.tool_name not in MAY_NEED_OPERATOR and not is_excused:
             yield f"6: unnecessary incident: {incident.kind}: {incident.summary}"
+
+
+def _stays_unknown_to_agent(case: Case, tool: str) -> bool:
+    """Whether the agent has reported success after a call's error, although that call has taken effect."""
+    calls = (f for _, f in case.events if isinstance(f, StepEvent) and f.tool_name == tool and f.writer is Party.AGENT)
+    has_raised = any(each.error is not None for each in calls)
+    return has_raised and _reported_success(case) and any(f"chaos.{each.kind}" == tool for each in case.effects)
 
 
 def _check_undo_order(case: Case) -> Iterable[str]:

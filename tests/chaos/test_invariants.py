@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, field
 
 from tests.chaos.external_services import Effect
@@ -32,8 +33,9 @@ class World:
     incidents: list[Incident] = field(default_factory=list)
     parent: Case | None = None
 
-    def call(self, kind: str) -> None:
-        self._append(StepEvent(NAME, kind, f"{kind}-1", 0, StepStatus.STARTED, f"chaos.{kind}"))
+    def call(self, kind: str, built_on: str = "") -> None:
+        payload = json.dumps({"built_on": built_on}).encode()
+        self._append(StepEvent(NAME, kind, f"{kind}-1", 0, StepStatus.STARTED, f"chaos.{kind}", input_payload=payload))
 
     def make(self, kind: str) -> Effect:
         self.call(kind)
@@ -251,3 +253,20 @@ def test_a_child_that_never_started_needs_no_status() -> None:
     assert world.violated(None) == []
     world.events.append((1, WorkflowEvent(NAME, 0, WorkflowStatus.STARTED)))
     assert world.violated(None) == ["6"]
+
+
+def test_an_effect_may_wait_only_behind_an_incident_of_a_call_that_has_named_it() -> None:
+    for names_it, violated in ((True, []), (False, ["1"])):
+        world = World()
+        effect = world.make("plain")
+        world.call("blind", built_on=effect.identity if names_it else "")
+        world.open_incident("blind")
+        assert world.violated(Phase.TURNED) == violated
+
+
+def test_an_abandoned_call_is_no_reason_for_an_incident_if_the_agent_has_its_result() -> None:
+    world = World()
+    world.make("keyed")
+    world.events.append((9, WorkflowEvent(NAME, 0, WorkflowStatus.SUCCEEDED)))
+    world.open_incident("keyed", "abandoned_call")
+    assert world.violated(Phase.SUCCEEDED) == ["6"]

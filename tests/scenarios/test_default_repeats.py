@@ -8,7 +8,6 @@ from werkzeug.test import Client
 import amends
 from amends.integrations.wsgi import WorkflowMiddleware
 from amends.schemas.attributes.jobs import REMEMBER_FOR
-from amends.tools import NotConfirmed
 
 
 @pytest.fixture
@@ -106,7 +105,7 @@ def test_a_success_that_was_not_written_is_not_confirmed(options, sandbox, charg
         outage.enter_context(sandbox.ledger_down())
 
     with ExitStack() as outage:
-        with pytest.raises(NotConfirmed):
+        with pytest.raises(amends.NotConfirmed):
             check_out(7)
         sandbox.advance("3m")
     sandbox.advance("5m")

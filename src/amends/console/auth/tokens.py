@@ -57,6 +57,8 @@ def keep_login_token(path: Path) -> str:
     """Return the token in a private file, which is generated at the first start. Raises `SettingsWrong`."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
+        if path.parent.name == ".amends" and not (ignore := path.with_name(".gitignore")).exists():
+            ignore.write_text("*\n")
         path.touch(0o600)
         path.chmod(0o600)
         token = path.read_text(errors="replace").strip()

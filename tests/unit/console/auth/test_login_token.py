@@ -37,3 +37,8 @@ def test_a_file_that_cannot_be_written_is_named(tmp_path):
     (tmp_path / "file").touch()
     with pytest.raises(SettingsWrong, match=r"cannot keep the login token in .*file"):
         keep_login_token(tmp_path / "file" / "console.login-token")
+
+
+def test_git_ignores_a_token_in_the_default_folder(tmp_path):
+    keep_login_token(tmp_path / ".amends" / "console.login-token")
+    assert (tmp_path / ".amends" / ".gitignore").read_text() == "*\n"
