@@ -10,7 +10,6 @@ from tests.unit.console.store.conftest import FakeKafka
 from amends.console.store import ledger_writer
 from amends.kafka.records import Record
 
-
 FIRST_SEED = SINCE["cut-off calls"]
 
 
