@@ -150,8 +150,11 @@ def list_needs(step: Step) -> set[str]:
     return set() if step.flow is None else {*_ids(step), *step.flow.after, *_own_resources(step)}
 
 
-def list_provisions(step: Step) -> set[str]:
-    made = () if step.flow is None else newly_made(step.flow.makes or (), step.flow.uses)
+def list_provisions(step: Step, contract: Contract | None) -> set[str]:
+    """Return a call's names. If its undo takes ids from the result, any other id there is somebody else's."""
+    made = set(() if step.flow is None else newly_made(step.flow.makes or (), step.flow.uses))
+    if addressed := record_address(step, contract, "output"):
+        made.intersection_update(map(id_digest, addressed))
     return {step.step_id, *made, *_own_resources(step)}
 
 

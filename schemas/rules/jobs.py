@@ -34,7 +34,7 @@ RETRY = "retry"
 
 # For how long an ended id is refused without `remember_for`.
 JOB_REMEMBERED_MS = 14 * 86_400_000  # SQS keeps a message for that long at most
-PLAIN_REMEMBERED_MS = 20 * 3_600_000  # a nightly workflow can keep its id
+PLAIN_REMEMBERED_MS = 20 * 3_600_000  # a short nightly workflow can keep its id
 CONSTANT_REMEMBERED_MS = 3_600_000  # such an id names a schedule
 
 # The values of `TAKEOVER`.

@@ -99,8 +99,14 @@ def test_an_override_can_turn_a_guard_off(bank):
     assert not contract_from("payments.charge", {"verify": {"guards": False}}, over=charge.tool.contract).verify.guards
 
 
+def test_a_request_that_could_never_allow_the_undo_does_not_guard_by_default(bank):
+    request = {"http": {"method": "GET", "url": "{base}/refunds"}, "credentials": "bank", "undone_when": 200}
+    contract = contract_from("payments.charge", {"verify": request}, over=declare_charge(bank).tool.contract)
+    assert not contract.verify.guards
+
+
 @pytest.mark.parametrize(
-    ("verify", "message"), [({}, "Add still_there_when"), ({"guards": "no"}, "must be True or False")]
+    ("verify", "message"), [({"guards": True}, "Add still_there_when"), ({"guards": "no"}, "must be True or False")]
 )
 def test_a_guard_that_cannot_work_is_refused(bank, verify, message):
     request = {"http": {"method": "GET", "url": "{base}/refunds"}, "credentials": "bank", "undone_when": 200}

@@ -167,3 +167,16 @@ def test_a_users_undo_refunds_despite_a_receipt_that_is_declared_to_stay(sandbox
         irreversible("mail.send", pivot=False)(lambda text: None)(shop.declare("payment")()["id"])
     undo("test")
     assert (shop.books, sandbox.incidents()) == (set(), [])
+
+
+def test_an_id_that_a_result_only_mentions_holds_nothing_back(shop, sandbox):
+    @compensable("payment.make")
+    def pay(*, key: str = KEY) -> dict:
+        shop.books.add("payment")
+        return {"id": "pay_00001", "customer": "cus_00001"}
+
+    pay.undo(arguments={"id": "output.id"})(lambda id: shop.books.remove("payment"))
+    welcome = irreversible("mail.send")(lambda customer: None)
+    with sandbox.failing_workflow():
+        welcome(pay()["customer"])
+    assert shop.books == set()

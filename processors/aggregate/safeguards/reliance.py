@@ -2,7 +2,7 @@
 
 Suppose that a workflow takes a payment and ships a parcel with its id, and the carrier refuses to cancel. A refund
 would give the goods away, so it waits without an incident of its own, as does whatever the payment relies on. A call
-relies on another if it names an id that the other has made, shares its declared resource, or names it in `after`.
+relies on another if it names the id that the other has made, shares its declared resource, or names it in `after`.
 
 That is only a guess, so an operator decides. `accept_loss` keeps these calls too, and any other decision releases them.
 A call with an explicit `go_on` or `halt` follows that instead. An undeclared tool may be a mere lookup, and holds
@@ -40,13 +40,13 @@ def find_relied_on(workflow: WorkflowView, holders: Collection[int]) -> dict[int
     needed_by: dict[str, int] = {}
     for _, number in reversed(workflow.order):
         step = workflow.steps[number]
+        contract = workflow.contract_of(step)
         if number in holders:
             holder = number
-        elif needed_by and step.undo is not None and (names := needed_by.keys() & list_provisions(step)):
+        elif needed_by and step.undo is not None and (names := needed_by.keys() & list_provisions(step, contract)):
             holder = relied_on[number] = needed_by[min(names)]
         else:
             continue
-        contract = workflow.contract_of(step)
         is_undeclared = contract is None or (step.effect is Effect.UNCLASSIFIED and DECLARED not in contract.attributes)
         if not is_undeclared and find_around(workflow.header, step, contract) is None:
             needed_by |= dict.fromkeys(list_needs(step), holder)

@@ -56,15 +56,17 @@ def generate_token() -> str:
 def keep_login_token(path: Path) -> str:
     """Return the token in a private file, which is generated at the first start. Raises `SettingsWrong`."""
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        if path.parent.name == ".amends" and not (ignore := path.with_name(".gitignore")).exists():
-            ignore.write_text("*\n")
-        path.touch(0o600)
-        path.chmod(0o600)
-        token = path.read_text(errors="replace").strip()
-        if not token.startswith("amends_"):
-            token = generate_token()
-            path.write_text(f"{token}\n")
+        token = path.read_text(errors="replace").strip() if path.exists() else ""
+        if len(token) != len(generated := generate_token()):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if path.parent.name == ".amends" and not (ignore := path.with_name(".gitignore")).exists():
+                ignore.write_text("*\n")
+            path.unlink(missing_ok=True)
+            path.touch(0o600)
+            path.write_text(f"{generated}\n")
+            return generated
+        if os.access(path, os.W_OK):  # a mounted secret is left as it is
+            path.chmod(0o600)
     except OSError as error:
         raise SettingsWrong(f"cannot keep the login token in {path}: {error.strerror}") from None
     return token

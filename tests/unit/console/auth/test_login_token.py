@@ -26,7 +26,7 @@ def test_the_token_is_private_and_lasts_until_its_file_is_deleted(tmp_path):
     assert keep_login_token(path) != token
 
 
-@pytest.mark.parametrize("content", [b"", b"\n", b"admin", b"\xff"])
+@pytest.mark.parametrize("content", [b"", b"\n", b"admin", b"amends_", b"\xff"])
 def test_a_file_without_a_token_gets_a_new_one(tmp_path, content):
     path = tmp_path / "console.login-token"
     path.write_bytes(content)
