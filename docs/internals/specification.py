@@ -226,7 +226,8 @@ def plan_rollback(workflow: Workflow, events_seen: int) -> dict[str, str | UndoC
             continue
         is_blocked = any(depends_on(later, step) for later in blocking)
         is_closed = step.undo in ("undone", "accepted as a loss")
-        is_pending = not is_closed and find_need(step) != "operator"  # A rollback does not wait for an operator.
+        # The model never waits for an operator. The real code does for the calls that this one relies on.
+        is_pending = not is_closed and find_need(step) != "operator"
         if is_pending or is_blocked:
             blocking.append(step)
         if is_closed:
