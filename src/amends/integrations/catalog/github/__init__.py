@@ -29,6 +29,7 @@ _EDITED = f"the edit history, and {_NOTIFICATIONS}"
 _RESOURCES = ["input.path.repo"]  # numbers and branch names do not look like ids, so order all undos of a repository
 _WRITE = {
     "resources": _RESOURCES,
+    "around_waiting": "go_on",  # calls that share a repository need not rely on each other
     "settles_in": "20s",  # GitHub ends a request after 10 seconds, and PyGithub waits for 15
     "destroys_data": False,  # GitHub keeps the history of an edit
 }

@@ -42,6 +42,7 @@ def _call(effect: str, method: str, request: Json, **options: Any) -> Json:
         "request": {"method": ["GET", "POST"], "url": f"{URL}/api/{method}", **outcomes, **request},
         "checks": {**_CHECKS, "undo_credentials": _TOKEN_CHECK} if "undo" in options else _CHECKS,
         "resources": ["input.body.channel || input.query.channel"],
+        "around_waiting": "go_on",  # calls that share a channel need not rely on each other
         "settles_in": "35s",  # Slack states no limit for a request, and its SDK waits for 30 seconds
         "destroys_data": False,
         "docs": f"{_DOCS}/{method}",
