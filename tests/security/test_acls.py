@@ -142,7 +142,7 @@ def test_the_acls_on_the_status_topic_are_optional(
         with workflow(workflow_id := uuid.uuid4().hex, runtime=runtime, confirm="raise"):
             pass
         assert look_up(workflow_id, runtime=runtime) is not None
-    assert caplog.text.count(named) == 1
+    assert caplog.text.count(named) == 2  # by the agent and by the processor
     assert auth_failure_tracker.message() == ""
 
 
