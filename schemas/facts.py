@@ -132,6 +132,9 @@ ACCEPTED = "amends.Accepted"
 NOT_AWAITED = "amends.NotAwaited"
 """The `Failure.type` of an attempt that is UNKNOWN because the tool returned something that has yet to run."""
 
+MISSING_CREDENTIAL = "MissingCredential"
+"""In a `Failure.message`, the agent has used a credential that was not recorded. Its run is not undone for that."""
+
 INTERRUPTED = "amends.Interrupted"
 """The `Failure.type` of an attempt that is UNKNOWN because the tool paused its agent's run."""
 

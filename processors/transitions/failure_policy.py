@@ -7,6 +7,8 @@ it, or the same agent continues in the new epoch.
 
 An incident opens when `finish_attempts_max` or `finish_within_ms` is exceeded. An explicit rollback request, from an
 operator or from the agent, is honoured even after the pivot.
+
+A run that has failed on a `MISSING_CREDENTIAL` waits in the same way, but its incident opens at once.
 """
 
 from __future__ import annotations
@@ -18,8 +20,9 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions import rollback
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
-from amends.schemas.facts import Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import MISSING_CREDENTIAL, Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, PastPivot
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 _INCIDENTS = {
     FailedBy.ERROR: "agent_failed",
@@ -41,8 +44,11 @@ def fail(workflow: Workflow, by: FailedBy | None, reason: str, offset: int, at_m
         return  # from the agent whose epoch has ended, so this failure is already counted
     if by is not None and by not in policy.failed_by:
         _report(workflow, by, reason, offset, at_ms)
+    elif workflow.header.rules >= RULES_OF_1_0 and MISSING_CREDENTIAL in reason:  # only its name has hidden it
+        _vacate(workflow, reason, offset, at_ms, "for a credential that was not recorded")
+        workflow.with_incident("unfinished", reason, offset, at_ms)
     elif policy.past_pivot is PastPivot.FINISH and is_past_pivot(workflow):
-        _vacate(workflow, reason, offset, at_ms)
+        _vacate(workflow, reason, offset, at_ms, "past its pivot")
     else:
         rollback.start_rollback(workflow, reason, offset, at_ms)
 
@@ -130,8 +136,8 @@ def count_failed_call(workflow: Workflow, step: Step, event: StepEvent, offset: 
             return
 
 
-def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int) -> None:
-    here = rollback.RollbackTarget(offset, "past its pivot nothing is undone: it waits for an agent to finish it")
+def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int, why: str) -> None:
+    here = rollback.RollbackTarget(offset, f"{why} nothing is undone: it waits for an agent to finish it")
     is_too_often = len(workflow.header.rollbacks) >= rollback.PARTIAL_ROLLBACKS_MAX
     if is_too_often:  # another rollback would be a full one, so keep the epoch and open an incident
         workflow.put_header(replace(workflow.header, phase=Phase.RUNNING, rollback_at_ms=at_ms, failed_calls=()))

@@ -42,6 +42,7 @@ from amends.producers.deduplication.known_steps import (
     SUCCEEDED,
     WITHOUT_EFFECT,
     KnownStep,
+    can_fetch,
     decoded_contract,
     is_key_expired,
     result_for_repeat,
@@ -82,7 +83,7 @@ from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, Savepoi
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import LATE, OWN_KEY
 from amends.schemas.attributes.decisions import KIND
-from amends.schemas.attributes.jobs import NOT_REPLAYABLE
+from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, NOT_REPLAYABLE
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
@@ -103,8 +104,7 @@ from amends.schemas.facts import (
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
-from amends.tools.arguments.credentials import HIDDEN
+from amends.schemas.rules.repeats import Likeness, can_send_again, may_overlap, sets_value
 from amends.tools.arguments.secrets import has_secret
 
 logger = logging.getLogger(__name__)
@@ -222,8 +222,6 @@ class CallLog:
         if call.gone:
             self._steps[call.gone].is_doubted = True
             return self._begin(call, self._steps[call.gone].call_id, self._steps[call.gone], attempt, wall_ms)
-        if call.fetches:
-            return self._begin_fetch(call, self._steps[call.fetches], attempt, wall_ms)
         undone = self.replay.take_undone(call) if call.status.turns else None
         if undone is not None and SUCCEEDED in undone.attempts.values():
             return Recorded(undone.step_id, undone.payload)
@@ -264,6 +262,8 @@ class CallLog:
                 self._retries.expect(call, step)
             elif isinstance(known, Pending) and self.kept is not None and step.step_id in self.kept.step_ids:
                 self.withdraw_replay(call, step.step_id)
+            if isinstance(known, Recorded) and can_fetch(call, known.payload, wall_ms - step.first_wall_ms):
+                return self._offer_fetch(call, step, known)
             return known
         is_new_write = undone is None and call.contract.effect is not Effect.NONE
         if is_new_write and self.replay.misleading and call.status.phase is Phase.RUNNING:
@@ -274,11 +274,15 @@ class CallLog:
             attempt = self._mark_if_reworded(call, attempt, wall_ms)
         return self._begin(call, identity, step, attempt, wall_ms, retried)
 
-    def _begin_fetch(self, call: Admit, step: KnownStep, attempt: str, wall_ms: int) -> Admission:
-        """Begin an attempt that only fetches a credential. With a new one, the later calls would not be recognised."""
-        is_built_on = any(not each.here and each.sent_at() > step.sent_at() for each in self._steps.values())
-        admission = self._begin(call, step.call_id, step, attempt, wall_ms)
-        return replace(admission, expected=step.payload) if is_built_on and type(admission) is Admitted else admission
+    def _offer_fetch(self, call: Admit, step: KnownStep, known: Recorded) -> Recorded:
+        """Return the answer to a call whose result lacks a credential, with the attempt that can fetch it."""
+        later = [each for each in self._steps.values() if each.sent_at() > step.sent_at()]
+        may_be_changed = self._tools_of_dropped or any(may_overlap(step.touches, each.touches) for each in later)
+        would_overwrite = may_be_changed and call.contract.call.idempotency is Idempotency.NATURAL
+        if would_overwrite or step.call_digest != call.call_digest:
+            return known
+        fetch = Admitted(step.step_id, step.call_id, next(reversed(step.attempts), ""), key=step.key)
+        return replace(known, fetch=fetch, is_built_on=any(not each.here for each in later))
 
     def _list_like(self, call: Admit, wall_ms: int) -> Iterator[tuple[KnownStep, Likeness]]:
         """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
@@ -502,7 +506,7 @@ class CallLog:
             if own and read_late and not statuses:  # the step's before-image is stale, so the next try is a new step
                 return Pending(step.step_id, open=True)
             fetches_result = (self.kept is not None and step.payload is None) or step.step_id in self.open_writes.lost
-            joins_the_request = once and (fetches_result or call.fetches == step.step_id or not step.present)
+            joins_the_request = once and (fetches_result or not step.present)
             if not statuses or joins_the_request:
                 continue
             self._matched_as[admitted.call_id] = step.step_id
@@ -803,8 +807,8 @@ class CallLog:
         step.undo_arguments = event.undo_arguments or step.undo_arguments
         is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
         if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
-            lacks_credential = HIDDEN.search(event.output_payload or b"")  # the rest can be replayed
-            is_whole = event.payload_digest is None and (lacks_credential or NOT_REPLAYABLE not in event.attributes)
+            is_replayable = NOT_REPLAYABLE not in event.attributes or LACKS_CREDENTIAL in event.attributes
+            is_whole = event.payload_digest is None and is_replayable
             step.payload = _unless_cut(event.output_payload) if is_whole and (step.kept or kept) else None
         if event.status is SUCCEEDED:
             step.present = True

@@ -36,13 +36,13 @@ from amends.producers.deduplication.job_history import (
     name_value,
 )
 from amends.producers.deduplication.kept_choices import find_kept_choices, find_refused_choice, is_ended_by
-from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep
+from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep, has_valid_key
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.schemas.facts import Fact, StepEvent
-from amends.schemas.rules.repeats import Write, can_send_again, first_argument, is_work, list_built_on, sets_value
+from amends.schemas.rules.repeats import Write, first_argument, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
 _OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
@@ -158,7 +158,7 @@ class KeptCalls:
                 self._diverge(_ROLLED_BACK if step.step_id in self._lost else _UNKNOWN, tool_name)
             elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):
                 known = None
-                if not _can_fetch_result(call.contract, step, wall_ms):
+                if not has_valid_key(call.contract, step, wall_ms):
                     self._diverge(_NO_RESULT, tool_name)
             elif isinstance(known, Recorded) and (step.is_doubted or not step.here):
                 known = self._check_replay(call, step, known, wall_ms)
@@ -218,7 +218,7 @@ class KeptCalls:
         return is_kept and is_overwritten and sets_value(call.contract, call.touches)
 
     def _check_replay(self, call: Admit, step: KnownStep, known: Recorded, wall_ms: int) -> Recorded | None:
-        if step.step_id in self._doubted and _can_fetch_result(call.contract, step, wall_ms):
+        if step.step_id in self._doubted and has_valid_key(call.contract, step, wall_ms):
             step.is_doubted = True
             return None
         if _may_have_new_result(call.contract, step):
@@ -289,7 +289,3 @@ def _may_have_new_result(contract: Contract, step: KnownStep) -> bool:
 
 def _needs_result(call: Admit) -> bool:
     return call.rebuild is None or call.rebuild(None) is MISSING
-
-
-def _can_fetch_result(contract: Contract, step: KnownStep, wall_ms: int) -> bool:
-    return contract.call.idempotency is Idempotency.KEY and can_send_again(contract, wall_ms - step.first_wall_ms)

@@ -20,8 +20,8 @@ from functools import lru_cache
 from msgspec import Struct, field
 
 from amends.producers.model.effects import Admit, Pending, Recorded, StatusView
+from amends.producers.model.outcome import Call
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, is_rolled_back
-from amends.schemas.commands import Phase
 from amends.schemas.contract import CallTerms, Contract, Idempotency
 from amends.schemas.facts import StepStatus
 from amends.schemas.rules.repeats import can_send_again
@@ -124,10 +124,7 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
     terms = call.contract.call
     keyed = terms.idempotency is not Idempotency.NEITHER
     if step.present:
-        is_equal = step.call_digest == call.call_digest and call.own_key is None  # a request has its own rules
-        can_send = call.status.phase is Phase.RUNNING and step.attempts.get(step.own_attempt) is not STARTED
-        can_fetch = can_fetch_credential(call.contract, step.payload, wall_ms - step.first_wall_ms)
-        return Recorded(step.step_id, step.payload, can_fetch=is_equal and can_send and can_fetch)
+        return Recorded(step.step_id, step.payload)
     if step.open() and (not keyed or step.attempts.get(step.own_attempt) is STARTED):
         return Pending(step.step_id, open=True)
     if not (step.open() or step.unknown()):
@@ -139,10 +136,14 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
     return None
 
 
-def can_fetch_credential(contract: Contract, payload: bytes | None, age_ms: int) -> bool:
-    """Return whether a recorded result lacks a credential with which the service would answer the call's key again."""
-    has_key = contract.call.idempotency is Idempotency.KEY
-    return has_key and bool(HIDDEN.search(payload or b"")) and can_send_again(contract, age_ms)
+def can_fetch(call: Admit | Call, payload: bytes | None, age_ms: int) -> bool:
+    """Return whether a result lacks a credential, and its call can be sent again. A request has its own rules."""
+    return call.own_key is None and bool(HIDDEN.search(payload or b"")) and can_send_again(call.contract, age_ms)
+
+
+def has_valid_key(contract: Contract, step: KnownStep, wall_ms: int) -> bool:
+    """Return whether the service would answer the step's key with its first result."""
+    return contract.call.idempotency is Idempotency.KEY and can_send_again(contract, wall_ms - step.first_wall_ms)
 
 
 def is_key_expired(terms: CallTerms, step: KnownStep, wall_ms: int) -> bool:

@@ -16,7 +16,7 @@ from collections.abc import Reversible
 from msgspec import Struct
 
 from amends.producers.deduplication.equivalence import are_equivalent
-from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep, is_key_expired
+from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep, has_valid_key, is_key_expired
 from amends.producers.model.effects import Admit
 from amends.schemas.attributes.calls import LATE
 from amends.schemas.commands import Phase
@@ -182,14 +182,11 @@ def _may_take_back(later: KnownStep, step: KnownStep, contract: Contract, *, set
 
 def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:
     """Return whether a call should be sent again to get its result, because a probe confirmed it without one."""
-    terms = call.contract.call
     if not step.present or step.payload is not None:
         return False
     if step.open() or not step.unknown():
         return False
-    if not can_be_retry(call) or call.contract.captures or call.status.phase is not Phase.RUNNING:
-        return False
-    return terms.idempotency is Idempotency.KEY and not is_key_expired(terms, step, wall_ms)
+    return can_be_retry(call) and call.status.phase is Phase.RUNNING and has_valid_key(call.contract, step, wall_ms)
 
 
 def reaches_caller(outcome: StepEvent) -> bool:

@@ -1,11 +1,12 @@
 """The producer's data types, effects and pure rules that integrations use. No I/O, so pure modules can import this."""
 
-from amends.producers.deduplication.known_steps import can_fetch_credential, decoded_contract
+from amends.producers.deduplication.known_steps import can_fetch, decoded_contract
 from amends.producers.flows.child_workflows import KnownChildren, ParentReference
 from amends.producers.flows.gate import UNDECLARED_ACTIVITY
 from amends.producers.flows.intent import ScopeConfig, workflow_event
 from amends.producers.flows.missing_effects import is_cancelled_flow, is_gone_flow
 from amends.producers.flows.preflight import Preflight
+from amends.producers.flows.tool_call import fetch_flow
 from amends.producers.flows.verdict import probe_flow, resolve_flow
 from amends.producers.model.call_results import CallResult, CallResults, Tracking
 from amends.producers.model.effects import (
@@ -102,9 +103,10 @@ __all__ = [
     "Write",
     "build_workflow_report",
     "build_workflow_story",
-    "can_fetch_credential",
+    "can_fetch",
     "decoded_contract",
     "failure",
+    "fetch_flow",
     "filter_by_run",
     "find_tries",
     "has_changes",

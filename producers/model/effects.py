@@ -88,6 +88,7 @@ class Returned(Record):
 
     value: Any
     accepted: str | None = None
+    is_replay: bool = False  # it is an earlier call's result, for which the tool has at most fetched a credential
 
 
 class Raised(Record):
@@ -115,7 +116,6 @@ class Admitted(Record):
     may_undo: bool = False  # it is an undo's `agent_tool`, so its STARTED may queue events for other workflows
     was_gone: str = ""  # the step whose missing effect it is to bring back, which `verify` must confirm
     to_verify: repeats.Write | None = None  # a job's earlier try has sent it, and someone may have cancelled it since
-    expected: bytes | None = None  # the recorded result, if the call may only return the credentials that it had
 
 
 class Recorded(Record):
@@ -125,7 +125,8 @@ class Recorded(Record):
     payload: bytes | None
     to_verify: repeats.Write | None = None  # a job's earlier try has made it, and its effect may be gone by now
     is_certain: bool = False  # that call has succeeded, and no later one may have used its effect up
-    can_fetch: bool = False  # the payload lacks a credential, which the call can fetch again under its key
+    fetch: Admitted | None = None  # the attempt that can be sent again for a credential that the payload lacks
+    is_built_on: bool = False  # later calls may have used that credential, so another one would disguise them
 
 
 class Pending(Record):
@@ -311,7 +312,6 @@ class Admit(Record):
     optional: tuple[str, ...] = ()  # see `Call`
     lines: str | None = None  # see `Call`
     gone: str = ""  # the step with which this call was just answered, and whose effect `verify` does not find
-    fetches: str = ""  # the same, if that answer `can_fetch`
 
     @property
     def is_named(self) -> bool:

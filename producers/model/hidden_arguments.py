@@ -36,5 +36,5 @@ def hide_arguments(call: Call, recorded: Iterable[str] = ()) -> Call:
             kept += [(name,) for name in capture.shape.recorded]
     call.note_credentials(arguments)
     hidden = credentials.digest_credentials(contract.tool_name, arguments, kept)
-    linked = credentials.without_guessable(contract.tool_name, arguments, kept)
+    linked = credentials.without_guessable(arguments, kept)
     return replace(call, arguments=hidden, plain=call.arguments, linked=linked)

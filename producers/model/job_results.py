@@ -8,7 +8,7 @@ from contextlib import suppress
 from amends.producers.model.effects import Result, Returned
 from amends.producers.model.outcome import Call, Reported
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import LASTING, NOT_REPLAYABLE
+from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, LASTING, NOT_REPLAYABLE
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
@@ -23,13 +23,19 @@ def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> St
     """Return a call's outcome, with `NOT_REPLAYABLE` if a retry would get a placeholder or another type."""
     if not isinstance(result, Returned) or outcome.output_payload is None:
         return outcome
+    value = result.value.value if isinstance(result.value, Reported) else result.value
+    payload = encode_payload(value) if LACKS_CREDENTIAL in outcome.attributes else outcome.output_payload
     if isinstance(result.value, Reported):
         # Nearly every Stripe payment has a redacted `client_secret`, and its key is not trusted for a second request.
         has_untrusted_key = call.own_key and call.contract.call.idempotency is Idempotency.NEITHER
-        is_replayable = has_untrusted_key or not contains_not_kept(decode_payload(outcome.output_payload))
+        is_replayable = has_untrusted_key or not contains_not_kept(decode_payload(payload))
     else:
-        is_replayable = _is_rebuilt(result.value, outcome.output_payload, call.result)
-    return outcome if is_replayable else replace(outcome, attributes={**outcome.attributes, NOT_REPLAYABLE: "true"})
+        is_replayable = _is_rebuilt(value, payload, call.result)
+    if is_replayable:
+        return outcome
+    attributes = {**outcome.attributes, NOT_REPLAYABLE: "true"}
+    attributes.pop(LACKS_CREDENTIAL, None)
+    return replace(outcome, attributes=attributes)
 
 
 def mark_if_lasting(outcome: StepEvent, error: BaseException) -> StepEvent:

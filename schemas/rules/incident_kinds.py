@@ -372,9 +372,10 @@ _KINDS = {
         press="Let it continue, or use `undo` on the workflow to stop it and roll it back.",
     ),
     "unfinished": IncidentKind(
-        title="A workflow is stuck past its point of no return",
-        happened="The workflow failed after its pivot, and no agent finished it within the policy's limits.",
-        at_stake="The work is half done, and part of it cannot be undone.",
+        title="A failed workflow is stuck, and is not undone",
+        happened="The workflow failed after its pivot, and no agent finished it within the policy's limits. Or it has "
+        "used a credential that was not recorded.",
+        at_stake="The work is half done, and its calls stay in effect.",
         check="Look at the timeline to see which steps are missing.",
         press="Have an agent resume it, finish it yourself, or use `undo` on the workflow.",
     ),

@@ -1,11 +1,13 @@
 """Arguments and results that are named like credentials stay out of the ledger, and no call suffers for it."""
 
+import hashlib
+import json
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, RootModel
 
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
@@ -14,7 +16,19 @@ from amends.producers.execution import tool_runner
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.data_flow import call_digest, canonical_call, id_digest
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, Present, Recorded, Step, compensable, irreversible, read_only, reversible
+from amends.tools import (
+    KEY,
+    Absent,
+    Present,
+    Recorded,
+    Step,
+    StillThere,
+    Undone,
+    compensable,
+    irreversible,
+    read_only,
+    reversible,
+)
 from amends.tools.errors import AlreadyEnded, Rejected
 
 PASSWORD = "correct-horse-battery"
@@ -39,8 +53,11 @@ class Users:
         self.live = {}
         self.answers = {}
         self.deleted = []
+        self.fails_repeats = False
 
         def keyed(name: str, password: str, *, key: str = KEY) -> dict:
+            if self.fails_repeats and key in self.answers:
+                raise ConnectionError
             if key not in self.answers:
                 id = f"user_{len(self.answers):06}"
                 self.live[id] = password
@@ -147,6 +164,55 @@ def test_an_undo_gets_the_credentials_that_it_reads(sandbox, takes_step):
 
     assert revoked == [(PASSWORD, API_KEY)]
     assert (CARD in ledger(sandbox)) is takes_step
+
+
+def test_a_verify_that_takes_the_step_gets_the_credentials(sandbox):
+    users = Users()
+
+    @users.sign_up.verify
+    def check(step: Step) -> Undone | StillThere:
+        assert step.output["api_key"] == API_KEY
+        return StillThere() if step.input["password"] in users.live.values() else Undone()
+
+    with sandbox.failing_workflow():
+        users.sign_up("ada", PASSWORD)
+
+    assert (users.deleted, sandbox.incidents()) == ([PASSWORD], [])
+
+
+@pytest.mark.parametrize("label", ["sending {token}", "sending {input.token}", "{memo|{token}}", "{output.token}"])
+def test_a_field_that_the_label_names_is_recorded(sandbox, label):
+    @irreversible("coins.send", label=label)
+    def send(token: str, password: str) -> dict:
+        return {"token": "wrapped-ethereum"}
+
+    with workflow("w"):
+        send("wrapped-bitcoin", PASSWORD)
+
+    recorded = [each for each in ("wrapped-bitcoin", "wrapped-ethereum", PASSWORD) if each in ledger(sandbox)]
+    assert recorded == ["wrapped-ethereum" if "output" in label else "wrapped-bitcoin"]
+
+
+def test_many_credentials_cost_one_slow_digest_and_keep_their_places(sandbox, monkeypatch):
+    slow_digests = []
+    digest = hashlib.pbkdf2_hmac
+    monkeypatch.setattr(hashlib, "pbkdf2_hmac", lambda *given: slow_digests.append(1) or digest(*given))
+    devices = [{"token": f"device-{number:08}"} for number in range(500)]
+    sent = []
+
+    @irreversible("push.send")
+    def push(devices: list) -> list:
+        sent.append(devices)
+        return devices[1:]
+
+    with first_run("resume"):
+        push(devices)
+    assert len(slow_digests) == 2  # of the arguments, and of the result
+    with second_run("resume"):
+        push(devices)
+        push(devices[::-1])
+
+    assert sent == [devices, devices[::-1]]
 
 
 def test_a_capture_and_a_preflight_check_get_the_credential(sandbox):
@@ -293,6 +359,99 @@ def test_without_a_valid_key_only_the_use_of_the_credential_fails(sandbox, kind,
 
 
 @both_kinds
+def test_a_fetch_that_fails_returns_the_recorded_result(sandbox, kind):
+    users = Users()
+    with first_run(kind):
+        first = users.sign_up("ada", PASSWORD)
+    users.fails_repeats = True
+
+    with second_run(kind):
+        assert users.sign_up("ada", PASSWORD)["id"] == first["id"]
+    sandbox.advance("1h")
+
+    assert users.has_one()
+    assert sandbox.incidents() == []
+
+
+@both_kinds
+@pytest.mark.parametrize("closed", [None, "bob", "ada"])
+def test_a_natural_call_is_fetched_unless_a_later_call_may_have_changed_its_effect(sandbox, kind, closed):
+    accounts = set()
+
+    @irreversible("accounts.open", idempotency="natural", resources=["input.name"])
+    def open_account(name: str) -> dict:
+        accounts.add(name)
+        return {"api_key": API_KEY}
+
+    @irreversible("accounts.close", resources=["input.name"])
+    def close_account(name: str) -> None:
+        accounts.discard(name)
+
+    for run in (first_run, second_run):
+        with run(kind):
+            api_key = open_account("ada")["api_key"]
+            if closed:
+                close_account(closed)
+
+    assert ("ada" in accounts) is isinstance(api_key, str) is (closed != "ada")
+
+
+def raise_another_error(api_key):
+    try:
+        str(api_key)
+    except Rejected as error:
+        raise RuntimeError("the mail was not sent") from error
+
+
+@both_kinds
+@pytest.mark.parametrize("use", [str, json.dumps, raise_another_error])
+def test_a_run_that_fails_on_a_missing_credential_waits_for_an_operator(sandbox, kind, use):
+    users = Users(has_key=False)
+    with first_run(kind):
+        users.sign_up("ada", PASSWORD)
+
+    with pytest.raises((Rejected, TypeError, RuntimeError)), second_run(kind):
+        use(users.sign_up("ada", PASSWORD)["api_key"])
+    sandbox.advance("3d")
+
+    assert users.has_one()
+    assert [each.kind for each in sandbox.incidents()] == ["unfinished"]
+    with second_run("resume"):
+        users.sign_up("ada", PASSWORD)
+    assert users.has_one()
+    assert sandbox.incidents() == []
+
+
+@both_kinds
+def test_a_run_that_lacks_a_credential_and_fails_for_another_reason_is_undone(sandbox, kind):
+    users = Users(has_key=False)
+    with first_run(kind):
+        users.sign_up("ada", PASSWORD)
+
+    with suppress(ValueError), second_run(kind):
+        raise ValueError(users.sign_up("ada", PASSWORD)["id"])
+    sandbox.advance("1h")
+
+    assert (users.deleted, sandbox.incidents()) == ([PASSWORD], [])
+
+
+def test_a_jobs_next_try_fetches_the_credential_that_an_outage_has_withheld(sandbox):
+    users = Users()
+    with first_run("job"):
+        users.sign_up("ada", PASSWORD)
+    users.fails_repeats = True
+    with pytest.raises(Rejected), second_run("job"):
+        str(users.sign_up("ada", PASSWORD)["api_key"])
+    users.fails_repeats = False
+
+    with second_run("job"):
+        assert users.sign_up("ada", PASSWORD)["api_key"] == API_KEY
+
+    assert users.has_one()
+    assert sandbox.incidents() == []
+
+
+@both_kinds
 @pytest.mark.parametrize("is_renewed", [False, True])
 def test_a_later_call_with_the_fetched_credential_is_not_repeated(sandbox, kind, is_renewed):
     users = Users()
@@ -316,13 +475,16 @@ def test_a_later_call_with_the_fetched_credential_is_not_repeated(sandbox, kind,
 
 class Model(BaseModel, frozen=True):
     id: str
-    api_key: str
+    api_key: str = Field(max_length=20)
 
 
 @dataclass(frozen=True, slots=True)
 class Data:
     id: str
     api_key: str
+
+    def __post_init__(self):
+        assert self.api_key.startswith("key-")
 
 
 class Pair(NamedTuple):
@@ -344,6 +506,44 @@ def test_a_result_without_its_credential_keeps_its_type(sandbox, result):
     assert (type(again), again.id) == (result, "k1")
     with pytest.raises(Rejected):
         str(again.api_key)
+
+
+class Card(BaseModel):
+    id: str
+    card_number: int
+
+
+class Wallet(BaseModel):
+    cards: dict[str, Card | None]
+
+
+def test_a_credential_deep_in_a_result_changes_none_of_its_types(sandbox):
+    @irreversible("wallets.open")
+    def open_wallets() -> RootModel[tuple[Wallet, ...]]:
+        return RootModel[tuple[Wallet, ...]]((Wallet(cards={"main": Card(id="c1", card_number=int(CARD))}),))
+
+    with first_run("job"):
+        open_wallets()
+    with second_run("job"):
+        card = open_wallets().root[0].cards["main"]
+
+    assert card.id == "c1"
+    with pytest.raises(Rejected):
+        str(card.card_number)
+
+
+@pytest.mark.parametrize("field", ["ref", "client_secret"])
+def test_a_credential_does_not_make_a_result_of_another_type_replayable(sandbox, field):
+    class SdkObject(dict): ...
+
+    @irreversible("intents.create")
+    def create():
+        return SdkObject({field: API_KEY})
+
+    with first_run("job"):
+        create()
+    with pytest.raises(Exception, match="cannot be rebuilt"), second_run("job"):
+        create()
 
 
 def test_the_result_that_a_probe_finds_holds_no_credential(sandbox):
@@ -394,10 +594,12 @@ def send(tools, *ids, error=None):
     return results[-1]
 
 
-@pytest.mark.parametrize(("has_key", "read"), [(True, API_KEY), (False, "credential that was not recorded")])
+@pytest.mark.parametrize(("has_key", "is_down"), [(True, False), (True, True), (False, False)])
 @pytest.mark.parametrize("is_retry", [True, False])
-def test_a_models_repeat_gets_the_credential_or_a_note(sandbox, has_key, read, is_retry):
+def test_a_models_repeat_gets_the_credential_or_a_note(sandbox, has_key, is_down, is_retry):
     users = Users(has_key=has_key)
+    users.fails_repeats = is_down
+    read = API_KEY if has_key and not is_down else "credential that was not recorded"
     tools = protect({"sign_up": users.sign_up}, chat="keep")
 
     if is_retry:

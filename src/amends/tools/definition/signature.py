@@ -13,15 +13,17 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, is_dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from amends.common.annotations import has_text, read_signature
-from amends.schemas.payload.codec import decode_payload, decoded_form
+from amends.schemas.payload.codec import SecretDigest, decode_payload, decoded_form, encode_payload
 from amends.schemas.payload.values import is_plain
 from amends.tools.arguments.conversion import for_handler
+from amends.tools.arguments.credentials import HIDDEN
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.arguments.injected import Injection, injection_of, takes_context
+from amends.tools.arguments.pydantic_types import is_model_class
 from amends.tools.arguments.secrets import has_marked_class, holds_masked, is_secret, secret_names
 from amends.tools.arguments.type_hints import evaluated
 from amends.tools.definition.wrappers import Calling, calling_of
@@ -204,11 +206,8 @@ class Shape:
         if payload is None:
             return None if self.returns in (None, type(None)) else MISSING
         value = decode_payload(payload)
-        returns = self.resolve(self.returns)
-        is_union = typing.get_origin(returns) in (typing.Union, types.UnionType)
-        hints = typing.get_args(returns) if is_union else (returns,)
-        fitting = [rebuilt for hint in hints if (rebuilt := _as_it_was(hint, value)) is not MISSING]
-        return fitting[0] if len(fitting) == 1 else value
+        rebuilt = _as_only_member(self.resolve(self.returns), value)
+        return value if rebuilt is MISSING else rebuilt
 
     def _fit(self, name: str, value: Any) -> Any:
         if self.fits_as_it_is(name, value):
@@ -232,15 +231,53 @@ class Shape:
             ) from None
 
 
+def _as_only_member(hint: Any, value: object) -> object:
+    """Like `_as_it_was`, but return MISSING if the value fits several members of a union."""
+    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
+    hints = typing.get_args(hint) if is_union else (hint,)
+    fitting = [rebuilt for each in hints if (rebuilt := _as_it_was(each, value)) is not MISSING]
+    return fitting[0] if len(fitting) == 1 else MISSING
+
+
 def _as_it_was(hint: Any, value: object) -> object:
     """Convert a recorded value to `hint`, or return MISSING if the converted value would be recorded differently."""
     try:
         adapter = _adapter(hint)
-        converted = for_handler(hint, value)
-        rebuilt = converted if adapter is None else _rebuilt(adapter, converted)
+        if adapter is not None and HIDDEN.search(encode_payload(value)):
+            rebuilt = _build_around_credentials(hint, value)
+        else:
+            converted = for_handler(hint, value)
+            rebuilt = converted if adapter is None else _rebuilt(adapter, converted)
     except Exception:  # a validator may raise anything, but the call has succeeded regardless
         return MISSING
     return rebuilt if decoded_form(rebuilt) == value else MISSING
+
+
+def _build_around_credentials(hint: Any, value: Any) -> object:
+    """Build a value's type from its parts, because the digest of a credential in it would fail validation."""
+    if isinstance(value, SecretDigest):
+        return value
+    hint = getattr(hint, "__value__", hint)  # of a `type` statement
+    kind = typing.get_origin(hint) or hint
+    parts = typing.get_args(hint)
+    if kind in (typing.Union, types.UnionType, typing.Annotated):
+        return _as_only_member(parts[0] if kind is typing.Annotated else hint, value)
+    if is_model_class(kind):
+        declared = {name: each.rebuild_annotation() for name, each in kind.model_fields.items()}
+        given = {"root": value} if kind.__pydantic_root_model__ else value
+        return kind.model_construct(None, **{name: _as_it_was(declared.get(name, Any), given[name]) for name in given})
+    if isinstance(value, list):
+        hints = parts if kind is tuple and ... not in parts else (*parts, Any)[:1] * len(value)
+        return (list if issubclass(list, kind) else kind)(map(_as_it_was, hints, value))
+    declared = typing.get_type_hints(kind)
+    other = parts[1] if len(parts) == 2 else Any  # as in `dict[str, Login]`
+    fields = {name: _as_it_was(declared.get(name, other), item) for name, item in value.items()}
+    if not is_dataclass(kind):
+        return fields if kind is Mapping else kind(**fields)
+    built = object.__new__(cast("type[object]", kind))
+    for name, item in fields.items():
+        object.__setattr__(built, name, item)
+    return built
 
 
 def _rebuilt(adapter: TypeAdapter[Any], value: object) -> Any:

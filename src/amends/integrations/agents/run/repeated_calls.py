@@ -24,10 +24,10 @@ from amends.producers.extension.model import (
     AskPreflight,
     CallFlow,
     Effect,
-    Raised,
     Result,
     Returned,
-    can_fetch_credential,
+    can_fetch,
+    fetch_flow,
     is_cancelled_flow,
     is_gone_flow,
     read_label,
@@ -96,13 +96,9 @@ def answer_lost(
     if is_repeat and write.is_news and result is not MISSING:
         _note_replay(root, write, invocation)
         payload = write.started.output_payload
-        age_ms = clock.wall_ms() - write.started.timestamp_ms
-        if call.own_key is None and can_fetch_credential(call.contract, payload, age_ms):
-            fetched, outcome = yield from handle.resend_flow(call, write.started)
-            is_interrupted = isinstance(fetched, Raised) and not isinstance(fetched.error, Exception)
-            if outcome.status is StepStatus.SUCCEEDED or is_interrupted:
-                return fetched
-        return Returned(call.replay(payload))
+        if can_fetch(call, payload, clock.wall_ms() - write.started.timestamp_ms):
+            return (yield from fetch_flow(call, handle.config, write.started, payload))
+        return Returned(call.result(payload, is_for_caller=True))
     if found.verdict is Verdict.WAIT:
         _question(new, _INTERRUPTED, found, result, invocation)
     doubt = ""
