@@ -265,7 +265,8 @@ def _build_around_credentials(hint: Any, value: Any) -> object:
     if is_model_class(kind):
         declared = {name: each.rebuild_annotation() for name, each in kind.model_fields.items()}
         given = {"root": value} if kind.__pydantic_root_model__ else value
-        return kind.model_construct(None, **{name: _as_it_was(declared.get(name, Any), given[name]) for name in given})
+        built_fields: dict[str, Any] = {name: _as_it_was(declared.get(name, Any), given[name]) for name in given}
+        return kind.model_construct(**built_fields)
     if isinstance(value, list):
         hints = parts if kind is tuple and ... not in parts else (*parts, Any)[:1] * len(value)
         return (list if issubclass(list, kind) else kind)(map(_as_it_was, hints, value))
