@@ -330,7 +330,8 @@ def _with_verify(where: str, contract: Contract, described: Mapping[str, Any]) -
     if contract.verify is not None and given is not None and not _is_request(spec, Role.VERIFY):
         return replace(contract, verify=replace(contract.verify, guards=given))
     request, fields = _requested(where, Role.VERIFY, spec, contract)
-    can_object, can_allow = "in_use_when" in request.cases, "still_there_when" in request.cases
+    can_object = "in_use_when" in request.cases
+    can_allow = "still_there_when" in request.cases
     guards = should_guard(given, contract.undo, can_object=can_object) and bool(given or can_object or can_allow)
     if guards and not can_allow:
         raise ContractError(f"{where} runs before the undo, and could never allow it. Add still_there_when.")
