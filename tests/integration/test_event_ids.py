@@ -17,7 +17,7 @@ def test_agents_with_the_same_pid_write_distinct_event_ids(kafka, topic_prefix):
     create_topics(settings)
     for name in ("ada", "bob"):
         runtime = kafka_runtime(settings, ProducerSettings())
-        with workflow(name, runtime=runtime) as wf:
+        with workflow(name, on_existing="refuse", runtime=runtime) as wf:  # it needs no processor
             wf.leave_open("1h")
         runtime.close()
 
