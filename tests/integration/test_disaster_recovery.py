@@ -131,7 +131,10 @@ def test_operators_cannot_act_on_a_mirror_but_can_export_it(
 
 def test_an_agent_on_a_mirror_calls_nothing_and_names_the_cause(source: Source) -> None:
     target = source.copy(source.ledger[source.paid_offset :])
-    with contextlib.closing(kafka_runtime(target, ProducerSettings(standing_within_ms=100))) as runtime:
+    with contextlib.closing(kafka_runtime(target, ProducerSettings(standing_within_ms=5_000))) as runtime:
+        unasked = workflow("new", on_existing="refuse", runtime=runtime)  # this also connects the clients
+        with pytest.raises(LedgerUnavailable, match="MirrorMaker"), unasked:
+            plain(source.world, "new")
         with pytest.raises(LedgerUnavailable, match="MirrorMaker"), workflow("new", runtime=runtime):
             plain(source.world, "new")
         with pytest.raises(LedgerUnavailable, match="MirrorMaker"):
@@ -256,7 +259,7 @@ def test_a_running_processor_stops_when_its_ledger_is_created_again(source: Sour
         running = thread.submit(engine.run)
         try:
             eventually(lambda: engine.progress.folded == len(source.ledger) and engine.progress.kept, 60)
-            create_ledger_again(target, source.ledger[1:3])
+            create_ledger_again(target, source.ledger[2:4])  # these follow a lookup and a start
             with pytest.raises(LedgerReplacedError, match="created again"):
                 running.result(60)
         finally:
