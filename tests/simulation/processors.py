@@ -15,6 +15,9 @@ from amends.processors.state_machine.partition import Partition
 
 SESSION_MS = 3_000
 
+DISTANT_MS = 12 * 3_600_000
+"""A timer beyond this is no work in progress. An undo that waits for an operator has one for the expiry of its key."""
+
 
 def next_work_ms(machine: Partition) -> int | None:
     """Return when the state machine next has work, ignoring snapshots, which recur as long as a workflow is open."""
@@ -67,7 +70,8 @@ class ProcessorProcess(Process):
         """Whether it owns the partition, is awake, and has nothing left to do or to wait for."""
         if not self._sleeps or not self.owns() or self.frozen_until_ms > self._pipeline.schedule.now_ms:
             return False
-        return next_work_ms(self.partition()) is None
+        at_ms = next_work_ms(self.partition())
+        return at_ms is None or at_ms > self.now_ms() + DISTANT_MS
 
     def is_at_work(self) -> bool:
         """Whether it owns the partition, is not paused, and can reach the ledger."""

@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    17100401032: "checker: took the expiry of a held undo's key, a day later, for work in progress",
     16200273972: "an agent's own refund closed the incident of an unanswered undo, which had taken effect too",
     16200274950: "a replaced agent took a later epoch's success for its own, although its call was undone",
     16100279409: "checker: a request that named the Undo reached a child once its placeholder had been evicted",
@@ -467,6 +468,7 @@ def test_regression_seeds_keep_every_guarantee(seed: int) -> None:
 
 
 @pytest.mark.parametrize("first", tiered(range(ALL_LAYERS_FROM, ALL_LAYERS_FROM + SEEDS // 5, BATCH), in_make_test=0))
+@pytest.mark.sampled
 def test_guarantees_that_do_not_depend_on_assumption_a1_hold_without_it(first: int) -> None:
     """A process may pause for long before a send. Only undos that rely on `verify` may repeat, and nothing hangs."""
     for seed in range(first, first + BATCH):

@@ -140,7 +140,7 @@ def test_the_queue_outlasts_the_longest_outage(day, monkeypatch):
 @pytest.mark.slow
 def test_a_late_redelivery_comes_after_the_grace_period(day, monkeypatch):
     assert not day("complete", 4, late=1).wrong
-    monkeypatch.setattr(workers, "REMEMBER_FOR", None)
+    monkeypatch.setattr(workers, "REMEMBER_FOR", "1h")
     assert day("complete", 4, late=1).wrong["an effect doubled"] > 0
 
 
