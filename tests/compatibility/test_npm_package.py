@@ -77,6 +77,7 @@ def test_the_entry_points_and_their_types_are_still_there(released):
     ],
     ids=["a function is removed", "an option is removed", "an option is required", "a choice is removed"],
 )
+@pytest.mark.sampled
 def test_a_breaking_change_is_found(released, file, old, new):
     source = released / "current" / file
     source.write_text(source.read_text("utf-8").replace(old, new), "utf-8")

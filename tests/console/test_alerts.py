@@ -21,6 +21,7 @@ __all__ = ["notifier", "receivers"]
 pytestmark = pytest.mark.kafka
 
 
+@pytest.mark.exhaustive
 def test_forty_stuck_refunds_are_one_page_that_escalates_once_and_is_resolved(deployment, notifier, receivers):
     first_line, second_line = receivers
     with notifier("second"):

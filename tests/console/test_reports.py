@@ -30,6 +30,7 @@ def summarize(report):
     return report["total"]["complete"], [(e["currency"], e["recovered"]["amount"], e["lost"]["amount"]) for e in lines]
 
 
+@pytest.mark.exhaustive
 def test_an_accepted_loss_outlasts_the_ledger_and_the_consoles_database(headless_deployment, tmp_path):
     made, topics = headless_deployment, headless_deployment.settings.topics
     connection = ConnectionCheck(made.settings)

@@ -31,6 +31,7 @@ def start(deployment, *arguments, program=(AMENDS,)):
     return ended.returncode, ended.stderr
 
 
+@pytest.mark.exhaustive
 def test_without_kafka_it_shows_its_last_state_and_its_age(headless_deployment, tmp_path):
     deployment = headless_deployment
     (order,) = deployment.stuck_refunds()

@@ -241,6 +241,7 @@ def test_an_agent_does_not_rely_on_a_processor_without_keys(site):
     assert site.shop.wires("wire-1") == 0
 
 
+@pytest.mark.exhaustive
 def test_decisions_keep_their_meaning_through_rotation_and_a_rebuild(site):
     def undo(order, **options):
         assert site.decide("workflows", "undo", order, **options)[0] == 0

@@ -55,6 +55,7 @@ def deployment_env():
     return {"AMENDS_KAFKA__LANES": f"{LANE},post"}
 
 
+@pytest.mark.exhaustive
 def test_one_replica_with_a_wrong_token_is_one_incident_and_stops_gated_agents(deployment, tmp_path, monkeypatch):
     d, token = deployment, tmp_path / "token"
     token.write_text(WRONG)

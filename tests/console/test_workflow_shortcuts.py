@@ -65,6 +65,7 @@ def test_a_prefix_undoes_a_workflow_only_after_the_operator_has_seen_its_id(depl
 
 
 @both_backends
+@pytest.mark.exhaustive
 def test_last_undoes_the_workflow_that_it_showed_and_goes_no_further_back(deployment, monkeypatch, api):
     agent = uuid.uuid4().hex[:8]
     earlier, parent, child, newer = deployment.order(agent=agent), f"{agent}-parent", f"{agent}-child", f"{agent}-new"

@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 REFUSAL = "agent bad is blocked by ann: a bad prompt"
 
 
+@pytest.mark.exhaustive
 def test_only_the_blocked_agent_is_refused(kafka, redis_url, tmp_path):
     settings = with_topics(kafka, f"blocks{time.time_ns()}", partitions=2)
     charged = []

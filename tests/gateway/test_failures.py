@@ -435,5 +435,6 @@ def runs(request, kafka, redis_url, tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.sampled
 def test_scenario(runs, name):
     runs[name].result()

@@ -41,6 +41,7 @@ def test_undos_are_compared_with_a_rollback(settings, redis_url, monkeypatch):
     assert "undo of a turn / rollback" in undo.text(figures)
 
 
+@pytest.mark.exhaustive
 def test_every_offered_workflow_is_accounted_for(settings, redis_url, tmp_path, monkeypatch):
     monkeypatch.setattr(overload, "completed_per_s", lambda *_: 50)  # so short a window may hold no completion
     make_topics(settings)

@@ -32,6 +32,7 @@ def given(kafka: KafkaServer, redis_url: str) -> list[str]:
 @pytest.mark.failure_case("C24")
 @pytest.mark.kafka
 @pytest.mark.redis
+@pytest.mark.exhaustive
 def test_a_service_that_stays_down_causes_a_dead_letter_and_blocks_nothing_else(given: list[str]) -> None:
     output = run_demo("--scene", "remote-down", *given)
     assert "Dead letter: shipping.buy_label" in output

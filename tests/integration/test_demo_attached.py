@@ -63,6 +63,7 @@ def test_a_rejected_call_has_the_earlier_calls_undone(elsewhere: Elsewhere) -> N
     assert "COMPENSATED" in run_demo("--attach", "--scene", "failed-call", **elsewhere[0])
 
 
+@pytest.mark.exhaustive
 def test_nothing_is_undone_if_nothing_fails(elsewhere: Elsewhere) -> None:
     output = run_demo("--attach", "--scene", "clean", **elsewhere[0])
     assert "SUCCEEDED" in output

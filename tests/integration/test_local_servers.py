@@ -70,6 +70,7 @@ def is_gone(pid: int, deadline_s: float = 10) -> bool:
 
 @pytest.mark.failure_case("C41")
 @pytest.mark.kafka
+@pytest.mark.exhaustive
 def test_apache_kafka_keeps_acknowledged_records_over_a_kill_and_a_restart(own_kafka: KafkaServer) -> None:
     address = own_kafka.bootstrap_servers
     make_topic(own_kafka, "kept")

@@ -210,6 +210,7 @@ def test_a_refold_builds_the_same_state_and_drops_state_that_is_not_in_the_ledge
     assert world.state() == ledger.expected
 
 
+@pytest.mark.exhaustive
 def test_an_unreachable_broker_is_waited_for_and_nothing_is_lost(own_kafka: KafkaServer, tmp_path: Path) -> None:
     world = KafkaWorld.create(own_kafka.bootstrap_servers, "restarted", tmp_path)
     try:

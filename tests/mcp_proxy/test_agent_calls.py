@@ -51,6 +51,7 @@ def edit(path, old, new):
     return ToolCall("edit_file", {"path": str(path), "edits": [{"oldText": old, "newText": new}]}, f"call-{old}")
 
 
+@pytest.mark.exhaustive
 async def test_parallel_edits_and_a_write_under_another_name_are_all_undone(deployment, notes):
     invoke = client(deployment, "edit_file")
 

@@ -64,6 +64,7 @@ def test_after_a_kill_of_the_proxy_a_session_stays_unless_it_is_to_be_undone(dep
     assert (folder / "kept").read_text() == "after"  # its lease has expired first, in the same partition
 
 
+@pytest.mark.exhaustive
 def test_closing_keeps_the_work_whatever_calls_failed(deployment, folder):
     meta = {WORKFLOW: folder.name}
     reaches = deployment.watch(folder.name)
@@ -112,6 +113,7 @@ def test_a_reported_failure_undoes_every_tool_of_the_memory_server(deployment):
     assert graph(deployment) == before
 
 
+@pytest.mark.exhaustive
 def test_entities_that_existed_or_that_others_use_are_kept(deployment):
     meta = {WORKFLOW: uuid.uuid4().hex}
     old, used, unused = ({"name": uuid.uuid4().hex, "entityType": "note", "observations": []} for _ in range(3))

@@ -35,6 +35,7 @@ def demo(*options, before="pass", scene="sql"):
 
 @pytest.mark.kafka
 @pytest.mark.redis
+@pytest.mark.exhaustive
 def test_the_agents_writes_are_undone_and_the_other_writers_are_kept(kafka, redis_url):
     done = demo("--kafka", kafka.bootstrap_servers, "--redis", redis_url)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -173,6 +173,7 @@ def play(database):
     return play
 
 
+@pytest.mark.exhaustive
 def test_receipts_are_true_and_undo_is_as_safe_as_a_careful_one_by_hand(play):
     outcomes = Counter()
     for number in range(WORLDS_MAX):

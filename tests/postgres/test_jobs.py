@@ -122,6 +122,7 @@ CHANGED = "its rows in public.tasks have since been changed or deleted"
         (ADD, "drop function amends.list_changed_tables", "amends could not check that its rows are still there"),
     ],
 )
+@pytest.mark.sampled
 async def test_a_chats_retry_says_what_others_have_done_to_its_rows(
     database, sandbox, name, statements, meanwhile, doubt
 ):

@@ -20,6 +20,7 @@ from amends.schemas.topics import FAUST
 pytestmark = [pytest.mark.kafka]
 
 
+@pytest.mark.exhaustive
 def test_a_processor_whose_password_is_changed_says_so_and_goes_on_once_it_is_right(
     secured: SecuredBroker, topic_prefix: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -52,6 +52,7 @@ def groups(api):
     return {"processors": (overview["processors"], overview["processor_lag"]), **lanes}
 
 
+@pytest.mark.exhaustive
 def test_the_console_shows_everything_and_rolls_a_workflow_back(secured, settings, topic_prefix, tmp_path):
     topics = settings[AclRole.WEB_CONSOLE].topics
     with Publisher(secured.setup_settings(topic_prefix), deadline_ms=60_000) as publisher:

@@ -61,6 +61,7 @@ def world(kafka, topic_prefix, tmp_path):
 
 
 @pytest.mark.kafka
+@pytest.mark.exhaustive
 def test_a_failed_or_killed_script_is_undone_only_if_it_is_protected(world, tmp_path):
     def start(script, *arguments, **variables):
         command = [sys.executable, EXAMPLE / script, *arguments]

@@ -76,6 +76,7 @@ def test_a_double_click_refunds_once(deployment, visit):
     assert (deployment.shop.refunds(order), deployment.shop.refund_requests(order)) == (1, 2)
 
 
+@pytest.mark.exhaustive
 def test_the_second_operator_sees_who_acted_first(deployment, visit):
     order, path = stuck(deployment)
     second = visit(path, "sam")
@@ -89,6 +90,7 @@ def test_the_second_operator_sees_who_acted_first(deployment, visit):
     assert deployment.shop.refunds(order) == 1
 
 
+@pytest.mark.exhaustive
 def test_a_live_update_keeps_the_version_that_the_operator_read(deployment, visit):
     (order,) = deployment.stuck_refunds(1)
     path = incident_path(deployment, order)
@@ -241,6 +243,7 @@ def test_a_pause_holds_refunds_until_it_is_resumed(deployment, visit, path, regi
 
 
 @pytest.mark.parametrize(("action", "wires"), [("approve", 1), ("reject", 0)])
+@pytest.mark.exhaustive
 def test_a_wire_transfer_is_made_only_if_it_is_approved(deployment, visit, action, wires):
     order = deployment.request_approval(amount=5_000)
     page = visit("/approvals", "carla", "approver")

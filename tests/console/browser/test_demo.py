@@ -39,6 +39,7 @@ def running_demo(directory, *options):
     assert demo.returncode == 0, log.read_text()
 
 
+@pytest.mark.exhaustive
 def test_one_bulk_retry_from_the_overview_refunds_forty_charges_once_each(browser, tmp_path):
     with running_demo(tmp_path) as printed, browser.new_page() as page:
         page.goto(printed(r"Open (http://\S+) and retry")[1])

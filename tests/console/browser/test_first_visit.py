@@ -55,6 +55,7 @@ def test_a_new_installation_asks_for_its_token_and_says_how_to_begin(deployment,
         expect(page.get_by_role("heading", name="Log in")).to_be_visible()
 
 
+@pytest.mark.exhaustive
 def test_the_advisor_proposes_and_the_operator_confirms(deployment, visit, model):
     (order,) = deployment.stuck_refunds(1)
     deployment.shop.recover()

@@ -64,6 +64,7 @@ def test_the_overview_enlarges_no_currency_and_offers_only_a_retry_that_is_safe(
     assert overflow(page) == 0
 
 
+@pytest.mark.exhaustive
 def test_a_download_has_the_filter_and_the_order_of_its_page(deployment, visit):
     page = visit("/incidents?tenant=acme")
     page.get_by_role("link", name="At stake").click()
@@ -98,6 +99,7 @@ def test_each_list_of_the_api_has_a_file_and_rejects_a_wrong_order_or_period(dep
     assert [http.get(path).status_code for path in wrong] == [422, 400, 400]
 
 
+@pytest.mark.exhaustive
 def test_a_selection_survives_updates_and_only_its_rows_are_acted_on(deployment, visit):
     chosen, other = deployment.stuck_refunds(2, tool=shop.keyed_charge)
     page = visit("/incidents")
@@ -123,6 +125,7 @@ def test_a_selection_survives_updates_and_only_its_rows_are_acted_on(deployment,
     assert deployment.shop.refund_requests(later) == 1
 
 
+@pytest.mark.exhaustive
 def test_selected_workflows_go_to_the_preview_of_a_rewind(deployment, visit):
     chosen, other = (deployment.order(tool=shop.keyed_charge) for _ in range(2))
     page = visit("/workflows?state=succeeded")

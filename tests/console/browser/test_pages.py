@@ -122,6 +122,7 @@ def test_every_field_has_a_label_and_every_chart_a_description(deployment, visit
 
 
 @pytest.mark.parametrize("javascript", [True, False])
+@pytest.mark.exhaustive
 def test_the_theme_follows_the_system_until_it_is_switched(visit, javascript):
     page = visit("/audit", color_scheme="dark", java_script_enabled=javascript)
     expect(page.locator("body")).to_have_css("background-color", "rgb(14, 15, 19)")

@@ -57,6 +57,7 @@ def test_a_workflow_that_is_left_out_stays_and_a_preview_from_before_starts_noth
     assert all(each in download.value.path().read_text() for each in ids)
 
 
+@pytest.mark.exhaustive
 def test_a_large_amount_waits_for_a_second_operator_and_children_go_with_their_parent(deployment, visit):
     agent = new_agent()
     with workflow(f"{agent}-parent", agent=agent, runtime=deployment.runtime):
