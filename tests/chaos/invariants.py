@@ -75,7 +75,9 @@ def is_asked_by_parent(event: object) -> bool:
 
 def _check_undone_once(case: Case) -> Iterable[str]:
     assert case.status is not None
-    excused = _list_relied_on(case, {incident.tool_name.removeprefix("chaos.") for incident in case.open_incidents})
+    excused = {incident.tool_name.removeprefix("chaos.") for incident in case.open_incidents}
+    stuck = (incident for incident in case.open_incidents if incident.kind != "abandoned_call")
+    excused |= _list_relied_on(case, {incident.tool_name.removeprefix("chaos.") for incident in stuck})
     for effect in case.effects:
         if len(effect.undone_serials) > 1:
             yield f"2: {effect.identity} was undone {len(effect.undone_serials)} times"
@@ -200,8 +202,11 @@ def _check_incidents(case: Case) -> Iterable[str]:
 def _stays_unknown_to_agent(case: Case, tool: str) -> bool:
     """Whether the agent has reported success after a call's error, although that call has taken effect."""
     calls = (f for _, f in case.events if isinstance(f, StepEvent) and f.tool_name == tool and f.writer is Party.AGENT)
-    has_raised = any(each.error is not None for each in calls)
-    return has_raised and _reported_success(case) and any(f"chaos.{each.kind}" == tool for each in case.effects)
+    statuses = {each.status for each in calls}
+    is_unknown = StepStatus.UNKNOWN in statuses and StepStatus.SUCCEEDED not in statuses
+    kind = tool.removeprefix("chaos.")
+    stays = any(each.kind == kind for each in case.effects) and not _is_rolled_back(case, kind)
+    return is_unknown and stays and _reported_success(case)
 
 
 def _check_undo_order(case: Case) -> Iterable[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from functools import partial
 
+from tests.simulation.last_operator import read_open_incidents
 from tests.simulation.pipeline import GROUP, Pipeline
 from tests.simulation.schedule import Process
 from tests.support.memory_storage import MemoryStorage
@@ -16,7 +17,7 @@ from amends.processors.state_machine.partition import Partition
 SESSION_MS = 3_000
 
 DISTANT_MS = 12 * 3_600_000
-"""A timer beyond this is no work in progress. An undo that waits for an operator has one for the expiry of its key."""
+"""While an incident is open, a later timer is no work in progress: a held undo has one for the expiry of its key."""
 
 
 def next_work_ms(machine: Partition) -> int | None:
@@ -71,7 +72,7 @@ class ProcessorProcess(Process):
         if not self._sleeps or not self.owns() or self.frozen_until_ms > self._pipeline.schedule.now_ms:
             return False
         at_ms = next_work_ms(self.partition())
-        return at_ms is None or at_ms > self.now_ms() + DISTANT_MS
+        return at_ms is None or (at_ms > self.now_ms() + DISTANT_MS and bool(read_open_incidents(self._pipeline)))
 
     def is_at_work(self) -> bool:
         """Whether it owns the partition, is not paused, and can reach the ledger."""

@@ -55,6 +55,7 @@ def test_the_copy_of_a_destroyed_object_is_kept(sandbox, s3, bucket, removal, ve
             s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a")
             REMOVALS[removal](s3, bucket, version)
     if removal == "version" and not is_removed_first:  # it names the copy's source, so the copy first waits for it
+        assert (read_object(s3, bucket, "b"), incident_kinds(sandbox)) == (CONTENT, ["undo_failed"])
         sandbox.decide(sandbox.incidents()[0], "accept-harmless")
     assert (read_object(s3, bucket, "b"), "undo_withheld" in incident_kinds(sandbox)) == (CONTENT, True)
 
