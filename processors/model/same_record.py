@@ -147,15 +147,14 @@ def made_record_of(creation: Step, overwrite: Step) -> bool:
 
 def list_needs(step: Step) -> set[str]:
     """Return the names by which a call can rely on an earlier one, which has them in `list_provisions`."""
-    return set() if step.flow is None else {*_ids(step), *step.flow.after, *_own_resources(step)}
+    return set() if step.flow is None else {*_ids(step), *_own_resources(step)}
 
 
 def list_provisions(step: Step, contract: Contract | None) -> set[str]:
-    """Return a call's names. If its undo takes ids from the result, any other id there is somebody else's."""
+    """Return a call's names. If its undo takes one of the result's ids, any other id there is somebody else's."""
     made = set(() if step.flow is None else newly_made(step.flow.makes or (), step.flow.uses))
-    if addressed := record_address(step, contract, "output"):
-        made.intersection_update(map(id_digest, addressed))
-    return {step.step_id, *made, *_own_resources(step)}
+    addressed = made.intersection(map(id_digest, record_address(step, contract, "output")))
+    return (addressed or made) | _own_resources(step)
 
 
 def _own_resources(step: Step) -> set[str]:

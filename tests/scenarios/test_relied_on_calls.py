@@ -180,3 +180,15 @@ def test_an_id_that_a_result_only_mentions_holds_nothing_back(shop, sandbox):
     with sandbox.failing_workflow():
         welcome(pay()["customer"])
     assert shop.books == set()
+
+
+def test_a_call_is_held_back_by_its_id_although_its_undo_takes_its_number(shop, sandbox):
+    @compensable("payment.make")
+    def pay(*, key: str = KEY) -> dict:
+        shop.books.add("payment")
+        return {"id": "pay_00001", "number": 7}
+
+    pay.undo(arguments={"number": "output.number"})(lambda number: shop.books.remove("payment"))
+    with sandbox.failing_workflow():
+        shop.declare("parcel", is_stuck=True)(basis=pay()["id"])
+    assert shop.books == {"payment", "parcel"}

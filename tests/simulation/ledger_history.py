@@ -417,10 +417,10 @@ class Case:
             is_stuck = later.step_id in holders or later.step_id in bases
             if not (is_stuck and later.flow and self.holds_its_bases(workflow, later.step_id)):
                 continue
-            needs = {*later.flow.uses, *later.flow.touches, *later.flow.after}
+            needs = {*later.flow.uses, *later.flow.touches}
             for step in workflow.steps:
                 names = (*(step.flow.makes or ()), *step.flow.touches) if step.flow else ()
-                if step.first_offset < later.first_offset and needs & {step.step_id, *names}:
+                if step.first_offset < later.first_offset and not needs.isdisjoint(names):
                     bases.add(step.step_id)
         return bases
 

@@ -2,7 +2,8 @@
 
 Suppose that a workflow takes a payment and ships a parcel with its id, and the carrier refuses to cancel. A refund
 would give the goods away, so it waits without an incident of its own, as does whatever the payment relies on. A call
-relies on another if it names the id that the other has made, shares its declared resource, or names it in `after`.
+relies on another if it names the id that the other has made, or shares its declared resource. `after` gives only
+an order, as between all the calls of an MCP server.
 
 That is only a guess, so an operator decides. `accept_loss` keeps these calls too, and any other decision releases them.
 A call with an explicit `go_on` or `halt` follows that instead. An undeclared tool may be a mere lookup, and holds
