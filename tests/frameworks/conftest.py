@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import gc
 import os
+from zlib import crc32
 
 import pytest
 from tests.frameworks import travel
-from tests.frameworks.driver import CORE_DRIVERS, FEATURES, GATEWAY, load_driver, selected_frameworks
+from tests.frameworks.driver import CORE_DRIVERS, FEATURES, FRAMEWORKS, GATEWAY, load_driver, selected_frameworks
 from tests.frameworks.gateway_gaps import find_gap
 from tests.frameworks.servers import running_amends
 from tests.frameworks.world import VARIABLE, World
@@ -33,10 +34,19 @@ def pytest_collection_finish():
     gc.freeze()
 
 
+def is_left_to_others(topic, framework):
+    """CI runs a shared topic with the core drivers and every second other framework."""
+    others = [name for name in FRAMEWORKS if name not in CORE_DRIVERS]
+    is_shared = topic.startswith(("test_shared_", "test_real_"))
+    return is_shared and framework in others and (crc32(topic.encode()) + others.index(framework)) % 2 == 1
+
+
 def pytest_itemcollected(item):
     framework = item.callspec.params.get("framework") if hasattr(item, "callspec") else None
     # A rule that lives in the agent core needs two drivers. For the others, its test only repeats those.
     if item.get_closest_marker("core") and framework not in CORE_DRIVERS:
+        item.add_marker("exhaustive")
+    if is_left_to_others(item.path.stem, framework):
         item.add_marker("exhaustive")
     if framework == GATEWAY and (gap := find_gap(item.nodeid)):
         item.add_marker(pytest.mark.skip(f"{GATEWAY} lacks {gap}"))
