@@ -101,9 +101,13 @@ async def test_an_id_in_use_is_refused_and_can_be_resumed(runtime: Runtime, proc
 
 
 def test_without_a_processor_no_tool_is_called(kafka_settings: KafkaSettings) -> None:
-    runtime = kafka_runtime(kafka_settings, ProducerSettings(standing_within_ms=300))
-    with pytest.raises(LedgerUnavailable, match="amends processor"), workflow("w", runtime=runtime):
-        charge("cus_1", 1)
+    runtime = kafka_runtime(kafka_settings, ProducerSettings(standing_within_ms=3_000))
+    for rule in ("refuse", "retry"):  # the first also connects the clients, for which it has more time
+        with (
+            pytest.raises(LedgerUnavailable, match="amends processor"),
+            workflow("w", on_existing=rule, runtime=runtime),
+        ):
+            charge("cus_1", 1)
     assert not WORLD
     runtime.close()
 
