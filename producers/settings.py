@@ -38,7 +38,7 @@ class ProducerSettings(Section):
             Heartbeats for the call and its agent then stop, so the outcome becomes unknown and the workflow fails.
         confirm_within_ms: How long to wait, on leaving a workflow's `with` block, for the processor to confirm the
             outcome. Set it higher than the time that a processor failover takes.
-        standing_within_ms: How long a workflow's first call waits for the processor to confirm the workflow's start.
+        standing_within_ms: How long a workflow waits for the processor to answer its lookup, or to confirm its start.
         owed_within_ms: How long a call waits for the pending writes of earlier calls to reach the ledger.
         write_within_ms: How long a ledger write may take before it counts as failed or uncertain.
         input_bytes_max: The size limit for a call's arguments. A larger call is rejected before it runs.
