@@ -151,7 +151,7 @@ def list_needs(step: Step) -> set[str]:
 
 
 def list_provisions(step: Step, contract: Contract | None) -> set[str]:
-    """Return a call's names. If its undo takes one of the result's ids, any other id there is somebody else's."""
+    """Return a call's resources and the ids in its result. If its undo takes some of those ids, only they count."""
     made = set(() if step.flow is None else newly_made(step.flow.makes or (), step.flow.uses))
     addressed = made.intersection(map(id_digest, record_address(step, contract, "output")))
     return (addressed or made) | _own_resources(step)

@@ -104,7 +104,7 @@ from amends.schemas.facts import (
 from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-from amends.schemas.rules.repeats import Likeness, can_send_again, may_overlap, sets_value
+from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
 from amends.tools.arguments.secrets import has_secret
 
 logger = logging.getLogger(__name__)
@@ -276,11 +276,9 @@ class CallLog:
 
     def _offer_fetch(self, call: Admit, step: KnownStep, known: Recorded) -> Recorded:
         """Return the answer to a call whose result lacks a credential, with the attempt that can fetch it."""
-        later = [each for each in self._steps.values() if each.sent_at() > step.sent_at()]
-        may_be_changed = self._tools_of_dropped or any(may_overlap(step.touches, each.touches) for each in later)
-        would_overwrite = may_be_changed and call.contract.call.idempotency is Idempotency.NATURAL
-        if would_overwrite or step.call_digest != call.call_digest:
+        if step.call_digest != call.call_digest:
             return known
+        later = [each for each in self._steps.values() if each.sent_at() > step.sent_at()]
         fetch = Admitted(step.step_id, step.call_id, next(reversed(step.attempts), ""), key=step.key)
         return replace(known, fetch=fetch, is_built_on=any(not each.here for each in later))
 

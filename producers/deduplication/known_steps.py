@@ -137,8 +137,9 @@ def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | 
 
 
 def can_fetch(call: Admit | Call, payload: bytes | None, age_ms: int) -> bool:
-    """Return whether a result lacks a credential, and its call can be sent again. A request has its own rules."""
-    return call.own_key is None and bool(HIDDEN.search(payload or b"")) and can_send_again(call.contract, age_ms)
+    """Return whether a result lacks a credential, and the call's key is still valid. A request has its own rules."""
+    has_key = call.own_key is None and call.contract.call.idempotency is Idempotency.KEY
+    return has_key and bool(HIDDEN.search(payload or b"")) and can_send_again(call.contract, age_ms)
 
 
 def has_valid_key(contract: Contract, step: KnownStep, wall_ms: int) -> bool:

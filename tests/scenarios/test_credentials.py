@@ -374,8 +374,7 @@ def test_a_fetch_that_fails_returns_the_recorded_result(sandbox, kind):
 
 
 @both_kinds
-@pytest.mark.parametrize("closed", [None, "bob", "ada"])
-def test_a_natural_call_is_fetched_unless_a_later_call_may_have_changed_its_effect(sandbox, kind, closed):
+def test_a_call_without_a_key_is_not_sent_again_for_its_credential(sandbox, kind):
     accounts = set()
 
     @irreversible("accounts.open", idempotency="natural", resources=["input.name"])
@@ -383,17 +382,15 @@ def test_a_natural_call_is_fetched_unless_a_later_call_may_have_changed_its_effe
         accounts.add(name)
         return {"api_key": API_KEY}
 
-    @irreversible("accounts.close", resources=["input.name"])
-    def close_account(name: str) -> None:
-        accounts.discard(name)
+    with first_run(kind):
+        open_account("ada")
+    accounts.remove("ada")  # a colleague closes it
+    with second_run(kind):
+        api_key = open_account("ada")["api_key"]
 
-    for run in (first_run, second_run):
-        with run(kind):
-            api_key = open_account("ada")["api_key"]
-            if closed:
-                close_account(closed)
-
-    assert ("ada" in accounts) is isinstance(api_key, str) is (closed != "ada")
+    assert accounts == set()
+    with pytest.raises(Rejected, match="not recorded"):
+        str(api_key)
 
 
 def raise_another_error(api_key):
