@@ -112,6 +112,7 @@ nav:
       - reference/frameworks.md
       - reference/tool-calls.md
       - reference/jobs.md
+      - reference/guesses.md
       - reference/undo.md
       - reference/ready-made-contracts.md
       - reference/incidents.md
