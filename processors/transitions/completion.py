@@ -28,8 +28,14 @@ from amends.schemas.facts import Origin, WorkflowEvent
 from amends.schemas.keys import is_attempt_of, retried_step
 from amends.schemas.rules.abandoned_calls import DENIED, steps_in
 from amends.schemas.rules.jobs import describe_skipped_work
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 _FINISHING: Final = Phase.FINISHING
+_SIMILAR_CALL = (
+    "{} was called with other arguments than before a resume, and both calls took effect (the earlier one is step {}). "
+    "If such calls are one, give them one call_id, and otherwise give each its own. If the tool declares no resources, "
+    "check its later calls too"
+)
 _LOSS: Final = UndoState.LOSS
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _TURNED: Final = Phase.TURNED
@@ -160,6 +166,8 @@ def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
         if earlier is not step and all(each.kind != DUPLICATE_EFFECT for each in step.incidents):
             reason = f"{step.tool_name} was retried, and both calls took effect"
             reason += f" (the earlier one is step {earlier.step_id})"
+            if step.call_digest != earlier.call_digest and workflow.header.rules >= RULES_OF_1_0:
+                reason = _SIMILAR_CALL.format(step.tool_name, earlier.step_id)
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
 
 

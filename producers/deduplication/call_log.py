@@ -30,10 +30,9 @@ effect, whatever its count. It is also matched to a call for the same resources 
 
 from __future__ import annotations
 
-import logging
+import re
 from collections.abc import Iterable, Iterator
 
-from amends.producers.deduplication.call_sites import CallSites
 from amends.producers.deduplication.earlier_inputs import EarlierInputs
 from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.kept_calls import KeptCalls
@@ -101,13 +100,11 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
-from amends.schemas.keys import digest, forward_key, retry_attempt, step_id
+from amends.schemas.keys import digest, forward_key, retried_step, retry_attempt, step_id
 from amends.schemas.payload.codec import holds_opaque, is_cut
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-from amends.schemas.rules.repeats import Likeness, can_send_again, sets_value
+from amends.schemas.rules.repeats import can_send_again, sets_value
 from amends.tools.arguments.secrets import has_secret
-
-logger = logging.getLogger(__name__)
 
 _MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
 _MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and the two may be the same call"
@@ -120,17 +117,18 @@ _MAY_BE_THAT_TRY = (
     "it is unknown whether this is that call or a new one"
 )
 _WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
-_SIMILAR = (
-    "workflow %r calls %s with other arguments than before its resume, so both calls take effect. "
-    "If they are one call, give them one call_id. If they are two, give each its own."
-)
 _UNCOMMITTED = "the same call has written in a transaction that was not committed, and cannot be sent again under a key"
 _MAY_BE_RENEWED = (
     "the same call was made before the resume with another secret, and it is unknown whether this one repeats it. "
     "Give the two calls one call_id if it does, and otherwise one each"
 )
-TRIES_MAX = 256
-"""How many consecutive tries without effect a resumed agent searches to find the one that took effect."""
+UNRECORDED_TRIES_MAX = 100_000
+"""How many tries that left no event, as in an outage of the ledger, a resumed agent can count past."""
+_MAY_BE_LATER_TRY = (
+    f"an earlier run made an equal call, under a call_id or after over {UNRECORDED_TRIES_MAX} unrecorded tries, and it "
+    "is unknown whether this one repeats it. Give the call a call_id"
+)
+_COUNT_ID = re.compile(r"[0-9a-f]{32}")
 _ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
 
 
@@ -156,7 +154,7 @@ class CallLog:
         # step id -> why it is unclear whether a counted call that matches is the same
         self._doubts: dict[str, str] = {}
         self._renewed: set[str] = set()  # steps asked for with another secret, which are not met until they succeed
-        self._warned: set[str] = set()  # the tools of whose similar calls this scope has warned
+        self._reported: set[str] = set()  # the tools for which this scope has caused a `duplicate_effect`
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
         self._tools_with_undo: set[str] = set()
@@ -168,7 +166,6 @@ class CallLog:
         self.replay = RollbackReplay(self._steps)
         self.children = KnownChildren()
         self.earlier = EarlierInputs()
-        self.sites = CallSites()
         self.open_writes = OpenWrites()
         self.kept: KeptCalls | None = None  # set if the scope continues a job's earlier tries
 
@@ -179,7 +176,6 @@ class CallLog:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
             self.open_writes.remember(event)
-            self.earlier.follow_hand_overs(offset, event)
             if isinstance(event, StepEvent):
                 self._register_contract(decoded_contract(event.contract))
                 self._join(event, here=False, kept=True)
@@ -199,7 +195,6 @@ class CallLog:
                 self.replay.requests.setdefault(event.epoch, event if event.writer is Party.AGENT else None)
             elif isinstance(event, WorkflowEvent):
                 self.children.remember([(offset, event)])
-                self.sites.remember(event)
             elif isinstance(event, Resolution):
                 self._resolve(event)
             elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP and event.step_id in self._steps:
@@ -230,6 +225,8 @@ class CallLog:
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._identify(call, resent, wall_ms)
+        if step is not None and self._doubts.get(step.step_id) is _MAY_BE_LATER_TRY:  # a job must not start afresh
+            return Pending(step.step_id, open=False, why=_MAY_BE_LATER_TRY)
         if step is not None and (step is resent or _retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made new objects
         self._register_contract(call.contract)
@@ -249,7 +246,6 @@ class CallLog:
             step = None
         if step is not None and known is not None:
             self._own_keys.record(call, step)
-            self.sites.reach(call, step.step_id)
             self.replay.note(step)
             self.replay.learn(call, step)
             step.is_unanswered &= not isinstance(known, Recorded)
@@ -271,7 +267,7 @@ class CallLog:
         if retried is not None and retried.may_double(call, step if continues_step(call, step) else resent):
             attempt = retry_attempt(attempt, retried.first_step_id)
         elif step is None and self._remembered and self.kept is None:
-            attempt = self._mark_if_reworded(call, attempt, wall_ms)
+            attempt = self._mark_if_similar(call, attempt)
         return self._begin(call, identity, step, attempt, wall_ms, retried)
 
     def _offer_fetch(self, call: Admit, step: KnownStep, known: Recorded) -> Recorded:
@@ -282,29 +278,20 @@ class CallLog:
         fetch = Admitted(step.step_id, step.call_id, next(reversed(step.attempts), ""), key=step.key)
         return replace(known, fetch=fetch, is_built_on=any(not each.here for each in later))
 
-    def _list_like(self, call: Admit, wall_ms: int) -> Iterator[tuple[KnownStep, Likeness]]:
+    def _list_similar(self, call: Admit, *, only_secrets_differ: bool = False) -> Iterator[KnownStep]:
         """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
-        is_by_code = can_be_retry(call) and call.own_key is None and not self._prefix
-        for id, likeness in self.earlier.list_like(call, wall_ms) if is_by_code else ():
-            if self._is_left(id, call):
-                yield self._steps[id], likeness
-
-    def _is_left(self, step_id: str, call: Admit) -> bool:
-        """Return whether another scope's step is in effect at a call, and this scope has not repeated it."""
-        step = self._steps.get(step_id)
-        if step is None or step_id in self.earlier.met or not step.may_stand() or step.marked(call.status):
-            return False
-        return not self._self_undos.has_reverted(step, call)
+        if not can_be_retry(call) or call.own_key is not None or self._prefix:
+            return
+        for id in self.earlier.list_similar(call, only_secrets_differ=only_secrets_differ):
+            step = self._steps[id]
+            if step.may_stand() and not step.marked(call.status) and not self._self_undos.has_reverted(step, call):
+                yield step
 
     def describe_unanswered(self, *, only_dropped: bool) -> str:
         """Return `UNANSWERED`. With `only_dropped`, leave out the calls that have given no result."""
         unanswered = {each.step_id for each in tuple(self._steps.values()) if each.is_unanswered}
         dropped = sorted(self.open_writes.dropped - unanswered)[:DROPPED_MAX]
         return " ".join(dropped if only_dropped else [*dropped, *sorted(unanswered)])
-
-    def describe_doubled(self) -> str:
-        """Return the `DOUBLED` of a success."""
-        return self.sites.describe_doubled(self._is_left)
 
     def _find_with_other_secret(self, call: Admit, wall_ms: int) -> KnownStep | None:
         """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
@@ -315,7 +302,7 @@ class CallLog:
         """
         if not (call.touches and has_secret(call.arguments)):
             return None
-        step = next((it for it, likeness in self._list_like(call, wall_ms) if likeness is Likeness.DISGUISED), None)
+        step = next(self._list_similar(call, only_secrets_differ=True), None)
         may_continue = self.kept is None and not self.earlier.met
         if step is not None and may_continue:
             is_credential = self.earlier.has_only_new_credentials(call, step.step_id)
@@ -334,32 +321,16 @@ class CallLog:
                 return step
         return None
 
-    def _mark_if_reworded(self, call: Admit, attempt: str, wall_ms: int) -> str:
-        """Return the attempt of a resumed workflow's new call, named as a retry if it seems to reword an earlier one.
+    def _mark_if_similar(self, call: Admit, attempt: str) -> str:
+        """Return the attempt of a resumed workflow's new call, named as a retry if an earlier call is similar.
 
-        An incident then opens if both take effect. A workflow that was handed over on purpose may go on from there, and
-        pay the rest of an order whose deposit it paid earlier. A call that differs in more than its wording or a
-        timestamp then counts only if the first got no answer, or if this scope has shown that it runs from the top.
-        Without resources, such a call may be for a batch's next item. It counts only after a crash, and if the first
-        call is the only one with its first argument. `call_sites` reports more, once the workflow succeeds.
+        An incident then opens if both take effect. Without resources, all calls of a tool are similar, so one incident
+        stands for a whole batch.
         """
-        is_similar = False
-        unfinished = set()
-        for step, likeness in self._list_like(call, wall_ms):
-            is_finished = SUCCEEDED in step.attempts.values() and step.sent_at() < self.earlier.handed_over_at
-            if likeness >= Likeness.REWORDED or (call.touches and (self.earlier.met or not is_finished)):
-                return retry_attempt(attempt, step.step_id)
-            is_similar = True
-            if not is_finished:
-                unfinished.add(step.step_id)
-        if unfinished:
-            same = self.earlier.list_for_item(call)
-            if len(same) == 1 and same <= unfinished:
-                return retry_attempt(attempt, same.pop())
-        if is_similar and call.contract.tool_name not in self._warned:
-            self._warned.add(call.contract.tool_name)
-            logger.warning(_SIMILAR, self._workflow_id, call.contract.tool_name)
-        return attempt
+        if not call.touches and call.contract.tool_name in self._reported:
+            return attempt
+        earlier = max(self._list_similar(call), key=lambda step: step.present, default=None)
+        return attempt if earlier is None else retry_attempt(attempt, earlier.step_id)
 
     def _begin(
         self,
@@ -401,7 +372,6 @@ class CallLog:
             self.replay.learn(call, step)
         if self.kept is not None:
             self.kept.made.append(step)
-        self.sites.reach(call, step.step_id)
         self._newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
         self._digests.add(call.call_digest)
@@ -612,6 +582,10 @@ class CallLog:
         if event.status is SUCCEEDED and event.step_id in self._renewed:
             self._renewed.remove(event.step_id)
             self.earlier.met.add(event.step_id)
+        if event.status is SUCCEEDED and self._remembered:
+            earlier = self._steps.get(retried_step(event.attempt))
+            if earlier is not None and earlier.present:
+                self._reported.add(event.tool_name)
         self._join(event, here=True, kept=LATE in event.attributes and event.step_id in self._steps)
         if not is_awaited:
             self.release(event)
@@ -648,17 +622,34 @@ class CallLog:
         """
         first = self._counts.get(call.canonical, 0)
         ahead = self._savepoints.ahead(call.status.turns)
-        for number in range(first, first + TRIES_MAX):
-            step = self._find_step(self._prefix + _count_id(call.canonical, number), call.status)
-            if step is not None and step.may_stand():
-                if step.here or step.sent_at() > ahead:
-                    return None
-                self._counts[call.canonical] = number + 1
-                self._matched_early[call.canonical] = (number, step)
-                if self._remembered[call.call_digest]:
-                    self._doubts[step.step_id] = _MAY_HAVE_OTHER_OBJECTS
-                return step
-        return None
+        unplaced = {
+            step.call_id: step
+            for step in self._steps.values()
+            if step.call_digest == call.call_digest and self._is_counted(step)
+            if step.may_stand() and not step.marked(call.status)
+        }
+        for number in range(first + len(self._steps) + UNRECORDED_TRIES_MAX):  # an id does not reveal its count
+            if not unplaced:
+                return None
+            step = unplaced.pop(self._prefix + _count_id(call.canonical, number), None)
+            if step is None or number < first:
+                continue
+            step = self._find_step(step.call_id, call.status) or step
+            if step.here or step.sent_at() > ahead:
+                return None
+            self._counts[call.canonical] = number + 1
+            self._matched_early[call.canonical] = (number, step)
+            if self._remembered[call.call_digest]:
+                self._doubts[step.step_id] = _MAY_HAVE_OTHER_OBJECTS
+            return step
+        step = next((each for each in unplaced.values() if not each.here), None)
+        if step is not None:
+            self._doubts[step.step_id] = _MAY_BE_LATER_TRY
+        return step
+
+    def _is_counted(self, step: KnownStep) -> bool:
+        """Return whether a step's call id has the form of those that this scope derives from a count."""
+        return step.call_id.startswith(self._prefix) and bool(_COUNT_ID.fullmatch(step.call_id, len(self._prefix)))
 
     def _doubt_early_matches(self, met: KnownStep) -> None:
         """Mark as doubtful the tries that were matched early and were sent after `met`.

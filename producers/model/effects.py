@@ -309,8 +309,6 @@ class Admit(Record):
     touches: tuple[str, ...] = ()  # digests of its declared resources
     rebuild: Callable[[bytes | None], object] | None = None  # see `Call.result`
     arguments: Mapping[str, Any] = field(default_factory=dict)  # as they are recorded
-    optional: tuple[str, ...] = ()  # see `Call`
-    lines: str | None = None  # see `Call`
     gone: str = ""  # the step with which this call was just answered, and whose effect `verify` does not find
 
     @property

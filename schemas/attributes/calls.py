@@ -9,10 +9,10 @@ OWN_KEY = declare("own_key", "StepEvent", TEXT, "0.3.0")
 """On STARTED, the caller's own idempotency key, which was sent in place of the step's."""
 
 SITES = declare("sites", "WorkflowEvent", LIST, "0.9.0")
-"""On the HEARTBEAT of a pause or `leave_open`, pairs of a step and a digest of its item and its lines of code."""
+"""Written only by agents of 0.9.0, on the HEARTBEAT of a pause or `leave_open`: digests of its calls' lines of code."""
 
 DOUBLED = declare("doubled", "WorkflowEvent", LIST, "0.9.0")
-"""On SUCCEEDED, pairs of steps: one of the resumed workflow, and an earlier one of its site that it may stand for."""
+"""Written only by agents of 0.9.0, on SUCCEEDED: pairs of a step and an earlier one that it may stand for."""
 
 UNSET = declare("unset", "StepEvent", JSON, "0.2.0")
 """On STARTED, a list of the unset fields of each pydantic model among the arguments, for a re-send.

@@ -34,9 +34,8 @@ class Likeness(IntEnum):
 
     NONE = 0
     SIMILAR = 1  # it is for the same item, as a booking with a new memo is
-    REWORDED = 2  # it differs only in a timestamp or an optional text, such as that memo, and not in an amount
-    DISGUISED = 3  # it differs only in what says nothing of the work, as a renewed token does
-    EQUAL = 4
+    DISGUISED = 2  # it differs only in what says nothing of the work, as a renewed token does
+    EQUAL = 3
 
 
 class Fate(IntEnum):

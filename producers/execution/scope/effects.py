@@ -8,7 +8,6 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from types import CodeType
 from typing import Any
 
 from amends.common.monitoring.tracing import Span
@@ -98,7 +97,6 @@ class Scope:
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
     on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
     late_start: LateStart | None = None  # set while the start is put off, or has failed then
-    opener: CodeType | None = None  # the function that has the block
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
