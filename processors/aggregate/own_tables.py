@@ -6,13 +6,16 @@ corrects only the record that has failed.
 
 from __future__ import annotations
 
-from amends.processors.aggregate.caught_errors import is_batch
+from collections.abc import Iterable
+
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, NO_EFFECT, replace, truncate_text
+from amends.processors.model.same_record import declared_resources
+from amends.processors.model.state import CLOSED_UNDO, NO_EFFECT, Step, replace, truncate_text
 from amends.processors.model.step_queries import has_undone_any
 from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import WorkflowEvent
+from amends.schemas.rules.jobs import is_run_again
 
 KIND = "contradiction"
 """A workflow itself has this kind for no other reason. It does not hold up the job's next run."""
@@ -54,3 +57,10 @@ def report(workflow: Workflow, offset: int, at_ms: int) -> None:
         reason = f"the job's calls were undone, but not its own writes to {', '.join(tables)}. "
         reason += "If those rows count the work as done and no later run has redone it, correct them"
         workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)
+
+
+def is_batch(steps: Iterable[Step]) -> bool:
+    """Whether one tool was called for several records."""
+    calls = [step for step in steps if not is_run_again(step.tool_name)]  # SQL has one name
+    records = {(step.tool_name, frozenset(declared_resources(step)) or step.call_digest) for step in calls}
+    return len(records) > len({step.tool_name for step in calls})

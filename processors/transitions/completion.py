@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, caught_errors, doubted_refusals, handled_requests, own_tables
+from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests, jobs_before_1_0, own_tables
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
@@ -109,7 +109,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         return
     denied = [step for step in workflow.steps if _is_denied(step, workflow)]
     reason = f"success was reported, but {denied[0].tool_name} {DENIED}" if denied else ""
-    if denied and not (caught_errors.keeps_work(workflow, denied) if header.retry_within_ms else header.keeps_answer):
+    is_old_job = header.retry_within_ms and header.rules < RULES_OF_1_0
+    if denied and not (jobs_before_1_0.keeps_work(workflow, denied) if is_old_job else header.keeps_answer):
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return
     for number in sorted(unsure):
@@ -131,10 +132,8 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     if header.resumptions:
         _report_races(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
-    if denied and not header.retry_within_ms:
-        workflow.with_incident("failed_after_success", f"{reason}; the chat's other calls are kept", offset, at_ms)
-    elif denied and not caught_errors.has_only_skipped(workflow, denied):
-        reason += f"; the job's other calls are kept. Steps that failed: {' '.join(step.step_id for step in denied)}"
+    if denied and not (is_old_job and jobs_before_1_0.has_only_skipped(workflow, denied)):
+        reason += f"; the other calls are kept. Steps that failed: {' '.join(step.step_id for step in denied)}"
         workflow.with_incident("failed_after_success", truncate_text(reason), offset, at_ms)
     elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)

@@ -8,13 +8,12 @@ from contextlib import suppress
 from amends.producers.model.effects import Result, Returned
 from amends.producers.model.outcome import Call, Reported
 from amends.schemas._record import replace
-from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, LASTING, NOT_REPLAYABLE
+from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, NOT_REPLAYABLE
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import contains_not_kept, decode_payload, encode_payload
 from amends.tools.arguments.credentials import find_credentials
 from amends.tools.arguments.secrets import has_marked_class, redact_secrets
-from amends.tools.http_errors import find_http_status
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -36,14 +35,6 @@ def mark_unless_replayable(outcome: StepEvent, call: Call, result: Result) -> St
     attributes = {**outcome.attributes, NOT_REPLAYABLE: "true"}
     attributes.pop(LACKS_CREDENTIAL, None)
     return replace(outcome, attributes=attributes)
-
-
-def mark_if_lasting(outcome: StepEvent, error: BaseException) -> StepEvent:
-    """Return the outcome of a call that has raised, with `LASTING` if that applies."""
-    is_bad_record = type(error) in (ValueError, KeyError) or find_http_status(error) in (400, 404, 410, 422)
-    if outcome.status is not StepStatus.UNKNOWN or not is_bad_record:
-        return outcome
-    return replace(outcome, attributes={**outcome.attributes, LASTING: "true"})
 
 
 def encode_result(value: object, rebuild: Callable[[bytes], object], secrets: Collection[str]) -> str:

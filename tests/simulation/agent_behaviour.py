@@ -212,14 +212,11 @@ class Agent:
             self.transaction.end(is_committed=True)
             self._worker.reported_success_ms = self._pipeline.schedule.now_ms
             self._note_run()
-            # A job that returns unconfirmed may need an operator, so one that must progress has `confirm="raise"`.
-            raises = self._pipeline.mix.demands_progress
             unanswered = scope.events.call_log.describe_unanswered(only_dropped=script.abandons)
             claim = succeed_flow(
                 scope.terms,
                 undo_abandoned=script.abandons,
                 is_prompt=True,
-                raises_if_unconfirmed=raises,
                 unanswered=unanswered if scope.terms.retry_within_ms else "",
             )
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
