@@ -53,7 +53,7 @@ from amends.processors.steps import call_attempts, undo_attempts
 from amends.processors.steps.operator_decisions import decide_undo
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.processors.transitions import parent_side
-from amends.schemas.attributes.contracts import DECLARED
+from amends.schemas.attributes.contracts import DECLARED, NO_UNDO
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Failure
 from amends.schemas.inputs.durations import spell_duration
@@ -449,6 +449,8 @@ def _obstacle(step: Step, contract: Contract | None, at_ms: int) -> tuple[str, s
     if contract is not None and contract.undo is None and DECLARED in contract.attributes:
         declared = contract.attributes[DECLARED]
         return "unclassified", f"{step.tool_name} is declared {declared} and has no undo declared"
+    if contract is not None and NO_UNDO in contract.attributes:
+        return "unclassified", f"amends cannot undo {contract.attributes[NO_UNDO]}"
     if contract is None or step.effect is Effect.UNCLASSIFIED:
         return "unclassified", f"{step.tool_name} has no declared effect class, so amends cannot undo it"
     if contract.undo is None:

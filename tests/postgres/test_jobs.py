@@ -370,3 +370,51 @@ def test_a_job_can_send_a_statement_that_is_no_string_through_a_session(database
         look.undo(idempotency="natural", commutes=True)(lambda: None)
         assert (look(), session.connection().exec_driver_sql(statement).scalar()) == (1, 1)
     engine.dispose()
+
+
+def fail_after(database, *statements):
+    with suppress(TimeoutError), workflow("job", on_existing="retry"):
+        with psycopg.connect(database.url, autocommit=True) as connection:
+            for statement in statements:
+                connection.execute(statement)
+        raise TimeoutError
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "alter table orders add column if not exists note text not null default 'none'",
+        "alter table orders add column if not exists id serial unique",
+        "alter table orders drop column if exists gone, drop constraint if exists gone",
+        "create table if not exists orders (id int primary key); create index if not exists notes on orders (note)",
+    ],
+)
+def test_a_migration_that_changes_nothing_leaves_the_job_free_to_run_again(database, sandbox, statement):
+    database.run("create table orders (id int primary key, note text); create index notes on orders (note)")
+    database.install()
+    fail_after(database, statement, f"insert into orders values (1); {statement}")
+    sandbox.settle()
+    assert (column(database, "select id from orders"), sandbox.incidents()) == ([], [])
+    with workflow("job", on_existing="retry"):
+        commit(database, "insert into orders values (2)")
+    assert column(database, "select id from orders") == [2]
+
+
+@pytest.mark.parametrize(
+    ("statement", "name"),
+    [
+        ("alter table orders add column if not exists code text default 'secret'", "ALTER TABLE on public.orders"),
+        ("alter table orders alter note set default 'secret'", "ALTER TABLE on public.orders"),
+        ("drop index notes; alter table orders add if not exists note text", "DROP INDEX on public.notes"),
+        ("set track_counts = off; alter table orders add code text", "ALTER TABLE on public.orders"),
+        ("create index concurrently codes on orders (id) where note = 'secret'", "CREATE INDEX"),
+    ],
+)
+def test_the_incident_of_a_migration_names_its_command_without_values(database, sandbox, statement, name):
+    database.run("create table orders (id int primary key, note text); create index notes on orders (note)")
+    database.install()
+    fail_after(database, statement)
+    sandbox.settle()
+    [incident] = sandbox.incidents()
+    assert f"the command {name}" in incident.detail
+    assert "secret" not in repr(sandbox.events())

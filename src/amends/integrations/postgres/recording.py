@@ -21,7 +21,14 @@ from typing import Any
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.postgres import tool_writes
 from amends.integrations.postgres.link import Action, Flow, Link, SendAfter, sqlstate_of
-from amends.integrations.postgres.statements import Control, find_control, find_controls, is_likely_read, is_maintenance
+from amends.integrations.postgres.statements import (
+    Control,
+    find_control,
+    find_controls,
+    is_likely_read,
+    is_maintenance,
+    name_command,
+)
 from amends.integrations.postgres.steps import record_commit, record_unprotected
 from amends.integrations.postgres.transactions import (
     Summary,
@@ -89,7 +96,7 @@ def statement(
         return result
     if is_maintenance(text):
         return (yield send)
-    why = "a statement that cannot run inside a transaction"
+    why = f"the command {name_command(text)}, which cannot run inside a transaction"
     return (yield from record_unprotected(link, wrapper.writers[0], why, send))
 
 

@@ -680,6 +680,14 @@ end $$;
 
 -- Changes to the schema -----------------------------------------------------------------------------------------------
 
+-- Grows with each change of a definition, because that writes to the catalog. Null if the server does not count.
+create or replace function amends.count_catalog_writes() returns text language sql
+set search_path = pg_catalog, pg_temp as $$
+    select sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid)
+        + pg_stat_get_xact_tuples_deleted(oid))::text
+    from pg_class where oid < 16384 and relkind = 'r' and current_setting('track_counts')::boolean
+$$;
+
 create or replace function amends.refuse_ddl() returns event_trigger language plpgsql as $$
 declare
     rows_max text := pg_catalog.current_setting('amends.rows_max', true);
@@ -693,6 +701,9 @@ begin
     if rows_max <> '' then
         raise 'amends: this role may not run %, because it cannot be undone. Nothing was changed.', tg_tag
             using errcode = 'AM006';
+    elsif pg_catalog.current_setting('amends.tag', true) <> '' then -- only the first count is kept, as DDL can be nested
+        perform pg_catalog.set_config('amends.catalog_writes', amends.count_catalog_writes(), true)
+        where coalesce(pg_catalog.current_setting('amends.catalog_writes', true), '') = '';
     end if;
 end $$;
 
@@ -710,12 +721,12 @@ $$;
 
 {backfills}
 
--- Notes DDL in a tagged transaction, unless its objects are temporary, covers new tables, and notes what has changed.
+-- Notes the first DDL that changes a lasting object in a tagged transaction, covers new tables, and notes their shapes.
 create or replace function amends.note_ddl() returns event_trigger language plpgsql security definer
 set search_path = pg_catalog, pg_temp set jit = off as $$
 declare
     created regclass;
-    is_lasting boolean;
+    lasting text; -- the name of an object that is not temporary
     changed oid[];
     casts jsonb := '{}';
 begin
@@ -726,12 +737,12 @@ begin
     elsif tg_tag = 'REFRESH MATERIALIZED VIEW' then -- it only derives rows, and the next refresh does so again
         return;
     elsif tg_event = 'sql_drop' then
-        select bool_or(original), array_agg(case when object_type in ('trigger', 'rule') then (
+        select min(object_identity) filter (where original), array_agg(case when object_type in ('trigger', 'rule') then (
             select oid from pg_class where relname = address_names[2]::name
                 and relnamespace = (select oid from pg_namespace where nspname = address_names[1]::name)
-        ) else objid end) into is_lasting, changed from pg_event_trigger_dropped_objects() where not is_temporary;
+        ) else objid end) into lasting, changed from pg_event_trigger_dropped_objects() where not is_temporary;
     else
-        select count(*) > 0, array_agg(relation) into is_lasting, changed
+        select min(coalesce(object_identity, object_type)), array_agg(relation) into lasting, changed
         from pg_event_trigger_ddl_commands() left join lateral (
             select objid where classid = 'pg_class'::regclass
             union all select indrelid from pg_index where classid = 'pg_class'::regclass and indexrelid = objid
@@ -747,7 +758,7 @@ begin
             perform amends.watch_migrations();
         end loop;
     end if;
-    if is_lasting is not true then
+    if lasting is null then
         return;
     elsif tg_tag in ('ALTER SCHEMA', 'ALTER TYPE', 'ALTER DOMAIN', 'ALTER EXTENSION') then
         changed := null; -- they can rename what any table's definition names
@@ -772,8 +783,10 @@ begin
     perform set_config('amends.has_unchecked_ddl', 'on', true);
     perform amends.note_coverage(changed), amends.note_shapes(changed, casts), amends.note_backfills();
     if current_setting('amends.tag', true) <> '' then
-        perform set_config('amends.unprotected', 'the command ' || tg_tag, true),
-            set_config('amends.shape_of', '', true);
+        perform set_config('amends.shape_of', '', true);
+        perform set_config('amends.unprotected', format('the command %s on %s', tg_tag, lasting), true)
+        where coalesce(current_setting('amends.unprotected', true), '') = ''
+            and (amends.count_catalog_writes() = current_setting('amends.catalog_writes', true)) is not true;
     end if;
 end $$;
 

@@ -26,6 +26,7 @@ _QUOTED = re.compile(rf"""\be'(?:\\.|''|[^'\\])*+'|'[^']*+'|"[^"]*+"|(?<!\w)(\$\
 _MAY_MISLEAD = re.compile(r"\\'|/\*(?:(?!\*/).)*?/\*", _FLAGS)  # an escaped quote, or a nested comment
 _STATEMENT = re.compile(r"[^;\s](?:[^;]*[^;\s])?")
 _MAINTENANCE = re.compile(rf"{_GAP}(?:vacuum|discard|reindex|cluster)\b", _FLAGS)
+_COMMAND = re.compile(rf"{_GAP}([a-z]*(?: [a-z_]+)?)", _FLAGS)
 _QUERY = re.compile(rf"{_GAP}[(\s]*(?:select|with|table|values|show)\b[^;]*+[;\s]*", _FLAGS)
 _SIGN_OF_WRITE = re.compile(r"\b(?:insert|update|delete|into|share|nextval)\b", _FLAGS)
 
@@ -64,6 +65,12 @@ def append_comment(text: str, comment: str) -> str:
 def is_maintenance(text: str) -> bool:
     """Return whether a statement that cannot run in a transaction leaves all rows and definitions as they are."""
     return _MAINTENANCE.match(text) is not None
+
+
+def name_command(text: str) -> str:
+    """Return the first two words of a statement, which hold no value."""
+    found = _COMMAND.match(text)
+    return found[1].upper() if found else ""
 
 
 def is_likely_read(text: str) -> bool:

@@ -22,6 +22,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -38,6 +39,7 @@ from amends.integrations.outgoing.steps import (
 from amends.integrations.postgres.fitting import count_leases, fit_contract
 from amends.integrations.postgres.link import Action, Flow, Link, sqlstate_of
 from amends.integrations.postgres.transactions import TRANSACTION, Summary, Transaction, Writer, new_tag
+from amends.schemas.attributes.contracts import NO_UNDO
 from amends.tools.calling.blocks import Binding, find_owner
 from amends.tools.calling.transaction_guards import GUARDS
 from amends.tools.contracts.catalog import Catalog
@@ -76,7 +78,7 @@ def record_commit(link: Link, owner: Writer, transaction: Transaction, summary: 
             tool = transaction.guards.attach_to(tool)
             arguments[GUARDS] = [list(each) for each in transaction.guards.calls]
     else:
-        tool = _unprotected_tool()
+        tool = _unprotected_tool("; ".join(unprotected))
     judge = functools.partial(_judge_commit, {"rows": summary.rows})
     label = transaction.guards.label
     if not owner.handle.is_enforced:
@@ -98,8 +100,9 @@ def record_unprotected(link: Link, writer: Writer, why: str, send: Action | None
     _admit(writer, why, has_run=send is None)
     action = send or (functools.partial(asyncio.sleep, 0) if link.is_async else lambda: None)
     arguments = {"tag": new_tag(), "unprotected": [why]}
+    tool = _unprotected_tool(why)
     try:
-        return (yield _build_action(link, writer, _unprotected_tool(), arguments, lambda _: action(), _judge_statement))
+        return (yield _build_action(link, writer, tool, arguments, lambda _: action(), _judge_statement))
     except (LedgerUnavailable, LedgerUncertain) as error:
         if send is not None:
             raise
@@ -117,10 +120,11 @@ def _admit(writer: Writer, why: str, *, has_run: bool = False) -> None:
     logger.warning("amends cannot undo %s, so a rollback of workflow %r would need an operator", why, writer.id)
 
 
-def _unprotected_tool() -> Tool:
+@functools.lru_cache(maxsize=256)
+def _unprotected_tool(why: str) -> Tool:
     tool = unclassified_tool(UNPROTECTED, Unclassified.RECORD)
     assert tool is not None
-    return tool
+    return tool._with_contract(replace(tool.contract, attributes={**tool.contract.attributes, NO_UNDO: why}))
 
 
 @functools.lru_cache(maxsize=256)
