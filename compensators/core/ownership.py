@@ -36,7 +36,9 @@ from msgspec import Struct
 
 from amends.compensators.core.effects import LedgerEvent
 from amends.schemas.attributes.calls import ABANDONED
+from amends.schemas.attributes.children import VERDICT
 from amends.schemas.attributes.lanes import WITHDRAWN
+from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.undos import COVERED_BY
 from amends.schemas.commands import ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import (
@@ -55,6 +57,8 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.shared_work import Verdict
+from amends.schemas.rules.undo_requests import CONFIRM
 
 CLOSING = frozenset({UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO})
 SETTLES_OTHERS = frozenset({Decision.RETRY, Decision.EDIT_ARGS, Decision.MARK_UNDONE})
@@ -198,6 +202,8 @@ def _may_widen_rollback(event: WorkflowEvent | StepEvent | Timeout, command: Und
     match event:
         case WorkflowEvent(status=WorkflowStatus.ROLLBACK_REQUESTED, savepoint=None) if event.writer is not Party.AGENT:
             return True  # regardless of the epoch
+        case WorkflowEvent(status=WorkflowStatus.HEARTBEAT):
+            return event.attributes.get(UNDO_REQUEST) == CONFIRM or event.attributes.get(VERDICT) == Verdict.UNDO
         case WorkflowEvent(status=WorkflowStatus.FAILED | WorkflowStatus.ROLLBACK_REQUESTED):
             return is_current
         case WorkflowEvent(status=WorkflowStatus.SUCCEEDED) if event.attributes.get(ABANDONED):

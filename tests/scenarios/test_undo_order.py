@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from amends.producers import workflow
+from amends.schemas.attributes.undo_requests import CHECKS, INTENT_OFFSET
+from amends.schemas.facts import Decision
+from amends.schemas.rules.undo_requests import CONFIRM, INTEND, build_request
 from amends.testing import Sandbox
 from amends.tools import NotUndone, compensable
+from amends.tools.errors import NotConfirmed, WorkflowTurned
 
 
 def roll_back_order_and_parcel(order: object, *, declares: bool, **undo_options: Any) -> list[str]:
@@ -64,3 +70,33 @@ def test_the_sandbox_runs_independent_undos_of_one_lane_in_sequence() -> None:
         reserve(1)
         reserve(2)
     assert seen == [2, 2, 1, 1]
+
+
+def test_a_retry_that_is_on_its_way_does_not_overtake_a_users_undo(pipeline) -> None:
+    undone = []
+    refusals = [PermissionError("locked")]
+
+    @compensable("shop.book")
+    def book(item: str) -> None: ...
+
+    @book.undo(arguments={"item": "input.item"}, refused_for_good_by=(PermissionError,))
+    def cancel(item: str) -> None:
+        if refusals:
+            raise refusals.pop()
+        undone.append(item)
+
+    pipeline.tools.add(book)
+    with suppress(WorkflowTurned), workflow("w", undo_for="1h") as trip:
+        trip.savepoint("start")
+        book("flight")
+        with pytest.raises(NotConfirmed):
+            trip.undo_to("start", within="1ms")
+        pipeline.work(1)
+        trip.undo_to("start")  # it reports the flight as left to an operator
+        book("train")
+        pipeline.rule("undo_failed", Decision.RETRY)  # its command waits for a compensator
+        status = pipeline.last_status("w")
+        intent = pipeline.add(build_request(status, INTEND, pipeline.now_ms, **{CHECKS: "{}"}))
+        pipeline.add(build_request(status, CONFIRM, pipeline.now_ms, **{INTENT_OFFSET: str(intent)}))
+    pipeline.work(5)
+    assert undone == ["train", "flight"]

@@ -11,6 +11,8 @@ from tests.support.compensator_harness import AS_OF, WORKFLOW_OFFSET, entry, res
 from amends.compensators.core.effects import LedgerEvent
 from amends.compensators.core.ownership import Lost, Owned, Released, check_undo_ownership, find_resend_obstacle
 from amends.compensators.core.undo_attempt import ClaimedAttempt
+from amends.schemas.attributes.children import VERDICT
+from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.commands import UndoCommand
 from amends.schemas.facts import (
     Decision,
@@ -26,6 +28,8 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
+from amends.schemas.rules.shared_work import Verdict
+from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW
 
 OWN = entry("s1", attempt=2, generation=1)
 COMMAND = run_of(OWN)
@@ -48,6 +52,10 @@ def trigger(
     status: WorkflowStatus, *, epoch: int = 1, writer: Party = Party.AGENT, savepoint: str | None = None
 ) -> WorkflowEvent:
     return WorkflowEvent("w", epoch, status, workflow_offset=WORKFLOW_OFFSET, writer=writer, savepoint=savepoint)
+
+
+def heartbeat(attributes: dict[str, str]) -> WorkflowEvent:
+    return replace(trigger(WorkflowStatus.HEARTBEAT, epoch=0, writer=Party.PARENT), attributes=attributes)
 
 
 def ruling(decision: Decision, *, step: str | None = "s1", writer: Party = Party.PERSON) -> Resolution:
@@ -87,6 +95,8 @@ TRIGGERS: list[Fact] = [
     trigger(ASKED, savepoint="s"),
     trigger(ASKED, epoch=0, writer=Party.PERSON),
     trigger(ASKED, epoch=0, writer=Party.PARENT),
+    heartbeat({UNDO_REQUEST: CONFIRM}),
+    heartbeat({VERDICT: Verdict.UNDO}),
     StepEvent("w", "s9", "a9", 1, StepStatus.FAILED, "tool.s9", workflow_offset=WORKFLOW_OFFSET),
     *(Timeout("w", kind, 1, 1, 1) for kind in (TimeoutKind.HEARTBEAT, TimeoutKind.DEADLINE)),
 ]
@@ -125,6 +135,7 @@ HARMLESS: list[Fact | None] = [
     undo_timeout(9, generation=0),
     trigger(WorkflowStatus.FAILED, epoch=0),
     trigger(ASKED, epoch=0),
+    *(heartbeat(each) for each in ({}, {UNDO_REQUEST: INTEND}, {UNDO_REQUEST: WITHDRAW}, {VERDICT: Verdict.IN_USE})),
     trigger(ASKED, epoch=0, writer=Party.PERSON, savepoint="s"),
     replace(trigger(WorkflowStatus.FAILED), workflow_offset=WORKFLOW_OFFSET + 1),
     *(Timeout("w", kind, 0, 1, 1) for kind in (TimeoutKind.HEARTBEAT, TimeoutKind.DEADLINE)),
