@@ -371,6 +371,8 @@ class World:
         ] = {}  # call key -> (effect, time); None is a stored rejection
         self._undos: dict[str, tuple[ServiceReply, int]] = {}  # undo key -> (reply, time)
         self._registers: dict[str, Written] = {}
+        self.named_ids: dict[str, set[str]] = defaultdict(set)  # call key -> the ids in its arguments, sent or not
+        self.resources: dict[str, set[str]] = defaultdict(set)  # call key -> the values of its declared resources
         self.pending: Counter[str] = Counter()  # call key -> accepted requests that are still pending
         self.undoing: dict[int, list[str]] = defaultdict(list)  # effect -> owners of its pending undos
         self.reached: set[tuple[str, str]] = set()  # (delivery, step) of undos that contacted a service
@@ -383,6 +385,11 @@ class World:
         self._mistaken: set[str] = set()  # the keys of the calls whose probes have returned a next payment
         self._hidden: set[int] = set()
         self._looked: dict[str, int] = {}  # owner of an undo -> when it last read the register
+
+    def note_arguments(self, key: str, tool: Tool, given: dict[str, Any]) -> None:
+        """Note the names by which a call can rely on an earlier one."""
+        self.named_ids[key].update(given.get("on", ()), [given["takes_back"]] if "takes_back" in given else ())
+        self.resources[key].update(given[each.removeprefix("input.")] for each in tool.contract.resources)
 
     def call(
         self, tool: Tool, given: dict[str, Any], key: str, attempt: str, now_ms: int, *, refuse: bool

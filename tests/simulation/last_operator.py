@@ -16,6 +16,7 @@ from tests.simulation.diary import Ending, RunId, Shown
 from tests.simulation.external_services import AppliedEffect
 from tests.simulation.ledger_history import Case
 from tests.simulation.pipeline import Pipeline
+from tests.simulation.reliance import list_bases
 from tests.simulation.schedule import Process
 
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
@@ -182,14 +183,20 @@ class LastOperator(Process):
 
 
 def list_effects_kept_with(pipeline: Pipeline, incident: Incident) -> list[AppliedEffect]:
-    """Return the effects of the other calls that the console names now, before an operator accepts a loss."""
+    """Return the effects of the other calls that the console names now, before an operator accepts a loss.
+
+    The operator accepts only those on which the lost call does rely. If amends keeps any other, the oracle finds it.
+    """
     if not pipeline.mix.finishes_calls:  # its runs have older rules
         return []
     number = pipeline.partition_of(incident.workflow_id)
     case = Case(pipeline.broker.whole(pipeline.topics.ledger, number), pipeline.terms, set(), number)
     runs = (each for each in case.runs(incident.workflow_id) if each.header.started_offset == incident.workflow_offset)
-    steps = [kept for run in runs if (step := run.find(incident.step_id or "")) for kept in list_kept_with(run, step)]
-    references = {forward_key(each.step_id) for each in steps}
+    references = set()
+    for run in runs:
+        if (step := run.find(incident.step_id or "")) is not None:
+            named = {each.step_id for each in list_kept_with(run, step)}
+            references.update(map(forward_key, named & list_bases(case, pipeline.world, run, {step.step_id})))
     effects = (*pipeline.world.effects, *pipeline.world.first_tries.values())
     return [each for each in effects if each.reference in references and each.remains]
 

@@ -410,20 +410,6 @@ class Case:
         lost = (step_id for step_id, at in self.kept_others.items() if at <= offset and workflow.find(step_id))
         return {*self.waiting_at(workflow.header.started_offset, offset), *lost}
 
-    def list_bases(self, workflow: Workflow, holders: Set[str]) -> set[str]:
-        """Return the steps that these may hold back, by the ids and resources that the agents have recorded."""
-        bases: set[str] = set()
-        for later in sorted(workflow.steps, key=lambda step: -step.first_offset):
-            is_stuck = later.step_id in holders or later.step_id in bases
-            if not (is_stuck and later.flow and self.holds_its_bases(workflow, later.step_id)):
-                continue
-            needs = {*later.flow.uses, *later.flow.touches}
-            for step in workflow.steps:
-                names = (*(step.flow.makes or ()), *step.flow.touches) if step.flow else ()
-                if step.first_offset < later.first_offset and not needs.isdisjoint(names):
-                    bases.add(step.step_id)
-        return bases
-
     def waiting_at(self, run_offset: int, offset: int) -> frozenset[str]:
         """Return the steps that were waiting for an operator at `offset`."""
         return frozenset(next((dead for at, dead in reversed(self.dead[run_offset]) if at <= offset), ()))

@@ -22,12 +22,12 @@ from amends.processors.aggregate import (
     undo_rechecks,
 )
 from amends.processors.aggregate.dependency_graph import Claim, ClaimRole, DependencyGraph
-from amends.processors.aggregate.safeguards import withholding
+from amends.processors.aggregate.safeguards import reliance, withholding
 from amends.processors.engines.in_memory import engine
 from amends.processors.engines.in_memory.engine import MemoryBroker
 from amends.processors.model import policy
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import NOWHERE, AttemptState, Danger, UndoState
+from amends.processors.model.state import NOWHERE, UNDO_DUE, AttemptState, Danger, UndoState
 from amends.processors.output import summaries
 from amends.processors.planning import batches, compensation_plan
 from amends.processors.runtime.owned_partition import OwnedPartition
@@ -514,6 +514,18 @@ def halt_policy_is_ignored(patch: pytest.MonkeyPatch) -> None:
 
 def nothing_is_held_back(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("amends.processors.aggregate.safeguards.overwrites.find_held_back", lambda workflow: {})
+
+
+def held_calls_hold_nothing(patch: pytest.MonkeyPatch) -> None:
+    list_needs = reliance.list_needs
+    patch.setattr(
+        reliance, "list_needs", lambda step: set() if step.undo and step.undo.state is UNDO_DUE else list_needs(step)
+    )
+
+
+def accepted_losses_keep_unrelated_calls(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(reliance, "list_needs", lambda step: {"any"})
+    patch.setattr(reliance, "list_provisions", lambda step, contract: {"any"})
 
 
 def accepted_losses_keep_nothing(patch: pytest.MonkeyPatch) -> None:

@@ -87,6 +87,18 @@ LATE_REQUESTS = ("late requests",)
 PROGRESS = ("progress",)
 JOBS = ("retried jobs",)
 RESOURCES = ("declared resources",)
+HELD_CHAIN = (
+    "approvals",
+    "stored",
+    "shards",
+    "continued jobs",
+    "kept turns",
+    "compaction",
+    "parallel calls",
+    "lapses",
+    "cut-off calls",
+    "defaults",
+)
 SHORT_IDS = ("short ids",)
 UNDO = ("undo",)
 
@@ -149,6 +161,8 @@ MUTATIONS = (
     Mutation(m.halt_policy_is_ignored, 3, "compensators", 36, POLICIES),
     Mutation(m.nothing_is_held_back, 3, "compensators", 1, (*SPECIAL_TOOLS, "defaults")),
     Mutation(m.accepted_losses_keep_nothing, 3, "compensators", 81, (*SPECIAL_TOOLS, "defaults")),
+    Mutation(m.held_calls_hold_nothing, 3, "mixed", 17100717039, HELD_CHAIN),
+    Mutation(m.accepted_losses_keep_unrelated_calls, 1, "compensators", 138, (*SPECIAL_TOOLS, "defaults")),
     Mutation(m.sequential_policy_is_ignored, 3, "mixed", 19, POLICIES + RESOURCES),
     Mutation(m.covered_steps_block_nothing, 3, "compensators", 8, COVERED + RESOURCES),
     Mutation(m.covered_steps_are_never_undone_alone, 3, "compensators", 391, COVERED),

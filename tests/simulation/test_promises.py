@@ -14,6 +14,9 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    17100601420: "an undo that was commanded before a user's Undo ran ahead of the later calls' undos",
+    17100602673: "checker: a covered call's window had closed, and its covering call declared no resources",
+    17100278234: "checker: a frozen agent reported an undone call after its successor's success, a stated limit",
     17100401032: "checker: took the expiry of a held undo's key, a day later, for work in progress",
     16200273972: "an agent's own refund closed the incident of an unanswered undo, which had taken effect too",
     16200274950: "a replaced agent took a later epoch's success for its own, although its call was undone",
