@@ -208,7 +208,7 @@ def decide(ledger: list[Event]) -> tuple[str, dict[str, str | UndoCommand]]:
         unsure = {name: step for name, step in workflow.steps.items() if step.effect in ("open", "unknown")}
         if unsure:
             return "finishing", {name: next_check(step) for name, step in unsure.items()}
-        if not workflow.has_disproved_call:  # Otherwise the success relies on a call that never happened.
+        if not workflow.has_disproved_call:  # Otherwise it may rely on a call that never happened. Jobs are in part 4.
             return "succeeded", {}
     needs = plan_rollback(workflow, len(ledger))
     if needs:
@@ -355,6 +355,20 @@ def deliver_work(work: Work, calls: list[str], end: str) -> str:
     else:
         roll_back(work)
     return "ran"
+
+
+def judge_caught_error(options: set[str], effect: str) -> tuple[str, bool]:
+    """Return the state of work that has caught a call's error and returned, and whether an incident opens.
+
+    `effect` is what the probe finds: "present", "absent" or "unknown".
+    """
+    if "retry_within" in options:  # A job that returns has succeeded. Its code was told that the call had failed.
+        return "succeeded", effect != "absent"
+    if effect == "absent":  # Any other workflow is all or nothing.
+        return "undone", False
+    if effect == "unknown":
+        return "waiting", True
+    return "succeeded", True
 
 
 def roll_back(work: Work) -> None:

@@ -5,23 +5,36 @@ from contextlib import suppress
 import pytest
 
 from amends.producers import Succeeded, workflow
+from amends.producers.flows import lifecycle
+from amends.schemas.rules.versions import RULES_OF_0_9
 from amends.testing import Sandbox
-from amends.tools import KEY, Absent, NotConfirmed, Present, Step, WorkflowTurned, compensable, current_step
+from amends.tools import (
+    KEY,
+    Absent,
+    Present,
+    Step,
+    WorkflowTurned,
+    compensable,
+    current_step,
+    irreversible,
+    read_only,
+)
+
+JOBS = [{"retry_within": "30m"}, {"on_existing": "retry"}]
 
 
 class Billing:
     """Order 2 cannot be charged."""
 
-    def __init__(self, error=ValueError, resources=("input.order",)):
+    def __init__(self, error=ValueError):
         self.books = {}  # by key
         self.is_down = False
-        self.resources = resources
         self.undone = []
         self.error = error
-        self.register, self.charge, self.ship, self.report = map(self.declare, ("register", "charge", "ship", "report"))
+        self.charge, self.ship = map(self.declare, ("charge", "ship"))
 
     def declare(self, name):
-        @compensable(name, resources=self.resources, key_ttl="24h")
+        @compensable(name, resources=["input.order"], key_ttl="24h")
         def tool(order: int, key: str = KEY) -> str:
             if (name, order) == ("charge", 2):
                 raise self.error("no such card")
@@ -57,28 +70,6 @@ def skip(billing, orders):
             billing.ship(order)
 
 
-def report_failures(billing, orders):
-    for order in orders:
-        try:
-            billing.charge(order)
-        except billing.error:
-            billing.report(order)
-        else:
-            billing.ship(order)
-
-
-def send_summary(billing, orders):
-    billing.register(900)
-    skip(billing, orders)
-    billing.report("2 were billed, and order 2 has failed")
-
-
-def leave_half_a_record(billing, orders):
-    for order in orders:
-        billing.register(order)
-        skip(billing, [order])
-
-
 def ship_anyway(billing, orders):
     for order in orders:
         with suppress(billing.error):
@@ -91,72 +82,19 @@ def list_incidents(sandbox):
     return [each.kind for each in sandbox.incidents()]
 
 
+@pytest.mark.parametrize("options", JOBS)
 @pytest.mark.parametrize("error", [ValueError, TimeoutError])
-@pytest.mark.parametrize("orders", [(1, 2, 3), (2, 1, 3), (1, 3, 2)])
-@pytest.mark.parametrize("resources", [("input.order",), ()])
-@pytest.mark.parametrize("job", [skip, report_failures, send_summary])
-def test_a_batch_that_skips_a_record_keeps_the_others(sandbox, job, resources, orders, error):
-    billing = Billing(error, resources)
-    with workflow("batch", retry_within="30m"):
-        job(billing, orders)
-    assert (list_incidents(sandbox), billing.undone) == ([], [])
-    assert (billing.list_orders("charge"), billing.list_orders("ship")) == ([1, 3], [1, 3])
-
-
-@pytest.mark.parametrize("job", [skip, report_failures])
-def test_a_batch_with_only_a_bad_record_left_just_ends(sandbox, job):
-    billing = Billing()
-    for night in ("monday", "tuesday"):
-        with workflow(night, retry_within="30m"):
-            job(billing, [2])
-    assert (list_incidents(sandbox), billing.undone, billing.list_orders("ship")) == ([], [], [])
-    assert billing.list_orders("report") == ([2, 2] if job is report_failures else [])
-
-
-def test_its_mail_may_be_a_false_confirmation_so_an_operator_hears_of_it(sandbox):
-    billing, mails = Billing(), []
-
-    @compensable("mail")
-    def mail(to: object) -> None:
-        mails.append(to)
-
-    mail.undo(idempotency="natural", commutes=True, residue="the mail stays")(lambda: None)
-    with workflow("batch", retry_within="30m") as job:
-        skip(billing, [2])
-        mail("accounts")
-    assert isinstance(job.outcome, Succeeded)
-    assert (mails, list_incidents(sandbox)) == (["accounts"], ["failed_after_success"])
-
-
-def test_an_operator_hears_of_a_batch_whose_records_all_fail(sandbox):
-    billing = Billing()
-    with workflow("batch", retry_within="30m"):
-        skip(billing, [2])
-        with suppress(ValueError):
-            billing.charge.options(call_id="another")(2)
-    assert (billing.books, list_incidents(sandbox)) == ({}, ["failed_after_success"])
-
-
-@pytest.mark.parametrize("error", [TimeoutError, ConnectionResetError, RuntimeError])
-def test_it_is_retried_if_that_record_may_have_met_an_outage(sandbox, error):
+@pytest.mark.parametrize("orders", [(2,), (1, 2), (2, 1, 3)])
+@pytest.mark.parametrize("job", [skip, ship_anyway])
+def test_a_call_without_effect_counts_as_refused(sandbox, job, orders, error, options):
     billing = Billing(error)
-    with pytest.raises(WorkflowTurned), workflow("batch", retry_within="30m"):
-        skip(billing, [2])
-    assert (list_incidents(sandbox), billing.books) == ([], {})
-
-
-def test_it_is_undone_if_its_child_has_shipped_that_record(sandbox):
-    billing = Billing()
-
-    @workflow.run("order", retry_within="30m")
-    def fulfil():
-        skip(billing, [2])
-        with workflow("parcel"):
-            billing.ship(2)
-
-    with pytest.raises(WorkflowTurned):
-        fulfil()
-    assert (list_incidents(sandbox), billing.books) == ([], {})
+    with workflow("orders", **options) as run:
+        job(billing, orders)
+    assert isinstance(run.outcome, Succeeded)
+    assert (list_incidents(sandbox), billing.undone) == ([], [])
+    paid = sorted({*orders} - {2})
+    assert billing.list_orders("charge") == paid
+    assert billing.list_orders("ship") == (paid if job is skip else sorted(orders))
 
 
 def test_a_retry_may_skip_that_record_again(sandbox):
@@ -169,105 +107,97 @@ def test_a_retry_may_skip_that_record_again(sandbox):
     assert (list_incidents(sandbox), billing.list_orders("ship"), billing.undone) == ([], [1, 3], [])
 
 
-@pytest.mark.parametrize("resources", [("input.order",), ()])
-@pytest.mark.parametrize(
-    ("job", "orders"), [(ship_anyway, (1, 2, 3)), (leave_half_a_record, (1, 2, 3)), (skip, (1, 2))]
-)
-def test_any_other_batch_is_kept_and_reported(sandbox, job, orders, resources):
-    billing = Billing(resources=resources)
-    with workflow("batch", retry_within="30m"):
-        job(billing, orders)
-    assert (list_incidents(sandbox), billing.undone) == (["failed_after_success"], [])
-
-
-def test_so_is_one_that_ships_only_the_unpaid_order(sandbox):
-    billing = Billing()
-    with workflow("batch", retry_within="30m"):
-        billing.charge(1)
-        billing.charge(3)
-        ship_anyway(billing, [2])
-    assert list_incidents(sandbox) == ["failed_after_success"]
-
-
-@pytest.mark.parametrize("resources", [("input.order",), ()])
-@pytest.mark.parametrize(("parcel", "is_reported"), [([1, 3], False), ([1, 2, 3], True), ({"1": 0, "2": 0}, True)])
-def test_so_is_one_whose_last_call_names_it(sandbox, resources, parcel, is_reported):
-    billing = Billing(resources=resources)
-    with workflow("batch", retry_within="30m"):
-        skip(billing, (1, 2, 3))
-        billing.report(parcel)
-    assert list_incidents(sandbox) == ["failed_after_success"] * is_reported
-
-
-@pytest.mark.parametrize(("with_parcel", "is_reported"), [((1, 4), False), ((2,), True), ((2, 4), True)])
-def test_so_is_one_that_ships_some_orders_under_another_id(sandbox, with_parcel, is_reported):
-    billing = Billing()
-    with workflow("batch", retry_within="30m"):
-        for order in (1, 2, 3, 4):
-            with suppress(billing.error):
-                billing.charge(order)
-            if order in with_parcel:
-                billing.ship(order + 100)
-    assert list_incidents(sandbox) == ["failed_after_success"] * is_reported
-
-
-def test_so_is_one_that_has_charged_only_an_orders_postage(sandbox):
-    billing = Billing(resources=())
-    with workflow("batch", retry_within="30m"):
-        for order in (1, 2, 3):
-            with suppress(billing.error):
-                billing.charge(order)
-            billing.charge([order, "postage"])
-            billing.ship(order)
-    assert list_incidents(sandbox) == ["failed_after_success"]
-
-
-def test_so_is_one_whose_child_ships_it(sandbox):
-    billing = Billing()
-    with workflow("batch", retry_within="30m"):
-        skip(billing, (1, 2, 3))
-        with workflow("parcel"):
-            billing.ship(2)
-    assert list_incidents(sandbox) == ["failed_after_success"]
-
-
-@pytest.mark.parametrize("parcels", [[2], [2, 2]])
-def test_a_job_for_one_order_is_undone_and_told(sandbox, parcels):
-    billing = Billing()
-    with pytest.raises(WorkflowTurned, match="refused_by"), workflow("order", retry_within="30m"):
-        ship_anyway(billing, parcels)
-    assert (list_incidents(sandbox), billing.books) == ([], {})
-
-
-def test_it_is_reported_instead_if_it_has_returned_before_the_probe_can_answer(sandbox):
+def test_the_success_does_not_wait_for_the_probe(sandbox):
     billing = Billing()
     billing.is_down = True
-    with workflow("order", retry_within="30m"):
-        ship_anyway(billing, [2])
-    sandbox.advance("1h")
-    billing.is_down = False
-    assert (list_incidents(sandbox), billing.list_orders("ship")) == (["failed_after_success"], [2])
-
-
-def test_it_is_still_undone_if_it_has_raised_instead_so_that_its_queue_retries_it(sandbox):
-    billing = Billing()
-    billing.is_down = True
-    options = {"retry_within": "30m", "remember_for": "14d", "confirm": "raise"}
-    with pytest.raises(NotConfirmed), workflow("order", **options):
+    with workflow("order", retry_within="30m", confirm="raise"):
         ship_anyway(billing, [2])
     sandbox.advance("1m")
     billing.is_down = False
-    assert (list_incidents(sandbox), billing.books) == ([], {})
+    assert (list_incidents(sandbox), billing.list_orders("ship")) == ([], [2])
+
+
+@pytest.mark.parametrize("options", JOBS)
+@pytest.mark.parametrize("has_undo", [True, False])
+@pytest.mark.parametrize("answer", ["no probe", "error", "present"])
+def test_a_call_that_may_have_taken_effect_stays_and_opens_one_incident(sandbox, answer, has_undo, options):
+    billing, undone = Billing(), []
+
+    @compensable("pay") if has_undo else irreversible("pay")
+    def pay() -> None:
+        raise TimeoutError
+
+    def find(step: Step) -> Present:
+        if answer == "error":
+            raise ValueError("the probe is broken")
+        return Present(None, evidence=step.key)
+
+    if has_undo:
+        pay.undo(key_ttl="24h")(lambda key=KEY: undone.append(key))
+    if answer != "no probe":
+        pay.probe(find)
+    with workflow("order", **options) as run:
+        with suppress(TimeoutError):
+            pay()
+        billing.ship(1)
+    assert isinstance(run.outcome, Succeeded)
+    assert (list_incidents(sandbox), undone, billing.list_orders("ship")) == (["abandoned_call"], [], [1])
+    sandbox.decide(*sandbox.incidents(), "accept-loss")
+    assert list_incidents(sandbox) == []
+
+
+@pytest.mark.parametrize("options", JOBS)
+def test_a_failed_read_is_not_reported(sandbox, options):
+    @read_only("look_up")
+    def look_up() -> None:
+        raise TimeoutError
+
+    billing = Billing()
     with workflow("order", **options):
-        billing.charge(1)
-    assert billing.list_orders("charge") == [1]
+        with suppress(TimeoutError):
+            look_up()
+        billing.ship(1)
+    assert (list_incidents(sandbox), billing.list_orders("ship")) == ([], [1])
+
+
+@pytest.mark.parametrize("options", JOBS)
+def test_a_call_that_was_accepted_but_had_no_effect_is_reported(sandbox, options):
+    @compensable("debit", done_within="1m")
+    def debit() -> str:
+        current_step().accepted()
+        return "debit-1"
+
+    debit.undo(idempotency="natural", commutes=True)(lambda: None)
+    debit.probe(lambda: Absent())
+    billing = Billing()
+    with workflow("order", **options):
+        debit()
+        billing.ship(1)
+    assert (list_incidents(sandbox), billing.list_orders("ship")) == (["failed_after_success"], [1])
 
 
 def test_a_plain_workflow_is_all_or_nothing(sandbox):
     billing = Billing()
-    with pytest.raises(WorkflowTurned), workflow("batch"):
+    with pytest.raises(WorkflowTurned, match="refused_by"), workflow("batch"):
         skip(billing, (1, 2, 3))
     assert (list_incidents(sandbox), billing.books) == ([], {})
+
+
+@pytest.mark.parametrize(
+    ("job", "orders", "shipped", "kinds"),
+    [
+        (ship_anyway, (2,), [], []),
+        (skip, (1, 2, 3), [1, 3], []),
+        (ship_anyway, (1, 2, 3), [1, 2, 3], ["failed_after_success"]),
+    ],
+)
+def test_a_job_of_an_earlier_release_keeps_its_verdict(sandbox, monkeypatch, job, orders, shipped, kinds):
+    monkeypatch.setattr(lifecycle, "CURRENT_RULES", RULES_OF_0_9)
+    monkeypatch.setattr(lifecycle, "KEEPS_ANSWER", "ignored")
+    billing = Billing()
+    with suppress(WorkflowTurned), workflow("orders", retry_within="30m"):
+        job(billing, orders)
+    assert (list_incidents(sandbox), billing.list_orders("ship")) == (kinds, shipped)
 
 
 class Lossy:
@@ -303,7 +233,7 @@ class Lossy:
 
 
 @pytest.mark.parametrize("options", [{}, {"key": ""}])
-@pytest.mark.parametrize("job", [{"retry_within": "30m"}, {"on_existing": "retry"}])
+@pytest.mark.parametrize("job", JOBS)
 def test_a_charge_that_the_job_takes_for_failed_stays_and_is_reported(sandbox, options, job):
     service = Lossy(**options)
     with workflow("batch", **job):

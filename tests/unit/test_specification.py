@@ -56,7 +56,7 @@ from amends.schemas.rules.retries import UNDO_ATTEMPTS
 from amends.schemas.serialization.codec import decode
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, Absent, AlreadyEnded, InUse, Present, Rejected, Step, StillThere, Undone, compensable
-from amends.tools.errors import AmendsError
+from amends.tools.errors import AmendsError, WorkflowTurned
 
 SEEDS = range(300)
 SOURCE = Path(spec.__file__).read_text()
@@ -450,6 +450,24 @@ def play_work(options: set[str], events: tuple[str, ...]) -> Case:
     return Case((options, events), real, specified)
 
 
+def play_caught_error(options: set[str], effect: str) -> Case:
+    @compensable("shop.pay")
+    def pay() -> None:
+        raise TimeoutError
+
+    pay.undo(idempotency="natural", commutes=True)(lambda: None)
+    if effect != "unknown":
+        pay.probe(lambda key=KEY: Present(None, evidence=key) if effect == "present" else Absent())
+    with Sandbox() as sandbox:
+        run = producers.workflow("work", **{name: DURATIONS[name] for name in options})
+        with suppress(WorkflowTurned), run, suppress(TimeoutError):
+            pay()
+        sandbox.advance("10m")
+        state = {"Succeeded": "succeeded", "Turned": "undone", "Unconfirmed": "waiting"}[type(run.outcome).__name__]
+        real = state, bool(sandbox.incidents())
+    return Case((options, effect), real, lambda: spec.judge_caught_error(options, effect))
+
+
 def play_all_work() -> Iterator[Case]:
     """Play each end of a try and each next event, under each set of options. A last try shows what is kept."""
     events = [*CALLS_BY_END, *CHANGES_BY_UNDO, "hours"]
@@ -458,6 +476,8 @@ def play_all_work() -> Iterator[Case]:
         yield play_work(options, ("undo", "success", "undo", "hours", "success"))
         for first, second in product(CALLS_BY_END, events):
             yield play_work(options, (first, second, "success"))
+    for options, effect in product((set(), {"retry_within"}), ("present", "absent", "unknown")):
+        yield play_caught_error(options, effect)
 
 
 # --- the comparison ---------------------------------------------------------------------------------------------------
