@@ -68,9 +68,10 @@ class ProcessorSettings(Section):
     """
 
     room_mb: int = Field(default=16, ge=1, le=100_000)
-    """The memory that each partition may use for the ids of jobs with `remember_for`. Chats' threads may use up to
-    three times as much. Beyond that, the oldest are forgotten early. All partitions together always have room for 16
-    million ids and 64 MB of threads. `amends doctor` says when you need more.
+    """The memory that each partition may use for the ids of jobs with `remember_for`. The offsets of their results
+    may use as much again, and chats' threads three times as much. Beyond that, the oldest are forgotten early. All
+    partitions together always have room for 16 million ids and 64 MB of threads. `amends doctor` says when you need
+    more.
     """
 
     carry_after_ms: int | None = Field(default=None, ge=60_000)

@@ -471,6 +471,7 @@ class Header(Record, array_like=True, gc=False):
     has_choices: bool = False  # its job uses `once`
     unsure_child: str = ""  # its `UNSURE_CHILD`, only for its status
     own_tables: tuple[tuple[str, bool], ...] = ()  # each `OWN_TABLE`, and whether it last came with `ON_ERROR`
+    result_offset: int = NOWHERE  # the SUCCEEDED that has its job's `RESULT`, or `RETURNED_NONE`
 
     @property
     def finishes_calls(self) -> bool:

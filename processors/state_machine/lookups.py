@@ -7,18 +7,18 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.output.status import build_status_record
 from amends.processors.state_machine.routing import find_newest_run, has_pending_replay
-from amends.processors.store.ended_jobs import EndedJobs
+from amends.processors.store.ended_jobs import EndedJobs, Ending
 from amends.processors.store.status_archive import StatusArchive
 from amends.processors.store.thread_index import ThreadIndex
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.schemas.attributes.lookups import SKIPS
 from amends.schemas.facts import UNKNOWN_OFFSET
 from amends.schemas.keys import record_key
-from amends.schemas.rules.jobs import Attempt
 from amends.schemas.rules.lookups import (
     ARCHIVED_AT,
     ENDED,
     FORGOTTEN_EARLY,
+    RESULT_AT,
     ROOM_FOR_JOBS,
     ROOM_FOR_THREADS,
     Lookup,
@@ -89,7 +89,8 @@ class Lookups:
         key = record_key(lookup.workflow_id)
         found = [_OWN_RULES]
         if ending := self._find_ending(lookup.workflow_id, folded_to, now_ms):
-            found.append((ENDED, ending.name.encode()))
+            found.append((ENDED, ending.attempt.name.encode()))
+            found.append((RESULT_AT, b"%d" % ending.result_offset))
         if (early_ms := self._ended.forgotten_until_ms - now_ms) > 0:
             found.append((FORGOTTEN_EARLY, b"%d" % early_ms))
         if lookup.workflow_id == lookup.name:  # it asks about the processor
@@ -109,7 +110,7 @@ class Lookups:
             topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, *found, (SKIPS, skips)]
         )
 
-    def _find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Attempt | None:
+    def _find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Ending | None:
         """Return how a job has ended, if that is still remembered."""
         slot = find_newest_run(self._slots, record_key(workflow_id), folded_to)
         return self._ended.find(workflow_id, None if slot is None else self._slots.hot(slot).header, now_ms)

@@ -6,6 +6,9 @@ An entry has 16 bytes: a digest of the id, the ending, and the second until whic
 chooses a bucket, which holds its entries in order of arrival. The changelog stores a bucket in numbered pages. When a
 bucket grows, it drops its oldest pages if they have expired, or if it has exceeded its share of the limit.
 
+If the job has recorded a result other than None, a second entry follows, with that result's ledger offset in place of
+the digest. It does not count against the limit, so that results never make a job's id expire early.
+
 Ids that count for less than a day have buckets and room of their own, so that plain workflows never displace jobs.
 """
 
@@ -15,16 +18,18 @@ from collections import defaultdict
 from collections.abc import Iterator
 from hashlib import blake2b
 from struct import Struct
+from typing import NamedTuple
 
-from amends.processors.model.state import Header
+from amends.processors.model.state import NOWHERE, Header
 from amends.processors.store.changelog import ENDED_PREFIX
 from amends.schemas.commands import Phase
-from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, Attempt
+from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attempt
 
 IDS_MAX = 16_000_000
 """The least room over all partitions. The setting `room_mb` can give each partition more than its share."""
 
-_ENTRY = Struct(">11sBI")
+_DIGEST_BYTES = 11
+_ENTRY = Struct(f">{_DIGEST_BYTES}sBI")
 ID_BYTES = _ENTRY.size
 _PAGE_BYTES = 16 * _ENTRY.size
 _BUCKETS = 256
@@ -32,8 +37,23 @@ _SHELVES = _LONG, _BRIEF = 0, _BUCKETS  # the first bucket of each kind of id
 _SAMPLE_MIN_MS = 3_600_000
 _MARGIN = 1.3  # buckets fill unevenly, and rates vary
 _SECOND_MAX = 2**32 - 1
-_ENDINGS = (Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT)  # stored by position
-_ENDING_OF_PHASE = {Phase.SUCCEEDED: Attempt.SUCCEEDED, Phase.CLOSED_WITH_LOSS: Attempt.LEFT_EFFECT}
+
+
+class Ending(NamedTuple):
+    """How a job has ended."""
+
+    attempt: Attempt
+    result_offset: int = NOWHERE  # see `Header`
+
+
+_ENDINGS = (  # stored by position
+    Ending(Attempt.SUCCEEDED),
+    Ending(Attempt.REVOKED),
+    Ending(Attempt.LEFT_EFFECT),
+    Ending(Attempt.SUCCEEDED, RETURNED_NONE),
+)
+_HAS_RESULT = 254  # in place of such a position: a success whose next entry is an `_OFFSET`
+_OFFSET = 255
 
 
 class EndedJobs:
@@ -51,7 +71,7 @@ class EndedJobs:
         self._first_pages = defaultdict[int, int](int)  # by bucket
         self._changed: dict[tuple[int, int], bytes | None] = {}  # by bucket and page
 
-    def find(self, workflow_id: str, held: Header | None, now_ms: int) -> Attempt | None:
+    def find(self, workflow_id: str, held: Header | None, now_ms: int) -> Ending | None:
         """Return how a job has ended, if that still counts. `held` is its newest run, unless that is evicted."""
         if held is not None and (ending := _find_ending(held)):
             return ending if now_ms < _find_expiry_ms(held) else None
@@ -62,8 +82,12 @@ class EndedJobs:
             bucket = self._buckets[shelf + digest[0]]
             if (at := bucket.rfind(digest)) >= 0:
                 _, index, until_s = _ENTRY.unpack_from(bucket, at)
-                if now_ms < until_s * 1000:
+                if now_ms >= until_s * 1000:
+                    continue
+                if index != _HAS_RESULT:
                     return _ENDINGS[index]
+                offset, _, _ = _ENTRY.unpack_from(bucket, at + _ENTRY.size)
+                return Ending(Attempt.SUCCEEDED, int.from_bytes(offset))
         return None
 
     def add(self, header: Header, now_ms: int) -> None:
@@ -76,13 +100,15 @@ class EndedJobs:
         is_brief = header.remember_for_ms <= PLAIN_REMEMBERED_MS and not header.parent_link
         number = digest[0] + (_BRIEF if is_brief else _LONG)
         bucket = self._buckets[number]
-        last_page = len(bucket) // _PAGE_BYTES
-        bucket += _ENTRY.pack(digest, _ENDINGS.index(ending or Attempt.SUCCEEDED), until_s)
-        self._changed[number, self._first_pages[number] + last_page] = bytes(bucket[last_page * _PAGE_BYTES :])
+        for entry in _pack(digest, ending or _ENDINGS[0], until_s):
+            last_page = len(bucket) // _PAGE_BYTES
+            bucket += entry
+            self._changed[number, self._first_pages[number] + last_page] = bytes(bucket[last_page * _PAGE_BYTES :])
 
         while len(bucket) > _PAGE_BYTES:
             until_ms = _find_last_expiry_ms(bucket[:_PAGE_BYTES])
-            if until_ms > now_ms and len(bucket) <= self._bucket_bytes_max:
+            has_room = len(bucket) <= self._bucket_bytes_max or _count_id_bytes(bucket) <= self._bucket_bytes_max
+            if until_ms > now_ms and has_room:
                 break
             self.forgotten_until_ms = max(self.forgotten_until_ms, until_ms)
             del bucket[:_PAGE_BYTES]
@@ -99,7 +125,7 @@ class EndedJobs:
 
     def _estimate_need_bytes(self, shelf: int, now_ms: int) -> int:
         buckets = [self._buckets[shelf + number] for number in range(_BUCKETS)]
-        used_bytes = sum(map(len, buckets))
+        used_bytes = sum(map(_count_id_bytes, buckets))
         room_bytes = self._bucket_bytes_max * _BUCKETS
         if used_bytes < room_bytes // 4:
             return 0
@@ -130,14 +156,29 @@ class EndedJobs:
             yield ENDED_PREFIX + b"%d %d" % name, entries
 
 
+def _pack(digest: bytes, ending: Ending, until_s: int) -> list[bytes]:
+    if ending in _ENDINGS:
+        return [_ENTRY.pack(digest, _ENDINGS.index(ending), until_s)]
+    offset = ending.result_offset.to_bytes(_DIGEST_BYTES)
+    return [_ENTRY.pack(digest, _HAS_RESULT, until_s), _ENTRY.pack(offset, _OFFSET, until_s)]
+
+
+def _count_id_bytes(entries: bytearray) -> int:
+    return len(entries) - ID_BYTES * entries[_DIGEST_BYTES::ID_BYTES].count(_OFFSET)
+
+
 def _find_last_expiry_ms(entries: bytearray) -> int:
     return 1000 * max(int(until_s) for _, _, until_s in _ENTRY.iter_unpack(entries))
 
 
-def _find_ending(header: Header) -> Attempt | None:
+def _find_ending(header: Header) -> Ending | None:
     if not header.remember_for_ms:
         return None
-    return Attempt.REVOKED if header.is_revoked else _ENDING_OF_PHASE.get(header.phase)
+    if header.is_revoked:
+        return Ending(Attempt.REVOKED)
+    if header.phase is Phase.SUCCEEDED:
+        return Ending(Attempt.SUCCEEDED, header.result_offset)
+    return Ending(Attempt.LEFT_EFFECT) if header.phase is Phase.CLOSED_WITH_LOSS else None
 
 
 def _is_undone_with_parent(header: Header) -> bool:
@@ -150,4 +191,4 @@ def _find_expiry_ms(header: Header) -> int:
 
 
 def _digest(workflow_id: str) -> bytes:
-    return blake2b(workflow_id.encode(), digest_size=11).digest()
+    return blake2b(workflow_id.encode(), digest_size=_DIGEST_BYTES).digest()

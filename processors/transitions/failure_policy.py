@@ -22,6 +22,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import MISSING_CREDENTIAL, Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, PastPivot
+from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX
 from amends.schemas.rules.versions import RULES_OF_1_0
 
 _INCIDENTS = {
@@ -138,7 +139,7 @@ def count_failed_call(workflow: Workflow, step: Step, event: StepEvent, offset: 
 
 def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int, why: str) -> None:
     here = rollback.RollbackTarget(offset, f"{why} nothing is undone: it waits for an agent to finish it")
-    is_too_often = len(workflow.header.rollbacks) >= rollback.PARTIAL_ROLLBACKS_MAX
+    is_too_often = len(workflow.header.rollbacks) >= PARTIAL_ROLLBACKS_MAX
     if is_too_often:  # another rollback would be a full one, so keep the epoch and open an incident
         workflow.put_header(replace(workflow.header, phase=Phase.RUNNING, rollback_at_ms=at_ms, failed_calls=()))
     else:

@@ -25,11 +25,8 @@ from amends.processors.model.state import CLOSED_PHASES, NOWHERE, Savepoint, Sto
 from amends.processors.transitions import acknowledgements
 from amends.processors.transitions.compensation import advance_all_steps, renew_probes
 from amends.schemas.commands import Phase
+from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX, SAVEPOINTS_MAX
 
-SAVEPOINTS_MAX = 64
-"""How many savepoints a workflow keeps. The oldest are dropped first."""
-PARTIAL_ROLLBACKS_MAX = 64
-"""How many rollbacks to a savepoint a workflow may have. The next rollback is a full one."""
 REASON_MAX = 120
 """How many characters of the reason each rollback stores. The header keeps the latest reason in full."""
 

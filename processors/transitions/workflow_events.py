@@ -24,6 +24,7 @@ from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state import (
     CLOSED_PHASES,
     DEFAULT_WORKFLOW_LEASE_MS,
+    NOWHERE,
     AgentStop,
     Header,
     ParentLink,
@@ -63,6 +64,7 @@ from amends.schemas.attributes.jobs import (
     COMMITTED,
     OWN_TABLE,
     REMEMBER_FOR,
+    RESULT,
     RETRY_WITHIN,
     UNANSWERED,
     UNDONE_IDS,
@@ -87,7 +89,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import steps_in
-from amends.schemas.rules.jobs import RETRY, UNDONE_IDS_LENGTH_MAX
+from amends.schemas.rules.jobs import RETRY, UNDONE_IDS_LENGTH_MAX, locate_result
 from amends.schemas.rules.lookups import CHILD_SKIPS_CHARACTERS_MAX
 from amends.schemas.rules.ownership import ACQUIRE
 from amends.schemas.rules.parent_child import int_attribute
@@ -305,7 +307,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             renew_probes(workflow)
             if workflow.header.if_unanswered:
                 workflow.put_header(workflow.header.with_stop(None))
-            workflow.put_header(replace(workflow.header, phase=Phase.FINISHING))
+            result_offset = locate_result(event, offset) if RESULT in event.attributes else NOWHERE
+            workflow.put_header(replace(workflow.header, phase=Phase.FINISHING, result_offset=result_offset))
             unanswered_calls.abandon(workflow, event, offset, at_ms)
             if DOUBLED in event.attributes:
                 completion.note_doubled(workflow, event)

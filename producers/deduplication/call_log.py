@@ -528,7 +528,9 @@ class CallLog:
         calls += [
             position.offset for position in self.children.announced if not is_rolled_back((position,), status.turns)
         ]
-        return self._savepoints.names(status.turns, calls)
+        dropped = self._savepoints.list_dropped(status.turns)
+        named = self._savepoints.names(status.turns, calls)
+        return {name: each for name, each in named.items() if each.offset not in dropped}
 
     def meet_savepoint(self, name: str, status: StatusView) -> bool:
         """Count a savepoint, and return whether an earlier scope already took it at this position."""

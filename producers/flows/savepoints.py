@@ -46,6 +46,7 @@ from amends.producers.model.savepoints import LedgerPosition, SavepointRef, is_r
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowStatus
+from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX
 from amends.tools.errors import LedgerUnavailable
 
 SAVEPOINT_CHARACTERS_MAX = 200
@@ -106,8 +107,8 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
     """Request a rollback to a savepoint and wait for it.
 
     Raises:
-        Rejected: The savepoint is unknown or ambiguous, a resumed agent cannot replay this rollback, or the
-            rollback has left a call.
+        Rejected: The savepoint is unknown or ambiguous, the workflow has had too many rollbacks, a resumed agent
+            cannot replay this one, or it has left a call.
         AlreadyRunning: Another agent has resumed the workflow, and this agent has missed a rollback.
         LedgerUnavailable: No rollback was requested.
         WorkflowTurned: The whole workflow is being rolled back.
@@ -130,6 +131,8 @@ def undo_to_flow(config: ScopeConfig, name: str, reason: str, within_ms: int) ->
         raise error_messages.no_savepoint(config.workflow_id, name, tuple(known))
     if not known[name].is_clear:
         raise error_messages.unclear_savepoint(config.workflow_id, name)
+    if len(before.turns) >= PARTIAL_ROLLBACKS_MAX:  # the processor would undo everything
+        raise error_messages.too_many_rollbacks(config.workflow_id, len(before.turns))
     # If there is a rollback that the agent has not seen, this waits for it: a request for an ended epoch starts no
     # other.
     end = yield from _roll_back(config, before, name, reason, within_ms)

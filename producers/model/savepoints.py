@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from amends.schemas._record import Record
 from amends.schemas.commands import EndedEpoch
+from amends.schemas.rules.savepoints import SAVEPOINTS_MAX
 
 IN_FLIGHT = 2**62
 """A placeholder offset for an event that is not acknowledged yet. It sorts after every real offset."""
@@ -54,6 +55,7 @@ class Savepoints:
         self._taken: list[_Savepoint] = []
         self._match_counts: dict[str, int] = {}
         self._doubted: set[str] = set()  # the ledger may hold a later savepoint with one of these names
+        self._dropped: set[int] = set()
 
     def names(self, turns: tuple[EndedEpoch, ...], calls: Collection[int]) -> dict[str, SavepointRef]:
         """Return the savepoints available for a rollback, by name and oldest first.
@@ -70,6 +72,17 @@ class Savepoints:
             is_other = meant.is_matched and any(meant.position.offset < at < each.position.offset for at in calls)
             found[each.name] = SavepointRef(each.position.offset, not is_other and each.name not in self._doubted)
         return found
+
+    def list_dropped(self, turns: tuple[EndedEpoch, ...]) -> set[int]:
+        """Return the offsets of the savepoints that the processor has dropped to make room for later ones."""
+        held: list[_Savepoint] = []
+        for each in self._taken:
+            earlier = tuple(turn for turn in turns if turn.epoch < each.position.epoch)
+            held = [s for s in held if s.name != each.name and not is_rolled_back((s.position,), earlier)]
+            held.append(each)
+            if len(held) > SAVEPOINTS_MAX:
+                self._dropped.add(held.pop(0).position.offset)
+        return self._dropped
 
     def remembered(self, name: str, position: LedgerPosition, written: tuple[int, str]) -> None:
         """Add a savepoint that an earlier scope took.

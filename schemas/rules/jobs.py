@@ -20,6 +20,7 @@ from typing import Protocol
 
 from amends.schemas.attributes.jobs import (
     COMMITTED,
+    RESULT,
     REVOKED,
     TAKEOVER,
     UNCOMMITTED,
@@ -36,6 +37,10 @@ RETRY = "retry"
 JOB_REMEMBERED_MS = 14 * 86_400_000  # SQS keeps a message for that long at most
 PLAIN_REMEMBERED_MS = 20 * 3_600_000  # a short nightly workflow can keep its id
 CONSTANT_REMEMBERED_MS = 3_600_000  # such an id names a schedule
+
+RETURNED_NONE = -2
+"""In place of the offset of a job's result: that is `NONE_PAYLOAD`, and need not be read."""
+NONE_PAYLOAD = "null"
 
 # The values of `TAKEOVER`.
 NOW = "now"
@@ -65,6 +70,11 @@ def follow_commits(uncommitted: set[str], event: Fact) -> None:
         uncommitted.add(event.step_id)
     elif isinstance(event, StepEvent) and event.status is StepStatus.SUCCEEDED:
         uncommitted.discard(event.step_id)
+
+
+def locate_result(success: WorkflowEvent, offset: int) -> int:
+    """Return where a later delivery finds the `RESULT` of a SUCCEEDED at `offset`."""
+    return RETURNED_NONE if success.attributes[RESULT] == NONE_PAYLOAD else offset
 
 
 def describe_skipped_work(undone_tools: str) -> str:

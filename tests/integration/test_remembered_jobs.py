@@ -1,4 +1,4 @@
-"""On Apache Kafka, a finished job is refused after its eviction, a change of processor and a rebuild."""
+"""On Apache Kafka, a finished job returns its result after its eviction, a change of processor and a rebuild."""
 
 import time
 from contextlib import closing, suppress
@@ -16,12 +16,12 @@ from amends.processors.state_machine import partition
 from amends.processors.store import ended_jobs
 from amends.producers import workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
+from amends.producers.execution.task_lookup import TaskLookup
 from amends.schemas.attributes.jobs import REMEMBER_FOR
 from amends.schemas.attributes.workflows import ON_EXISTING
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.jobs import RETRY
 from amends.schemas.topics import FAUST, TRANSACTIONS
-from amends.tools import AlreadyEnded
 
 pytestmark = pytest.mark.kafka
 
@@ -40,22 +40,20 @@ def test_a_job_is_done_once_however_late_it_is_delivered(kafka, topic_prefix, tm
                 raise TimeoutError
             return "receipt"
 
-        def is_refused():
+        def is_answered_after_eviction():
             Pipeline(settings).run_others(1)  # only records advance a partition's time
-            try:
-                assert deliver() == "receipt"
-            except AlreadyEnded as ended:  # the result is evicted with the state
-                return ended.has_succeeded
-            return False
+            is_evicted = not TaskLookup(runtime.ledger, PATIENT.standing_within_ms).find_job("job").is_held
+            assert deliver() == "receipt"
+            return is_evicted
 
         with processor(settings, engine):
             with suppress(TimeoutError):
                 deliver(stumbles=True)
             assert deliver() == deliver() == "receipt"
-            eventually(is_refused, interval_s=0.5)
+            eventually(is_answered_after_eviction, interval_s=0.5)
         for options in ([], ["--refold"]):
             with processor(settings, engine, *options):
-                eventually(is_refused, interval_s=0.5)
+                eventually(is_answered_after_eviction, interval_s=0.5)
     assert lines_of(world) == ["do order"]
 
 

@@ -42,14 +42,13 @@ def fulfil(charge):
     return fulfil
 
 
-def test_a_job_continues_in_its_retry_and_refuses_a_late_delivery(fulfil, sandbox, payments):
+def test_a_job_continues_in_its_retry_and_does_not_run_for_a_late_delivery(fulfil, sandbox, payments):
     with pytest.raises(ConnectionError):
         fulfil(1, is_warehouse_down=True)
     sandbox.advance("20m")
     fulfil(1)
     sandbox.advance("13d")
-    with pytest.raises(amends.AlreadyEnded):
-        fulfil(1)
+    assert fulfil(1) is None
     assert list(payments.values()) == [100]
 
 

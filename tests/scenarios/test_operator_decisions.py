@@ -13,10 +13,10 @@ from tests.support.pipeline import MemoryPipeline
 
 from amends.console.decisions.incidents import Refused
 from amends.processors.store.changelog import decode_step, encode_step
-from amends.processors.transitions.rollback import PARTIAL_ROLLBACKS_MAX
 from amends.producers import workflow
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy
+from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX
 from amends.tools import (
     Absent,
     NotConfirmed,

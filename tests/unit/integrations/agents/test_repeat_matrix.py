@@ -3,7 +3,6 @@
 import uuid
 from collections import Counter
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, timezone
 from typing import Annotated, NamedTuple
 
 import pytest
@@ -284,80 +283,49 @@ def test_a_second_try(sandbox, situation, way):
     assert [office.read(situation.name), sorted({each.kind for each in sandbox.incidents()})] == expected
 
 
-@pytest.mark.parametrize("hand_over", [lambda it: it.pause("approval"), lambda it: it.leave_open("30m")])
-def test_a_resumed_workflow_only_warns_of_a_call_that_may_pay_the_rest(sandbox, caplog, hand_over):
+@pytest.mark.parametrize("has_ids", [False, True])
+@pytest.mark.parametrize("lease", [None, "30s", "31s"])
+def test_a_resumed_workflows_similar_call_is_reported_unless_it_has_its_own_id(sandbox, lease, has_ids):
     office = Office()
     with workflow("flow") as opened:
-        office.redeem("basket", "gift", 10)
-        hand_over(opened)
+        office.redeem.options(call_id="deposit" if has_ids else None)("basket", "gift", 10)
+        opened.leave_open(lease) if lease else opened.pause("approval")
     with workflow("flow", on_existing="resume_only"):
-        office.redeem("basket", "gift", 90)
-    assert (office.read("basket"), sandbox.incidents()) == (2, [])
-    assert "calls redeem with other arguments than before its resume" in caplog.text
-
-
-def test_without_resources_a_resumed_workflow_warns_once_of_other_arguments(sandbox, caplog):
-    charge = compensable("charge")(lambda at: None)
-    charge.undo(idempotency="natural", commutes=True)(lambda: None)
-    with workflow("flow") as opened:
-        charge("09:00")
-        opened.pause("approval")
-    with workflow("flow", on_existing="resume_only"):
-        charge("10:00")
-        charge("11:00")
-    assert (caplog.text.count("calls charge with other arguments"), sandbox.incidents()) == (1, [])
+        office.redeem.options(call_id="rest" if has_ids else None)("basket", "gift", 90)
+    reports = [(each.kind, "one call_id" in each.detail) for each in sandbox.incidents()]
+    assert (office.read("basket"), reports) == (2, [] if has_ids else [("duplicate_effect", True)])
 
 
 @pytest.mark.parametrize(
-    ("write_time", "is_reported"),
+    ("before", "after", "with_resources", "without"),
     [
-        (lambda at: at, True),
-        (lambda at: at.isoformat(), True),
-        (lambda at: f"Paid at {at.astimezone(timezone(timedelta(hours=-8))):%Y-%m-%d %H:%M}.", True),
-        (lambda at: {"expires": at.timestamp() + 3_600, "born": "1990-05-01T10:00"}, True),
-        (lambda at: int(at.timestamp() * 1_000), True),
-        (lambda at: at.replace(minute=20, second=0, microsecond=0), False),  # the next slot
-        (lambda at: int(at.timestamp()) // 1_800 * 1_800, False),
-        (lambda at: [at, 10**5_000], False),
-        (lambda at: at - timedelta(days=30), False),  # the next event of an import
-        (lambda at: int(at.timestamp()) + 10**9, False),  # the next phone number
-        (lambda at: [at, at.hour], False),
-        (lambda at: at - timedelta(hours=5, minutes=at.hour % 2 * 30), False),  # the next event of today
+        ([(7, "2027-01-09 12:03")], [(7, "2027-01-09 12:10")], 1, 1),
+        ([(7, "09.01.2027 12:03")], [(7, "09.01.2027 12:10")], 1, 1),
+        ([(7, "Monday")], [(7, "Monday"), (7, "Tuesday")], 0, 0),
+        ([(7, "Monday")], [(8, "Monday"), (9, "Monday")], 0, 1),
+        ([(7, "Monday"), (8, "Monday")], [(7, "Tuesday"), (8, "Tuesday")], 2, 1),
+        ([(7, "Monday")], [(7, "full")], 0, 0),
+        ([(7, "full")], [(7, "Monday")], 0, 0),
+        ([(7, "Monday")], [(7, "full"), (7, "Tuesday")], 1, 1),
     ],
 )
 @pytest.mark.parametrize("resources", [("input.order",), ()])
-def test_a_new_timestamp_after_a_pause_is_reported(sandbox, resources, write_time, is_reported):
-    @compensable("charge", resources=resources)
-    def charge(order: int, at: object) -> None: ...
+def test_which_calls_after_a_pause_are_reported(sandbox, resources, before, after, with_resources, without):
+    @compensable("book", resources=resources, refused_by=(ValueError,))
+    def book(order: int, slot: str) -> None:
+        if slot == "full":
+            raise ValueError(slot)
 
-    charge.undo(idempotency="natural", commutes=True)(lambda: None)
-    sandbox.advance(timedelta(milliseconds=-sandbox.now_ms % 3_600_000))  # the resume then comes in the next hour
-    with workflow("flow") as opened:
-        charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
-        opened.pause("approval", lasting="3h")
-    sandbox.advance("67m")
-    with workflow("flow", on_existing="resume"):
-        charge(7, write_time(datetime.fromtimestamp(sandbox.now_ms / 1_000 + 61.5, UTC)))
-    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * is_reported
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "is_reported"), [([7], 7, True), ([6, 7], 7, True), ([7], 8, False), ([7, 7], 7, False)]
-)
-def test_without_resources_the_first_argument_names_the_item_after_a_crash(sandbox, before, after, is_reported):
-    office = Office()
-    book = compensable("book")(lambda order, slot: None)
     book.undo(idempotency="natural", commutes=True)(lambda: None)
-    with suppress(AgentKilled), workflow("flow"):
-        for slot, order in enumerate(before):
-            book(order, slot)
-        sandbox.kill_in(office.tools["reserve"])
-        office.run_code([HALL])
-    with workflow("flow", on_existing="resume_only"):
-        book(after, 99)
-        office.run_code([HALL])
-    sandbox.advance("15m")
-    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * is_reported
+    for calls in (before, after):
+        with workflow("flow", on_existing="resume") as opened:
+            for arguments in calls:
+                with suppress(ValueError):
+                    book(*arguments)
+            if calls is before:
+                opened.pause("approval")
+    expected = with_resources if resources else without
+    assert [each.kind for each in sandbox.incidents()] == ["duplicate_effect"] * expected
 
 
 def test_that_call_is_reported_after_a_crash(sandbox):

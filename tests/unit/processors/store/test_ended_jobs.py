@@ -1,13 +1,14 @@
 """What a partition remembers of evicted jobs, and what that costs."""
 
 import tracemalloc
+from hashlib import blake2b
 
 import pytest
 
 from amends.processors.model.state import Header
-from amends.processors.store.ended_jobs import EndedJobs
+from amends.processors.store.ended_jobs import EndedJobs, Ending
 from amends.schemas.commands import Phase
-from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, Attempt
+from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attempt
 
 DAY_MS = 86_400_000
 
@@ -19,7 +20,8 @@ def finish(jobs, numbers, at_ms=0, phase=Phase.SUCCEEDED, **fields):
 
 
 def endings(jobs, numbers, at_ms=0):
-    return {jobs.find(f"job-{number}", None, at_ms) for number in numbers}
+    found = (jobs.find(f"job-{number}", None, at_ms) for number in numbers)
+    return {each and each.attempt for each in found}
 
 
 def restore(changelog):
@@ -37,8 +39,28 @@ def test_the_latest_final_ending_counts_for_its_period():
     finish(jobs, [3], phase=Phase.CLOSED_WITH_LOSS)
     finish(jobs, [4], phase=Phase.COMPENSATED)
     found = [jobs.find(f"job-{number}", None, DAY_MS - 1) for number in (1, 2, 3, 4)]
-    assert found == [Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT, None]
+    assert found == [Ending(Attempt.SUCCEEDED), Ending(Attempt.REVOKED), Ending(Attempt.LEFT_EFFECT), None]
     assert endings(jobs, [1, 2, 3], DAY_MS) == {None}
+
+
+def test_the_offsets_of_results_are_restored_and_displace_no_id():
+    offsets = [(-1, RETURNED_NONE, number, 2**62 + number)[number % 4] for number in range(20_000)]
+    jobs, without_results = EndedJobs(5_000), EndedJobs(5_000)
+    changelog = {}
+    for number, offset in enumerate(offsets):
+        changelog |= finish(jobs, [number], result_offset=offset)
+    finish(without_results, range(20_000))
+    restored = restore(changelog)
+    found = {number: each for number in range(20_000) if (each := restored.find(f"job-{number}", None, 0))}
+    assert all(each == Ending(Attempt.SUCCEEDED, offsets[number]) for number, each in found.items())
+    assert len(found) >= sum(without_results.find(f"job-{number}", None, 0) is not None for number in range(20_000))
+
+
+def test_an_entry_of_release_0_9_is_read():
+    digest = blake2b(b"job-1", digest_size=11).digest()
+    for index, attempt in enumerate([Attempt.SUCCEEDED, Attempt.REVOKED, Attempt.LEFT_EFFECT]):
+        page = {b"\x00ended\x00%d 0" % digest[0]: digest + bytes([index, 0, 0, 0, 9])}
+        assert restore(page).find("job-1", None, 8_999) == Ending(attempt)
 
 
 def test_plain_workflows_do_not_displace_jobs():
