@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import threading
 from collections.abc import Awaitable, Callable, Generator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
 from amends.producers.model.effects import Effect, Raised, Result, Returned
@@ -19,6 +20,14 @@ async def in_own_thread[R](function: Callable[[], R]) -> R:
         return await asyncio.get_running_loop().run_in_executor(executor, context.run, function)
     finally:
         executor.shutdown(wait=False)
+
+
+def start_thread(run: Callable[[], Result], name: str) -> Future[Result]:
+    """Call `run` in a thread that can be abandoned, because the process does not wait for it."""
+    ended = Future[Result]()
+    context = contextvars.copy_context()
+    threading.Thread(target=lambda: ended.set_result(context.run(run)), name=name, daemon=True).start()
+    return ended
 
 
 def drive[R](flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:

@@ -2,7 +2,7 @@
 
 A job holds a seat and fails. When its retry comes, the hold has lapsed, and the recorded result would name a hold that
 no longer exists. Only a clear answer counts. If the handler raises, as when its service is down or the worker lacks the
-compensator's credentials, the retry goes on.
+compensator's credentials, the retry goes on. It also does if the handler exceeds its `lease`.
 
 A missing effect proves nothing if the call got no answer, if its transaction was rolled back, or if a later call may
 have used the effect up. Only `AlreadyUndone` counts then. Such a call is refused and not sent again, because its
@@ -45,12 +45,12 @@ SETTLING_MS_MAX = 10_000
 _GONE = Undone | AlreadyUndone | NothingToUndo
 
 
-def is_gone_flow(call: Call, made: Write) -> Generator[Effect, Any, bool]:
-    """Return whether `verify` finds that `made`, which `call` repeats, has no effect any more."""
+def is_gone_flow(call: Call, made: Write, *, is_own: bool = False) -> Generator[Effect, Any, bool]:
+    """Return whether `verify` finds that `made` has no effect any more. It is `call`'s own write, or an earlier one."""
     verify = _find_verify(call)
     if verify is None or made.outcome is None or not made.has_succeeded:
         return False
-    ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made))
+    ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made), is_own=is_own)
     now: Instant = yield ReadClock()
     settling_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms - now.wall_ms
     if settling_ms > SETTLING_MS_MAX or not isinstance((yield from ask()), _GONE):
@@ -95,8 +95,11 @@ def _find_verify(call: Call) -> Handler | None:
     return None if verify.takes_key or verify.is_ready_made or call.contract.captures else verify
 
 
-def _ask(call: Call, about: Write, role: str, run: Callable[[], object]) -> Generator[Effect, Any, object]:
-    answer: Result = yield AskPreflight(run)
+def _ask(
+    call: Call, about: Write, role: str, run: Callable[[], object], *, is_own: bool = False
+) -> Generator[Effect, Any, object]:
+    terms = call.contract.probe if role == "probe" else call.contract.undo
+    answer: Result = yield AskPreflight(run, (terms or call.contract.call).lease_ms, is_own)
     if not isinstance(answer, Raised):
         return answer.value
     if not isinstance(answer.error, Exception):
@@ -104,7 +107,7 @@ def _ask(call: Call, about: Write, role: str, run: Callable[[], object]) -> Gene
     tool_name = call.contract.tool_name
     if call.unavailable is not None and is_unavailable(answer.error):  # or a batch would await a timeout for each item
         call.unavailable.add(tool_name)
-    message = "amends could not check that %s in workflow %r is still in effect: its %s raised %s."
+    message = "amends could not check that %s in workflow %r is still in effect: its %s failed with %s."
     logger.warning(message, tool_name, about.started.workflow_id, role, type(answer.error).__name__)
     return None
 

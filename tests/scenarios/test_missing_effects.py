@@ -1,5 +1,8 @@
 """An effect is gone, or half done, when a job or a chat is retried. The theatre's books judge the result."""
 
+import asyncio
+import sqlite3
+import threading
 import uuid
 from contextlib import suppress
 
@@ -210,3 +213,85 @@ def test_a_chat_that_cannot_send_a_doubted_call_again_tells_its_model_and_uses_n
         task.call_tools([("hold", {"seat": "7A"}, "confirmed")])
         task.finish("Done.")
     assert list(theatre.holds.values()) == ["7A"]
+
+
+@pytest.mark.parametrize("is_answered", [True, False], ids=["verify", "probe"])
+@pytest.mark.parametrize("kind", ["sync", "async tool", "async"])
+def test_a_check_that_hangs_costs_its_lease_once_and_repeats_nothing(sandbox, kind, is_answered):
+    payments = {}
+    checks = []
+    may_hang = threading.Event()
+    released = threading.Event()
+
+    def pay(order: int, key: str = KEY) -> None:
+        payments.setdefault(order, []).append(key)
+        if not (is_answered or may_hang.is_set()):
+            raise TimeoutError
+
+    async def pay_async(order: int, key: str = KEY) -> None:
+        pay(order, key)
+
+    def check():
+        if not may_hang.is_set():
+            raise ConnectionError
+        checks.append("asked")
+        released.wait(60)
+        checks.append("answered")
+        return Undone()
+
+    async def check_async():
+        if not may_hang.is_set():
+            raise ConnectionError
+        checks.append("asked")
+        await asyncio.sleep(60)
+        checks.append("answered")
+        return Undone()
+
+    options = {"resources": ["input.order"], "key_ttl": "24h", "settles_in": "1ms"}
+    charge = compensable("charge", **options)(pay if kind == "sync" else pay_async)
+    charge.undo(lease="1s")(lambda key=KEY: payments.clear())
+    charge.verify(check_async if kind == "async" else check)
+    charge.probe(lease="1s")(check_async if kind == "async" else check)
+
+    def work():
+        for order in (1, 2):
+            charge(order) if kind == "sync" else asyncio.run(charge(order))
+
+    fail_after(sandbox, work, OSError)
+    may_hang.set()
+    with job():
+        work()
+    assert checks == ["asked"]
+    released.set()
+    assert [len(set(keys)) for keys in payments.values()] == [1, 1]
+    assert sum(map(len, payments.values())) == (2 if is_answered else 3)  # only an unanswered call is sent again
+
+
+def test_a_row_that_is_written_again_is_verified_on_the_threads_own_connection(sandbox, tmp_path):
+    connections = {}  # one for each thread, as an ORM keeps them
+
+    def db():
+        thread = threading.current_thread()
+        if thread not in connections:
+            connections[thread] = sqlite3.connect(tmp_path / "db", check_same_thread=False)
+        return connections[thread]
+
+    @compensable("seats.hold", settles_in="1ms")
+    def hold(key: str = KEY) -> None:
+        db().execute("insert into holds values (?)", [key])
+
+    hold.undo()(lambda key=KEY: None)
+    hold.verify(lambda: StillThere() if db().execute("select * from holds").fetchall() else Undone())
+
+    def work():
+        with db():
+            hold()
+
+    db().executescript("create table holds (key)")
+    fail_after(sandbox, work)
+    db().executescript("delete from holds")
+    with job():
+        work()
+    assert (len(db().execute("select * from holds").fetchall()), sandbox.incidents()) == (1, [])
+    for connection in connections.values():
+        connection.close()

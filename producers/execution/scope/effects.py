@@ -8,16 +8,18 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 from amends.common.monitoring.tracing import Span
 from amends.producers.execution import clock
-from amends.producers.execution.drivers import LATER, in_own_thread
+from amends.producers.execution.drivers import LATER, in_own_thread, start_thread, unwrap_result
 from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.scope.events import EventTracker, Process
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.execution.task_lookup import TaskLookup
+from amends.producers.execution.tool_transactions import is_in_transaction
 from amends.producers.flows.child_workflows import STOPPED_LEASE_MS, ReferenceFlow, reference_flow
 from amends.producers.flows.lifecycle import (
     Opening,
@@ -197,7 +199,8 @@ class Scope:
         if isinstance(effect, ReadOthers):
             return self.events.read_others(effect)
         if isinstance(effect, AskPreflight):
-            return _run_check(effect.check)
+            has_limit = effect.within_ms and not (effect.reads_own_write and is_in_transaction())
+            return _run_check(partial(_call_within, effect) if has_limit else effect.check)
         if isinstance(effect, FindJob):
             return self._find_job(effect.workflow_id or self.terms.workflow_id)
         assert isinstance(effect, ReadLastStatus), effect
@@ -224,7 +227,7 @@ class Scope:
         if isinstance(effect, ReadOthers):
             return await asyncio.to_thread(self.events.read_others, effect)
         if isinstance(effect, AskPreflight):
-            return await _run_check_async(effect.check)
+            return await _run_check_async(effect)
         if isinstance(effect, ReadLastStatus | FindJob):
             return await in_own_thread(lambda: self.perform(effect))
         assert isinstance(effect, ReadHistory), effect
@@ -387,6 +390,16 @@ class Scope:
         return self.process_id != _process_id
 
 
+def _call_within(effect: AskPreflight) -> Any:
+    def run() -> Result:
+        try:
+            return Returned(effect.check())
+        except BaseException as error:
+            return Raised(error)
+
+    return unwrap_result(start_thread(run, "amends-check").result(effect.within_ms / 1000))
+
+
 def _run_check(check: Callable[[], Any]) -> Result:
     try:
         answer = check()
@@ -398,10 +411,12 @@ def _run_check(check: Callable[[], Any]) -> Result:
         return Raised(error)
 
 
-async def _run_check_async(check: Callable[[], Any]) -> Result:
+async def _run_check_async(effect: AskPreflight) -> Result:
     """Run a preflight check in a thread, because it may block, and await its result if that is awaitable."""
     try:
-        answer = await asyncio.to_thread(check)
-        return Returned(await answer if inspect.isawaitable(answer) else answer)
+        answer = await asyncio.to_thread(partial(_call_within, effect) if effect.within_ms else effect.check)
+        if inspect.isawaitable(answer):
+            answer = await asyncio.wait_for(answer, effect.within_ms / 1000 or None)
+        return Returned(answer)
     except BaseException as error:  # the flow re-raises it or rejects the call
         return Raised(error)
