@@ -38,6 +38,9 @@ class Case:
 
 _DOWN = NetworkFault(arrives=False, lasts=True, status=503)
 _OWN_CHANGE = "An undo must revert only its own call's change. Select by the returned id. "
+NOT_CONTINUED = (
+    "A retry must repeat each call with the same arguments and key, and its other writes must be idempotent."
+)
 
 ROLLBACK = Case("rollback", advice="Correct the undo. If this is a trace that may stay, leave it out of `world`.")
 SENT_AGAIN = Case("sent again")
@@ -61,6 +64,12 @@ UNDO = Case(
 RETRY = Case(
     "retry",
     advice="amends must recognise each repeated write. Make it in a declared tool, which generates its own ids.",
+)
+JOB_RETRY = Case(
+    "retry",
+    fallback=Fault.KILL_AFTER_RECORD,
+    advice="A retry does not run a finished tool again. Let the tool commit its own writes, and return what it would "
+    f"change in memory. {NOT_CONTINUED}",
 )
 KILL = Case("kill", kills=True)
 DOWN = Case("down", _DOWN, Fault.LOST_REQUEST)
@@ -94,9 +103,6 @@ OF_CALLS = (
 UNRECORDED = "The job changes this outside its tools. Write it through a reversible tool or intercepted PostgreSQL."
 SKIPPED = "A note such as a paid flag has survived the rollback. Write it through a reversible tool, or drop it."
 REPLAYED = "The service seems to remember the undone run. Send `KEY`, or add `current_run_id()` to your own key."
-NOT_CONTINUED = (
-    "A retry must repeat each call with the same arguments and key, and its other writes must be idempotent."
-)
 FALSE_REFUSAL = (
     "The call counted as refused after it had written. Remove that error from `refused_by`, or turn off the "
     "client's retries."

@@ -26,12 +26,14 @@ class Fault(Enum):
     LOST_REQUEST = "lose_request"
     KILL_AFTER_EFFECT = "kill_in"
     KILL_BEFORE_EFFECT = "kill_in, before the effect"
+    KILL_AFTER_RECORD = "rehearse"
     FAILED_UNDO = "fail_undo"
     LOST_UNDO_ANSWER = "lose_undo_answer"
 
 
 OF_UNDOS = frozenset({Fault.FAILED_UNDO, Fault.LOST_UNDO_ANSWER})
-OF_CALLS = frozenset(Fault) - OF_UNDOS
+OF_RECORDS = frozenset({Fault.KILL_AFTER_RECORD})
+OF_CALLS = frozenset(Fault) - OF_UNDOS - OF_RECORDS
 
 
 @dataclass(slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
@@ -59,7 +60,7 @@ class Table:
         self._program = program
         self._accept = accept
         self._first = Trial(program)
-        self._work = 0  # how many values an undisturbed job changes
+        self._work = Counter[str]()  # how many values an undisturbed job changes
         self._amounts: Reading = {}  # those of them that are the same in every run
         self._verdicts: dict[Case, str] = {}  # of the whole job, and of the current row
 
@@ -75,6 +76,10 @@ class Table:
             yield f", {case.name}: {self._verdicts[case]}"
         if self._has_option(KEEPS_FINISHED):
             yield f", {cases.RETRY.name}: {self._try_chat_retry()}"
+        elif self._has_option(RETRY_WITHIN):
+            trials = (Trial(self._program, cases.JOB_RETRY, name) for name in self._first.calls)
+            self._verdicts[cases.JOB_RETRY] = _worst([self._try(trial, is_retried=True) for trial in trials])
+            yield f", {cases.JOB_RETRY.name}: {self._verdicts[cases.JOB_RETRY]}"
         width = max(map(len, self._first.calls))
         titles = {case: case.name.ljust(len(OPERATOR) + 1) for case in cases.OF_CALLS}
         yield "  ".join(["\n" + " " * width, *titles.values()])
@@ -238,7 +243,7 @@ class Table:
 
     def _list_endings(self) -> list[Callable[[Trial], str]]:
         """Return what can follow a passing fault: the job is given up, or continued by its retry."""
-        continues = self._has_option(RETRY_WITHIN)
+        continues = self._has_option(RETRY_WITHIN) and self._verdicts.get(cases.JOB_RETRY) != WRONG
         return [self._try, partial(self._try, is_retried=True)] if continues else [self._try]
 
     def _try_each(self, case: Case, target: str, positions: range, endings: list[Callable[[Trial], str]]) -> str:
@@ -280,9 +285,11 @@ class Table:
     def _compare_work(self, trial: Trial, before: Reading) -> list[str]:
         done = self._program.read()
         work = self._find_work(trial, before, done)
-        count = count_changes(work, before, done)
-        if count != self._work:
-            return [f"the retried job has changed {count} values instead of {self._work}: {', '.join(sorted(work))}"]
+        counts = count_changes(work, before, done)
+        if counts.total() != self._work.total():  # a dict's keys may be generated ids
+            differences = {"missing": self._work - counts, "extra": counts - self._work}
+            seen = [f"{kind}: {', '.join(sorted(paths))}" for kind, paths in differences.items() if paths]
+            return [f"the retried job has changed {counts.total()} values instead of {self._work.total()}", *seen]
         amounts = find_changes(self._amounts, done) & self._amounts.keys() & work
         return [f"after the retry, {each}" for each in describe_changes(self._amounts, done, amounts)]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
@@ -59,10 +60,13 @@ def find_changes(old: Reading, new: Reading) -> set[str]:
     return {path for path in old | new if old.get(path) != new.get(path)}
 
 
-def count_changes(paths: set[str], old: Reading, new: Reading) -> int:
-    """Count the values that have changed at these paths. A row that was saved twice counts twice."""
-    growths = (new.get(path, Counter()).total() - old.get(path, Counter()).total() for path in paths)
-    return sum(max(1, abs(each)) for each in growths)
+def count_changes(paths: set[str], old: Reading, new: Reading) -> Counter[str]:
+    """Count the changed values by path, without the ids of rows. A row that was saved twice counts twice."""
+    counts = Counter[str]()
+    for path in paths:
+        growth = new.get(path, Counter()).total() - old.get(path, Counter()).total()
+        counts[re.sub(r"\[.*?\]", "[*]", path)] += max(1, abs(growth))
+    return counts
 
 
 def describe_changes(old: Reading, new: Reading, paths: set[str] | None = None) -> list[str]:

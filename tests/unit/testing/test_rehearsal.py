@@ -4,19 +4,24 @@ import asyncio
 import logging
 import os
 import socket
+import sqlite3
 import ssl
 import threading
+import time
+from contextlib import closing
 from itertools import count
+from uuid import uuid4
 
 import httpx
 import pytest
 from tests.unit.testing import rehearsed_shop
 from tests.unit.testing.rehearsed_shop import Shop, order, post, reserve
 
-from amends.producers import workflow
+import amends
+from amends.producers import current_run_id, once, workflow
 from amends.testing import rehearse, rehearse_async
 from amends.testing._world import describe_changes, flatten
-from amends.tools import KEY, Present, compensable, irreversible, reversible
+from amends.tools import KEY, Present, Step, compensable, irreversible, reversible
 
 
 @pytest.fixture
@@ -227,3 +232,84 @@ def test_rows_are_matched_in_any_order_and_a_duplicate_counts():
     assert describe_changes(flatten(["Ada"]), flatten(["Ada", "Ada"]))
     assert describe_changes(flatten([("mug", "a", 9), ("mug", "b", 2)]), flatten([("mug", "a", 2), ("mug", "b", 9)]))
     assert not describe_changes(flatten({1: (1, 0.3)}.values()), flatten([(1, 0.1 + 0.2)]))
+
+
+class Accounts:
+    """A service with accounts, and a database in which a job notes each of them under a new id, with the time."""
+
+    def __init__(self, path):
+        self.path = path
+        self.accounts = {}
+        self.query("create table notes (id, name unique, at)")
+
+    def query(self, sql, *values):
+        with closing(sqlite3.connect(self.path)) as connection, connection:
+            return connection.execute(sql, values).fetchall()
+
+    def note(self, name):
+        self.query("insert or ignore into notes values (?, ?, ?)", str(uuid4()), name, time.time())
+
+    def declare(self, after, is_async):
+        def open_account(name: str, key: str = KEY) -> None:
+            self.accounts[key] = name
+            after(name)
+
+        async def open_async(name: str, key: str = KEY) -> None:
+            open_account(name, key)
+
+        tool = compensable("crm.open")(open_async if is_async else open_account)
+
+        @tool.undo(idempotency="natural", commutes=True)
+        def close(step: Step) -> None:
+            name = self.accounts.pop(step.key, None)
+            if name not in self.accounts.values():
+                self.query("delete from notes where name = ?", name)
+
+        return tool
+
+    def rehearse(self, job):
+        def world():
+            return {"accounts": list(self.accounts.values()), "notes": self.query("select * from notes")}
+
+        return rehearse(job, world=world, reset=lambda: (self.accounts.clear(), self.query("delete from notes")))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("declare", [amends.job(lambda: "job"), workflow.run("job", **CONTINUED)], ids=["job", "block"])
+def test_a_change_in_memory_that_a_retry_would_lose_is_found(tmp_path, declare, is_async):
+    crm = Accounts(tmp_path / "db")
+    pending = []
+    open_account = crm.declare(pending.append, is_async)
+
+    def job():
+        pending.clear()
+        open_account(current_run_id())
+        for name in pending:
+            crm.note(name)
+
+    async def async_job():
+        pending.clear()
+        await open_account(current_run_id())
+        for name in pending:
+            crm.note(name)
+
+    with pytest.raises(AssertionError, match="retry: WRONG") as failed:
+        crm.rehearse(declare(async_job if is_async else job))
+
+    [finding] = str(failed.value).split("\nWRONG, crm.open, ")[1:]
+    assert finding.startswith("retry: the retried job has changed 1 values instead of 4")
+    assert "missing: world.notes[*].0, world.notes[*].1, world.notes[*].2\n" in finding
+    assert "Let the tool commit its own writes" in finding
+
+
+def test_a_retry_passes_with_kept_choices_generated_ids_and_times(tmp_path):
+    crm = Accounts(tmp_path / "db")
+    open_account = crm.declare(crm.note, is_async=False)
+
+    @amends.job(lambda: "job")
+    def job():
+        open_account(once("name", lambda: str(uuid4())))
+        once("second", lambda: open_account(f"second {current_run_id()}"))
+        open_account(current_run_id())
+
+    assert ", retry: ok\n" in crm.rehearse(job)
