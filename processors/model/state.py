@@ -287,9 +287,10 @@ class Step(Record, array_like=True, gc=False):
     is_built_on: bool = False  # it gave no result, and a later call of its chat may rely on it
     values: str = ""  # its `VALUES`
     may_stand_for: str = ""  # the earlier step that `DOUBLED` pairs it with
-    has_lasting_error: bool = False  # an outcome has had `LASTING`
+    has_lasting_error: bool = False  # an outcome has had `LASTING` (`jobs_before_1_0`)
     is_taken_for_failed: bool = False  # its job has succeeded without its result (`caught_errors`)
     transaction_offset: int = NOWHERE  # its last attempt's outcome, if that tells of a rollback
+    replaced_offset: int = NOWHERE  # an output for another effect than the last one, until that is reported
 
     @property
     def awaits_review(self) -> bool:
@@ -452,7 +453,7 @@ class Header(Record, array_like=True, gc=False):
     is_revoked: bool = False  # an operator has rolled it back although it had not failed (`schemas.rules.jobs`)
     undone_ids: str = ""  # the `UNDONE_IDS` of its job's earlier runs
     thread: str = ""  # the key of the thread to which its status is reported (`schemas.rules.threads`)
-    keeps_answer: bool = False  # a call without effect does not fail its success (`schemas.rules.abandoned_calls`)
+    keeps_answer: bool = False  # it is a chat's turn or a job, so a call without effect does not fail its success
     bookmark: str = ""  # only for its status (`schemas.rules.threads`)
     retry_within_ms: int = 0  # how long it waits for its job's retry (`transitions.waiting_jobs`)
     remember_for_ms: int = 0  # how long its end is remembered (`store.ended_jobs`)
@@ -477,8 +478,7 @@ class Header(Record, array_like=True, gc=False):
     def finishes_calls(self) -> bool:
         """Whether a later try may continue its work, so that the open calls of a silent owner are probed at once.
 
-        A turn's cut-off call is then also finished if it has begun, and a job may succeed without a call whose error it
-        has caught.
+        A turn's cut-off call is then also finished if it has begun.
         """
         is_continued = self.keeps_finished or self.retry_within_ms > 0
         return is_continued and self.rules >= RULES_OF_0_9

@@ -48,7 +48,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas.attributes.calls import LATE, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INSIDE
-from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES
+from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES, WAS_GONE
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.payload.codec import holds_lost_value
@@ -345,7 +345,24 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
         changes["undo_arguments"] = undo_arguments
         changes["generated_id"] = event.generated_id
+    if succeeded and step.outcome_offset != NOWHERE and _names_second_effect(step, event, contract):
+        changes["replaced_offset"] = step.outcome_offset
     return changes
+
+
+def _names_second_effect(step: Step, success: StepEvent, contract: Contract | None) -> bool:
+    """Whether a call that was sent again has given its undo another target, although the first may remain.
+
+    A service may have forgotten the key, or may answer a repeat with the id of that request. The first target is gone
+    if `verify` has said so or its undo has begun. A naturally idempotent call has only one effect.
+    """
+    if contract is None or contract.call.idempotency is Idempotency.NATURAL or WAS_GONE in success.attributes:
+        return False
+    if call_status(step) is not PRESENT or (step.undo is not None and step.undo.started):
+        return False
+    if step.generated_id and success.generated_id:
+        return step.generated_id != success.generated_id
+    return not contract.captures and step.undo_arguments not in (None, success.undo_arguments)
 
 
 def _had_no_effect(step: Step, new_attempt: str) -> bool:

@@ -58,6 +58,7 @@ from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Failure
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.later_updates import NO_WARNINGS
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 REVIVABLE = frozenset({"unknown", "arguments_missing", "unclassified", "no_undo"})
 """Incident kinds that a later event can resolve, by supplying the outcome, the output or the contract."""
@@ -230,6 +231,9 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         if step.may_repeat:
             step = _report_client_retry(step, offset, at_ms)
             workflow.put(step)
+        if step.replaced_offset != NOWHERE and workflow.header.rules >= RULES_OF_1_0:
+            step = _report_replaced_result(step, offset, at_ms)
+            workflow.put(step)
         if step.image_digest:
             step = _report_masked_write(workflow, step, offset, at_ms)
             workflow.put(step)
@@ -278,6 +282,16 @@ def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:
         "but an earlier try may have left another one"
     )
     return call_attempts.with_incident(replace(step, may_repeat=False), "duplicate_effect", reason, offset, at_ms)
+
+
+def _report_replaced_result(step: Step, offset: int, at_ms: int) -> Step:
+    """Report once that a call has had results for two effects, of which its undo has taken only one."""
+    reason = (
+        f"{step.tool_name} was sent again and returned another result, and its undo has covered only one of them. The "
+        f"earlier result is in the event at offset {step.replaced_offset}. Check that neither effect remains"
+    )
+    step = replace(step, replaced_offset=NOWHERE)
+    return call_attempts.with_incident(step, "duplicate_effect", reason, offset, at_ms)
 
 
 def _report_masked_write(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:

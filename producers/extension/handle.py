@@ -34,6 +34,7 @@ from amends.producers.model.ledger import History, filter_by_run
 from amends.producers.model.outcome import Call, build_outcome, not_executed
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import LATE, OWN_KEY
+from amends.schemas.attributes.jobs import UNCOMMITTED, WAS_GONE
 from amends.schemas.commands import Phase
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.keys import forward_key
@@ -285,6 +286,8 @@ class WorkflowHandle:
         result: Result = yield Invoke(key, started.step_id, started.attempt, self.config.lease_ms)
         outcome = build_outcome(started, call, result, self.config.limits, clock.wall_ms())
         if outcome.status is StepStatus.SUCCEEDED:
+            if UNCOMMITTED not in started.attributes:  # which is the only other reason for a re-send
+                outcome = replace(outcome, attributes={**outcome.attributes, WAS_GONE: "true"})
             outcome = self._scope.events.mark_open_writes(outcome)
             self.revise(outcome)
         return result, outcome

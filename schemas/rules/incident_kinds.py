@@ -304,7 +304,7 @@ _KINDS = {
         "through. Or a client retried a request by itself, and the rollback could undo only its last try. Or the "
         "probe finds the retry's effect, and cannot show whether the first request has landed too. Or a resumed "
         "workflow made a call again with other arguments. Or two agents ran the workflow at once, and both made the "
-        "call.",
+        "call. Or a call was sent again under its key and returned another id, and the rollback could undo only one.",
         at_stake="Something was done twice, or may have been, such as a charge.",
         check="Find both effects at the service.",
         press="Revert one of the two calls yourself and use `mark-undone`, or keep both with `accept-loss`. After a "
@@ -324,14 +324,13 @@ _KINDS = {
     ),
     "failed_after_success": IncidentKind(
         title="A successful workflow may be incomplete",
-        happened="The agent reported a failure after the workflow's success was confirmed. Or a chat has given its "
-        "answer, and a service has since refused a call that it had accepted. Or a job has succeeded without "
-        "redoing work that was undone after its earlier run, such as a payment, or without a call whose error it has "
-        "caught. Or a chat's later call may rely on one that got no result, and whose undo had already begun.",
+        happened="The agent reported a failure after the workflow's success was confirmed. Or a chat or a job has "
+        "ended, and a call that got a response has proved to have had no effect. Or a job has succeeded without "
+        "redoing work that was undone after its earlier run, such as a payment. "
+        "Or a chat's later call may rely on one that got no result, and whose undo had already begun.",
         at_stake="Work that the user counts on may be missing. This incident undoes nothing.",
         check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
-        "a job, check whether the skipped work is still needed, and whether the job's own records call it done. If the "
-        "job may do without such a call, list its error in the tool's `refused_by`.",
+        "a job, check whether the skipped work is still needed, and whether the job's own records call it done.",
         press="To take the work back, use `undo` on the workflow. Use `accept-loss` to close the incident.",
         decisions=_BY_HAND,
         is_notice=True,

@@ -185,6 +185,7 @@ def retry_chat(theatre, sandbox, asks=1):
     tools = protect([theatre.hold], chat="keep")
     with suppress(ConnectionError), answering("first"), tools.task(thread="chat") as task:
         task.call_tools([("hold", {"seat": "7A"}, "lost")])
+        theatre.first_turn = task.run.workflow_id
         raise ConnectionError
     sandbox.advance("2m")
     theatre.holds.clear()
@@ -200,6 +201,14 @@ def test_a_chats_retry_holds_again_under_the_first_key(sandbox):
     (told,) = retry_chat(theatre, sandbox)
     (id,) = theatre.holds
     assert (id in told, len(set(theatre.requests)), sandbox.incidents()) == (True, 1, [])
+
+
+def test_that_hold_is_released_without_an_incident_if_its_turn_is_rolled_back(sandbox):
+    theatre = Theatre()
+    retry_chat(theatre, sandbox)
+    sandbox.roll_back(theatre.first_turn)
+    sandbox.advance("1h")
+    assert (theatre.holds, theatre.released, sandbox.incidents()) == ({}, ["7A"], [])
 
 
 @pytest.mark.parametrize("options", [{"has_keys": False}, {"remembers_keys": True}])
