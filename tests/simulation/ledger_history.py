@@ -23,6 +23,7 @@ from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.children import AS_OF, CHILD_STARTED_OFFSET
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING, IN_ADVANCE
+from amends.schemas.attributes.jobs import UNANSWERED
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.undos import PROVISIONAL
 from amends.schemas.commands import Phase
@@ -138,6 +139,7 @@ class Case:
         self.answers: dict[int, list[tuple[int, int]]] = defaultdict(list)
         self.begun_dead: set[tuple[str, str]] = set()  # (step, owner) of undos that started while DEAD
         self.abandoned: dict[str, int] = {}  # step -> the first accepted report of success that left it out
+        self.caught: set[str] = set()  # the steps without whose results a job has reported success
         self._phases: dict[int, Phase] = {}
         self.policies: dict[int, Policy] = {}  # run -> the policy in its first STARTED
         self.seen: dict[int, list[Seen]] = defaultdict(list)  # run that has a policy -> all its events
@@ -307,6 +309,8 @@ class Case:
         if was_running and header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             for step_id in steps_in(event.attributes, ABANDONED):
                 self.abandoned.setdefault(step_id, offset)
+            if header.retry_within_ms:
+                self.caught.update(steps_in(event.attributes, UNANSWERED))
             if header.keeps_finished and isinstance(event, Timeout):  # its agent is gone, and has named none
                 for step in workflow.steps:
                     if not (self.present[step.step_id] or self.is_rolled_back(workflow, step.step_id)):
