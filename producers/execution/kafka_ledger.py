@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import logging
 import os
@@ -104,6 +105,8 @@ class KafkaLedger:
         return self._status_reader.shard
 
     def write(self, event: StepEvent | WorkflowEvent) -> Write:
+        if self.would_stall_loop():
+            return Unwritten("Kafka is still unreachable, and waiting for it would block the event loop")
         key, partition = _key_and_partition(event.workflow_id, self._partitions)
         self._status_reader.rouse()
         sent = self._naming_shard(event)
@@ -205,6 +208,9 @@ class KafkaLedger:
     def read_archived(self, workflow_id: str, at_ms: int) -> WorkflowEcho | None:
         with _looking_up(workflow_id):
             return self._tasks.read_archived(workflow_id, at_ms)
+
+    def would_stall_loop(self) -> bool:
+        return asyncio._get_running_loop() is not None and self._publisher.is_cut_off()
 
     def count_interruptions(self) -> int:
         return self._publisher.interruptions

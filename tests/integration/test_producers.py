@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -247,3 +248,40 @@ def test_a_broker_outage_loses_nothing(own_kafka: KafkaServer, topic_prefix: str
             charge("cus_1", 3)
         assert wf.outcome == Succeeded()
     assert WORLD == ["charge cus_1 1", "charge cus_1 3"]
+
+
+@pytest.mark.kafka
+async def test_only_the_first_synchronous_call_of_an_outage_holds_its_loop(
+    own_kafka: KafkaServer, topic_prefix: str
+) -> None:
+    WORLD.clear()
+    settings = settings_of(own_kafka, topic_prefix)
+    create_topics(settings)
+    with ExitStack() as stack:
+        stack.enter_context(Answerer(settings))
+        runtime = kafka_runtime(settings, ProducerSettings(write_within_ms=4_000, owed_within_ms=4_000))
+        stack.callback(runtime.close)
+        async with workflow("w", runtime=runtime, confirm_within="60s") as wf:
+            charge("cus_1", 1)
+            own_kafka.kill()
+            with pytest.raises(AmendsError):
+                charge("cus_1", 2)
+            began = time.monotonic()
+            with pytest.raises(LedgerUnavailable):
+                charge("cus_1", 3)
+            with pytest.raises(LedgerUnavailable, match="would block the event loop"), workflow("v", runtime=runtime):
+                charge("cus_1", 4)
+            assert time.monotonic() - began < 3
+            with pytest.raises(LedgerUnavailable):
+                await asyncio.to_thread(charge, "cus_1", 5)
+            assert time.monotonic() - began >= 4  # any other thread still waits for Kafka
+            own_kafka.restart()
+
+            def is_charged() -> bool:
+                with suppress(LedgerUnavailable):
+                    charge("cus_1", 9)
+                return len(WORLD) > 1
+
+            wait_for(is_charged, 60)
+        assert wf.outcome == Succeeded()
+    assert WORLD == ["charge cus_1 1", "charge cus_1 9"]

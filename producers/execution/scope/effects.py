@@ -189,6 +189,8 @@ class Scope:
             return None
         if (late_start := self.late_start) is not None and isinstance(effect, AwaitStatus):
             late_start.run()
+        if isinstance(effect, AwaitPendingWrites) and self._checker is not None and self._checker.would_stall_loop():
+            return False
         if isinstance(effect, _LOOKS):
             found = self.status.changed.wait(*self._looked_for(effect))
             if found is None and self._awaits_start(effect):

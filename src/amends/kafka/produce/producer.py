@@ -135,6 +135,8 @@ class ProducerClient:
     def __init__(self, settings: KafkaSettings, *, deadline_ms: int, queue_max: int, gather_ms: int = 0) -> None:
         self.pid = os.getpid()
         self.broken = False
+        self.is_cut_off = False
+        """A record has failed while no broker was connected, and none has been connected since."""
         self.interruptions = 0
         """Grows when a connection fails or is closed, after the first record has had a result."""
         self._disconnects: Mapping[str, int] = {}
@@ -325,6 +327,7 @@ class ProducerClient:
             self.interruptions += self._has_result.is_set()  # an orderly close reports no error
         self._disconnects = disconnects
         is_connected = any(b["state"] == "UP" and b["source"] != "internal" for b in statistics["brokers"].values())
+        self.is_cut_off = not is_connected and (self.is_cut_off or bool(self._undecided))
         # Queued records keep their client until one fails, because those of a new client could overtake them.
         may_judge = is_connected or self._undecided or not self._open
         if may_judge and self._watch.is_lost(is_connected, time.monotonic()):
