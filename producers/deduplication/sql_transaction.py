@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from enum import Enum, auto
 
 EndWrite = Callable[[bool], None]
 """Reports whether a write has been committed. It is called once."""
@@ -23,7 +24,7 @@ _NEVER_WRITES = re.compile(
 )
 """The keywords and the common built-in functions that are followed by a parenthesis."""
 _CONTROL = re.compile(
-    r"\s*(?P<verb>begin|start|commit|end|rollback|abort|savepoint|release)\b"
+    r"(?:\s|--.*|/\*.*?\*/)*+(?P<verb>begin|start|commit|end|rollback|abort|savepoint|release)\b"
     r"""(?:\s+(?:transaction|work|(?P<to>to)|savepoint)\b)*\s*["`]?(?P<name>[^\s"`;]*)""",
     re.IGNORECASE,
 )
@@ -62,11 +63,25 @@ def is_end(sql: str) -> bool:
     return match is not None and not match["to"] and match["verb"].lower() not in ("savepoint", "release")
 
 
+def is_commit(sql: str) -> bool:
+    match = _CONTROL.match(sql)
+    return match is not None and match["verb"].lower() in ("commit", "end")
+
+
+class Status(Enum):
+    """The state of a connection's transaction, as its driver reports it."""
+
+    IDLE = auto()
+    OPEN = auto()
+    ABORTED = auto()
+
+
 class SqlTransaction:
     """The open writes of one connection, and the savepoints that were made after them."""
 
     def __init__(self) -> None:
         self._entries: list[EndWrite | str] = []
+        self.is_aborted = False  # PostgreSQL then answers COMMIT with a rollback, and raises nothing
 
     @property
     def is_followed(self) -> bool:
@@ -75,10 +90,18 @@ class SqlTransaction:
 
     def add(self, end: EndWrite) -> None:
         """Note a write or a call."""
-        self._entries.append(end)
+        if end not in self._entries[-1:]:
+            self._entries.append(end)
 
-    def note(self, sql: str) -> None:
-        """Note a statement, and report the writes that it has committed or rolled back."""
+    def expect(self, sql: str, status: Status) -> None:
+        """Note the status before a statement. If the transaction has ended unseen, its writes are not committed."""
+        if status is Status.ABORTED and is_commit(sql):
+            self.is_aborted = True
+        elif status is Status.IDLE and not sql.lower().startswith("commit prepared"):
+            self.note("rollback", status)
+
+    def note(self, sql: str, status: Status) -> None:
+        """Note a statement that has succeeded and left this status, and report the writes that it has ended."""
         match = _CONTROL.match(sql) if self._entries else None
         if match is None:
             return
@@ -87,6 +110,8 @@ class SqlTransaction:
         places = [place for place, entry in enumerate(self._entries) if entry == name]
         if verb == "savepoint":
             self._entries.append(name)
+        elif verb == "release" and status is Status.IDLE:  # in SQLite, the outermost savepoint is a transaction
+            self.note("commit", status)
         elif verb == "release":
             if places:
                 del self._entries[places[-1]]
@@ -94,6 +119,8 @@ class SqlTransaction:
             kept = places[-1] + 1 if match["to"] and places else 0
             ended = self._entries[kept:]
             del self._entries[kept:]
+            is_committed = is_commit(sql) and not self.is_aborted
+            self.is_aborted = False
             for entry in ended:
                 if not isinstance(entry, str):
-                    entry(verb in ("commit", "end"))
+                    entry(is_committed)

@@ -1,8 +1,7 @@
 """Wraps the methods through which each database driver sends its statements, for `driver_transactions`.
 
-A driver is wrapped at the first job, turn or call after the program has imported it. But the C types of `sqlite3` and
-psycopg2 cannot be patched, so only new connections can get a subclass. A program often connects while it starts, so
-those two are imported and wrapped with this module, if they are installed.
+A driver is wrapped at the first job, turn or call after the program has imported it. But `sqlite3` and psycopg2 have no
+inner method to wrap, and a program may keep a bound method, so those two are imported and wrapped with this module.
 """
 
 from __future__ import annotations
@@ -11,17 +10,27 @@ import functools
 import importlib
 import logging
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import Any
 
-from amends.producers.deduplication.sql_transaction import from_mysql, read_text
-from amends.producers.execution.driver_transactions import IsOpen, note_statement, noting, observe
+from amends.producers.deduplication.sql_transaction import Status, from_mysql, is_commit, read_text
+from amends.producers.execution.driver_transactions import (
+    ReadStatus,
+    note_abort,
+    note_statement,
+    noting,
+    observe,
+    read_statement,
+)
+from amends.producers.execution.method_hooks import wrap
 
 logger = logging.getLogger(__name__)
 
-_ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(1, 4)  # libpq's statuses
+_IDLE, _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(4)  # libpq's statuses
+_OF_LIBPQ = {_ACTIVE: Status.OPEN, _IN_TRANSACTION: Status.OPEN, _IN_ERROR: Status.ABORTED}
+_SQLITE_LEGACY = -1  # the value of `autocommit` with which a script first commits
 _MYSQL_IN_TRANSACTION = 1
 _MYSQL_ROLLBACKS = ("rollback", "close", "disconnect", "ensure_closed", "cmd_reset_connection", "connect", "_connect")
 """The methods after which a transaction is gone. They include a pool's reset, and a reconnection."""
@@ -39,118 +48,133 @@ def listen_to_drivers() -> None:
 
 def _listen_to_sqlalchemy(sqlalchemy: Any) -> None:
     is_autocommit = sqlalchemy.engine.Connection._is_autocommit_isolation
-
-    def is_open(connection: Any) -> bool:
-        return bool(connection.in_transaction() and not is_autocommit(connection))
-
+    status = _read_flag(lambda connection: connection.in_transaction() and not is_autocommit(connection))
     listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.engine.Engine)
-    listen("after_cursor_execute", lambda connection, _, sql, *__: note_statement(connection, sql, is_open))
-    listen("rollback", lambda connection: note_statement(connection, "rollback", is_open))
-    observe(sqlalchemy.engine.RootTransaction, "commit", is_open, lambda _: "commit")  # its event comes too early
+    listen("after_cursor_execute", lambda connection, _, sql, *__: note_statement(connection, sql, status))
+    listen("rollback", lambda connection: note_statement(connection, "rollback", status))
+    observe(sqlalchemy.engine.RootTransaction, "commit", status, lambda _: "commit")  # its event comes too early
 
 
 def _listen_to_psycopg(psycopg: Any) -> None:
-    def is_open(connection: Any) -> bool:
-        status = connection.pgconn.transaction_status
-        return status in (_IN_TRANSACTION, _IN_ERROR) or (status == _ACTIVE and not connection.autocommit)
+    def status(connection: Any) -> Status:
+        return _OF_LIBPQ.get(connection.pgconn.transaction_status, Status.OPEN if connection._pipeline else Status.IDLE)
 
-    def find_command(connection: Any, command: object, *_: object) -> object:
-        return "rollback" if command == b"COMMIT" and connection.pgconn.transaction_status == _IN_ERROR else command
+    def unless_queued(sender: Any, sql: object, *_: object) -> str:
+        connection = sender.connection
+        text = read_statement(connection, sql)
+        is_queued = connection._pipeline and status(connection) is Status.OPEN
+        return "" if is_queued and is_commit(text) else text
+
+    def find_commit(cursor: Any, sql: object, *_: object) -> str:
+        text = unless_queued(cursor, sql)
+        return text if is_commit(text) else ""
+
+    def unless_commit(cursor: Any, sql: object, *_: object) -> str:
+        text = read_statement(cursor, sql)
+        return "" if is_commit(text) else text
+
+    @contextmanager
+    def reading(pipeline: Any, *_: object) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            note_abort(pipeline._conn)
+            raise
+
+    @contextmanager
+    def syncing(pipeline: Any) -> Iterator[None]:
+        """In a pipeline, only a sync confirms a commit. That also holds for a statement in autocommit mode."""
+        try:
+            with reading(pipeline):
+                yield
+        finally:
+            if pipeline.pgconn.transaction_status == _IDLE:
+                note_statement(pipeline._conn, "commit", status)
 
     for connection, cursor in ((psycopg.Connection, psycopg.Cursor), (psycopg.AsyncConnection, psycopg.AsyncCursor)):
-        observe(connection, "_exec_command", is_open, find_command)  # the driver's own BEGIN, SAVEPOINT and COMMIT
-        observe(connection, "close", is_open, lambda _: "rollback")
-        observe(cursor, "_convert_query", is_open)  # each kind of cursor calls this before it sends a statement
+        observe(connection, "_exec_command", status, unless_queued)  # the driver's own BEGIN, SAVEPOINT and COMMIT
+        observe(connection, "close", status, lambda _: "rollback")
+        observe(cursor, "_convert_query", status, unless_commit)  # each kind of cursor calls this before it sends
+        observe(cursor, "_execute_gen", status, find_commit)
+    for pipeline in (psycopg.Pipeline, psycopg.AsyncPipeline):
+        wrap(pipeline, "_process_results", reading)
+        wrap(pipeline, "_sync_gen", syncing)
+        wrap(pipeline, "_exit_gen", syncing)
 
 
 def _listen_to_asyncpg(asyncpg: Any) -> None:
-    def is_open(connection: Any) -> bool:
-        return not connection.is_closed() and connection.is_in_transaction()
+    status = _read_flag(lambda connection: not connection.is_closed() and connection.is_in_transaction())
+    original = asyncpg.Connection.execute
 
+    @functools.wraps(original)
+    async def execute(connection: Any, *arguments: Any, **keywords: Any) -> Any:
+        answer = await original(connection, *arguments, **keywords)
+        if answer == "ROLLBACK":  # only this shows that a COMMIT has met an aborted transaction
+            note_abort(connection)
+        return answer
+
+    asyncpg.Connection.execute = execute
     prepared = asyncpg.prepared_stmt.PreparedStatement
-    observe(asyncpg.Connection, "execute", is_open)
-    observe(asyncpg.Connection, "close", is_open, lambda *_: "rollback")
+    observe(asyncpg.Connection, "execute", status)
+    observe(asyncpg.Connection, "close", status, lambda *_: "rollback")
     for name in ("copy_to_table", "copy_records_to_table"):
-        observe(asyncpg.Connection, name, is_open, lambda *_: "insert")
+        observe(asyncpg.Connection, name, status, lambda *_: "insert")
     for name in vars(prepared).keys() & {"executemany", "fetch", "fetchmany", "fetchrow", "fetchval"}:
-        observe(asyncpg.Connection, name, is_open)
-        observe(prepared, name, is_open, lambda statement, *_: statement._query)
+        observe(asyncpg.Connection, name, status)
+        observe(prepared, name, status, lambda statement, *_: statement._query)
 
 
 def _listen_to_psycopg2(psycopg2: Any) -> None:
-    def is_open(connection: Any) -> bool:
-        return not connection.closed and connection.info.transaction_status in (_IN_TRANSACTION, _IN_ERROR)
+    def status(connection: Any) -> Status:
+        return _OF_LIBPQ.get(connection.info.transaction_status, Status.IDLE)
 
-    @functools.lru_cache(maxsize=64)  # OpenTelemetry makes a class for each connection
-    def derive_cursor(base: type) -> type:
-        derived = _derive(base, is_open, "execute", "executemany", "copy_expert")
-        observe(derived, "copy_from", is_open, lambda *_: "insert")
-        observe(derived, "callproc", is_open, lambda *_: "select procedure()")
-        return derived
-
-    class Connection(psycopg2.extensions.connection):  # type: ignore[misc]
-        def cursor(self, name: Any = None, cursor_factory: Any = None, *arguments: Any, **keywords: Any) -> Any:
-            base = cursor_factory or self.cursor_factory or psycopg2.extensions.cursor
-            return super().cursor(name, derive_cursor(base) if isinstance(base, type) else base, *arguments, **keywords)
-
-    def connect(dsn: str, connection_factory: Any = None, **keywords: Any) -> Any:
-        return original(dsn, connection_factory=connection_factory or Connection, **keywords)
-
-    def find_commit(connection: Any) -> str:
-        return "rollback" if connection.info.transaction_status == _IN_ERROR else "commit"
-
-    _take_name(Connection)
-    observe(Connection, "commit", is_open, find_commit)
+    connection, cursor = psycopg2.extensions.connection, psycopg2.extensions.cursor
+    for name in ("execute", "executemany", "copy_expert"):
+        observe(cursor, name, status)
+    observe(cursor, "copy_from", status, lambda *_: "insert")
+    observe(cursor, "callproc", status, lambda *_: "select procedure()")
+    observe(connection, "commit", status, lambda _: "commit")
     for name in ("rollback", "close"):
-        observe(Connection, name, is_open, lambda _: "rollback")
-    original = psycopg2._connect  # `psycopg2.connect` looks this up, also where it was imported by name
-    psycopg2._connect = connect
+        observe(connection, name, status, lambda _: "rollback")
 
 
 def _listen_to_sqlite(sqlite3: Any) -> None:
-    is_open = _unless_closed(attrgetter("in_transaction"))
-    cursor_class = _derive(sqlite3.Cursor, is_open, "execute", "executemany")
+    status = _read_flag(attrgetter("in_transaction"))
 
-    def find_script(cursor: Any, script: object = "", *_: object) -> object:
-        return "commit" if cursor.connection.autocommit == sqlite3.LEGACY_TRANSACTION_CONTROL else script
+    def read_mode(connection: Any) -> object:
+        return getattr(connection, "autocommit", _SQLITE_LEGACY)  # pysqlite3 has only that mode
 
-    observe(cursor_class, "executescript", is_open, find_script)
+    def find_end(connection: Any, error: object = None, *_: object) -> str:
+        if read_mode(connection) is True:  # these methods then do nothing, even after BEGIN
+            return ""
+        return "commit" if error is None else "rollback"
 
-    class Connection(sqlite3.Connection):  # type: ignore[misc]
-        def cursor(self, factory: Any = cursor_class) -> Any:
-            return super().cursor(factory)
+    def find_implied(sender: Any, *_: object) -> str:
+        return "commit" if read_mode(getattr(sender, "connection", sender)) == _SQLITE_LEGACY else ""
 
-        # The built-in shortcuts return a plain cursor, whose further statements would not be seen.
-        def execute(self, *arguments: Any) -> Any:
-            return self.cursor().execute(*arguments)
+    @contextmanager
+    def leaving(connection: Any, *_: object) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error:  # after a refused commit, the block rolls back and may begin another transaction
+            note_statement(connection, "rollback", status)
+            raise
 
-        def executemany(self, *arguments: Any) -> Any:
-            return self.cursor().executemany(*arguments)
-
-        def executescript(self, *arguments: Any) -> Any:
-            return self.cursor().executescript(*arguments)
-
-    class Connect:  # like the built-in function, and unlike one of ours, it never becomes a method
-        def __call__(self, *arguments: Any, **keywords: Any) -> Any:
-            return original(*arguments, **(keywords if len(arguments) > 5 else {"factory": Connection, **keywords}))
-
-        def __reduce__(self) -> str:
-            return "connect"
-
-    _take_name(Connection)
-    observe(Connection, "commit", is_open, lambda _: "commit")
+    wrap(sqlite3.Connection, "__exit__", leaving)
+    for sender in (sqlite3.Connection, sqlite3.Cursor):
+        observe(sender, "executescript", status, find_implied)
+        for name in ("execute", "executemany", "executescript"):
+            observe(sender, name, status)
+    for name in ("commit", "__exit__"):
+        observe(sqlite3.Connection, name, status, find_end)
     for name in ("rollback", "close"):
-        observe(Connection, name, is_open, lambda _: "rollback")
-    observe(Connection, "__exit__", is_open, lambda _, kind, *__: "commit" if kind is None else "rollback")
-    original = sqlite3.connect  # `sqlite3.dbapi2` keeps this, because the ORMs that use it are watched themselves
-    sqlite3.connect = functools.update_wrapper(Connect(), original, ("__name__", "__qualname__", "__doc__"))
-    sqlite3.connect.__module__ = "sqlite3"
+        observe(sqlite3.Connection, name, status, lambda _: "rollback")
 
 
 def _listen_to_aiosqlite(aiosqlite: Any) -> None:
     """Watch aiosqlite in the caller's task, because the thread in which it calls `sqlite3` knows no job."""
     original = aiosqlite.Connection._execute
-    is_open = _unless_closed(attrgetter("in_transaction"))
+    status = _read_flag(attrgetter("in_transaction"))
     ends = {"commit": "commit", "executescript": "commit", "rollback": "rollback", "close": "rollback"}
 
     def find_sql(connection: Any, function: Any, arguments: tuple[Any, ...]) -> object:
@@ -164,74 +188,61 @@ def _listen_to_aiosqlite(aiosqlite: Any) -> None:
 
     @functools.wraps(original)
     async def execute(connection: Any, function: Any, *arguments: Any, **keywords: Any) -> Any:
-        with noting(connection, find_sql(connection, function, arguments), is_open):
+        with noting(connection, find_sql(connection, function, arguments), status):
             return await original(connection, function, *arguments, **keywords)
 
     aiosqlite.Connection._execute = execute
 
 
 def _listen_to_pg8000(core: Any) -> None:
-    is_open = _unless_closed(lambda connection: connection._usock and connection._transaction_status != b"I")
+    status = _read_flag(lambda connection: connection._usock and connection._transaction_status != b"I")
     for name in ("execute_simple", "execute_unnamed"):
-        observe(core.CoreConnection, name, is_open)
-    observe(core.CoreConnection, "execute_named", is_open, lambda *arguments: arguments[-1])
-    observe(core.CoreConnection, "close", is_open, lambda _: "rollback")
+        observe(core.CoreConnection, name, status)
+    observe(core.CoreConnection, "execute_named", status, lambda *arguments: arguments[-1])
+    observe(core.CoreConnection, "close", status, lambda _: "rollback")
 
 
 def _listen_to_pymysql(module: Any) -> None:
     """Also serves aiomysql. Neither reads the server's status after a result set, so that flag can be stale."""
 
-    def read_status(connection: Any) -> object:
+    def is_open(connection: Any) -> object:
         is_closed = connection.closed if hasattr(connection, "closed") else not connection.open
         return not is_closed and (not connection.get_autocommit() or connection.server_status & _MYSQL_IN_TRANSACTION)
 
-    _observe_mysql(module.Connection, _unless_closed(read_status), "query")
+    _observe_mysql(module.Connection, _read_flag(is_open), "query")
 
 
 def _listen_to_mysqlclient(module: Any) -> None:
-    is_open = _unless_closed(lambda connection: connection.open and not connection.get_autocommit())
-    _observe_mysql(module.Connection, is_open, "query")
+    status = _read_flag(lambda connection: connection.open and not connection.get_autocommit())
+    _observe_mysql(module.Connection, status, "query")
 
 
 def _listen_to_connector(connector: Any) -> None:
-    is_open = _unless_closed(attrgetter("in_transaction"))
-    _observe_mysql(connector.MySQLConnection, is_open, "cmd_query")
-    observe(connector.cursor.MySQLCursorPrepared, "execute", is_open)
-    observe(connector.cursor.MySQLCursor, "callproc", is_open, lambda *_: "call")
+    status = _read_flag(attrgetter("in_transaction"))
+    _observe_mysql(connector.MySQLConnection, status, "cmd_query")
+    observe(connector.cursor.MySQLCursorPrepared, "execute", status)
+    observe(connector.cursor.MySQLCursor, "callproc", status, lambda *_: "call")
     if connector.HAVE_CEXT:
-        _observe_mysql(connector.CMySQLConnection, is_open, "cmd_query")
-        observe(connector.cursor_cext.CMySQLCursorPrepared, "execute", is_open)
+        _observe_mysql(connector.CMySQLConnection, status, "cmd_query")
+        observe(connector.cursor_cext.CMySQLCursorPrepared, "execute", status)
 
 
-def _observe_mysql(owner: type, is_open: IsOpen, sender: str) -> None:
-    observe(owner, sender, is_open, lambda _, sql, *__: from_mysql(read_text(sql)))
+def _observe_mysql(owner: type, status: ReadStatus, sender: str) -> None:
+    observe(owner, sender, status, lambda _, sql, *__: from_mysql(read_text(sql)))
     for name in ("begin", "commit", *_MYSQL_ROLLBACKS):
         sql = "rollback" if name in _MYSQL_ROLLBACKS else "commit"  # BEGIN first commits an open transaction
         if hasattr(owner, name):
-            observe(owner, name, is_open, lambda *_, sql=sql: sql)
+            observe(owner, name, status, lambda *_, sql=sql: sql)
 
 
-def _unless_closed(read_status: Callable[[Any], object]) -> IsOpen:
-    def is_open(connection: Any) -> bool:
+def _read_flag(is_open: Callable[[Any], object]) -> ReadStatus:
+    def status(connection: Any) -> Status:
         with suppress(Exception):  # each driver has its own error for a closed connection
-            return bool(read_status(connection))
-        return False
+            if is_open(connection):
+                return Status.OPEN
+        return Status.IDLE
 
-    return is_open
-
-
-def _take_name(derived: type) -> None:
-    """Name a class like its base, because libraries recognise a driver by the module of its connection."""
-    for name in ("__module__", "__name__", "__qualname__"):
-        setattr(derived, name, getattr(derived.__base__, name))
-
-
-def _derive(base: type, is_open: IsOpen, *names: str) -> type:
-    derived = type("", (base,), {})
-    _take_name(derived)
-    for name in names:
-        observe(derived, name, is_open)
-    return derived
+    return status
 
 
 _unwrapped: dict[str, Callable[[Any], None]] = {

@@ -1,173 +1,210 @@
-"""Notices when a tool writes in its caller's open transaction through a database driver or SQLAlchemy's Core.
+"""Follows the writes that a tool leaves in a connection's open transaction.
 
 `deduplication.open_writes` says why, and `driver_hooks` knows each driver. The wrappers only observe: they send
-nothing, and change no result.
+nothing, and change no result. If an ORM and its driver both follow a write, both must confirm its commit.
 """
 
 from __future__ import annotations
 
-import functools
-import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from typing import Any, NamedTuple
-from weakref import ProxyType, WeakKeyDictionary, ref
+from dataclasses import dataclass, field
+from typing import Any
+from weakref import ProxyType, WeakKeyDictionary, WeakValueDictionary, ref
 
-from amends.producers.deduplication.capture_tables import capture_tables
+from amends.producers.deduplication.capture_tables import CaptureTables, capture_tables
 from amends.producers.deduplication.sql_transaction import (
     BeginCall,
     EndWrite,
     SqlTransaction,
+    Status,
     calls_function,
     is_end,
     is_write,
     read_text,
 )
-from amends.producers.execution.orm_transactions import begin_own_write, is_in_callers_flush, is_in_orm_transaction
+from amends.producers.execution.django_transactions import find_own_writes, is_held_by_test, list_atomic_connections
+from amends.producers.execution.method_hooks import wrap
 from amends.tools.calling.blocks import find_owner
 
-IsOpen = Callable[[Any], bool]
-"""Returns whether a connection is in a transaction."""
+ReadStatus = Callable[[Any], Status]
 
 _DEADLOCK = (1213,)  # MySQL has then rolled the transaction back, but its error carries no status
 
 
-class _Write(NamedTuple):
-    is_open: IsOpen
+@dataclass(eq=False)
+class _Write:
+    read_status: ReadStatus
     is_certain: bool  # otherwise the tool has called a function, which may only read
+    is_lost: bool = False
+
+    def end(self, is_committed: bool) -> None:
+        """Notice a rollback by other code while the tool is running, as after the failure of a parallel call."""
+        watch = current_watch.get()
+        if not is_committed and (watch is None or self not in watch.writes.values()):
+            self.is_lost = self.is_certain
 
 
-_transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection
-_written: ContextVar[dict[Any, _Write] | None] = ContextVar("amends_written_connections", default=None)
-"""The connections on which the running tool has an open write."""
+@dataclass(eq=False)
+class Watch:
+    """What a running tool has written and not committed."""
+
+    tables: CaptureTables | None
+    writes: dict[Any, _Write] = field(default_factory=dict)  # by connection
+    sessions: set[Any] = field(default_factory=set)  # those in which it has changed an object
+    callers_changes: dict[Any, object] = field(default_factory=dict)  # by session, what was unflushed before it
+    is_lost: bool = False  # other code has discarded its changes to a session
+
+    def take(self, inner: Watch) -> None:
+        """Count the writes of an inner tool, a thread or a flush as this tool's."""
+        self.is_lost |= inner.is_lost
+        self.sessions |= inner.sessions
+        for connection, write in list(inner.writes.items()):
+            if write.is_certain or connection not in self.writes:
+                self.writes[connection] = write
+
+    def follow(self, begin: BeginCall) -> None:
+        """Make a call await the commit of each write."""
+        writes = list(self.writes.items())
+        if self.is_lost or any(write.is_lost for _, write in writes):
+            begin(True)  # no commit will ever confirm it
+        for connection, write in writes:
+            if write.read_status(connection) is not Status.IDLE and not is_held_by_test(connection):
+                _follow(connection, begin(write.is_certain or None))
+
+
+current_watch: ContextVar[Watch | None] = ContextVar("amends_watch", default=None)
+_transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection, or its stand-in
+_stand_ins: WeakValueDictionary[int, Any] = WeakValueDictionary()  # by the id of a connection
 _last_followed: ContextVar[ref[SqlTransaction] | None] = ContextVar("amends_last_transaction", default=None)
 
 
-def is_in_driver_transaction() -> bool:
-    """Return whether the caller or an earlier tool has written in a transaction that is still open."""
-    transaction = _find_last_followed()
-    return transaction is not None and transaction.is_followed
-
-
 @contextmanager
-def watch_drivers(begin: BeginCall, orms: set[Any]) -> Iterator[None]:
-    """Surround a tool. An ORM decides for the connections in `orms`: in a test, its commit may never reach them."""
-    around = _find_last_followed()
-    written: dict[Any, _Write] = {}
-    token = _written.set(written)
+def watching(watch: Watch | None, outer: Watch | None = None) -> Iterator[None]:
+    """Collect a block's writes. They are writes of `outer` too, because its replay would skip the block."""
+    token = current_watch.set(watch)
     try:
         yield
     finally:
-        _written.reset(token)
-        for connection, write in list(written.items()):
-            if connection not in orms and write.is_open(connection):
-                _follow(connection, begin(write.is_certain or None))
-                _note_write(connection, write)  # a replay of the tool that has called this one would skip it
-        if around is not None and around.is_followed and not written:
-            around.add(begin(False))
+        current_watch.reset(token)
+        if watch and outer:
+            outer.take(watch)
+
+
+def find_callers_transaction() -> SqlTransaction | None:
+    """Return the transaction that this thread or task has last written in, if it is still open."""
+    reference = _last_followed.get()
+    transaction = None if reference is None else reference()
+    return transaction if transaction is not None and transaction.is_followed else None
 
 
 def _follow(connection: Any, end: EndWrite) -> None:
-    transaction = _transactions.setdefault(connection, SqlTransaction())
+    _last_followed.set(ref(_add(connection, end)))
+
+
+def _add(connection: Any, end: EndWrite) -> SqlTransaction:
+    if (key := _find_key(connection)) is None:
+        key = _stand_ins[id(connection)] = lambda *_: 0
+        connection.create_collation("amends", key)  # the connection now keeps its stand-in alive
+    transaction = _transactions.setdefault(key, SqlTransaction())
     transaction.add(end)
-    _last_followed.set(ref(transaction))
+    return transaction
 
 
-def _find_last_followed() -> SqlTransaction | None:
-    """Return the transaction that this thread or task has last written in, unless its connection has been dropped."""
-    reference = _last_followed.get()
-    return None if reference is None else reference()
+def _find_key(connection: Any) -> Any:
+    """A connection of `sqlite3` takes no weak reference, and a strong one would keep a dropped connection's locks."""
+    return connection if type(connection).__weakrefoffset__ else _stand_ins.get(id(connection))
+
+
+def _find_transaction(connection: Any) -> SqlTransaction | None:
+    key = _find_key(connection)
+    return None if key is None else _transactions.get(key)
 
 
 def _is_idle() -> bool:
-    return find_owner() is None and _written.get() is None and not _transactions
+    return find_owner() is None and current_watch.get() is None and not _transactions
 
 
-def note_statement(connection: Any, sql: object, is_open: IsOpen) -> None:
-    """Note a statement that a connection has sent."""
+def read_statement(connection: Any, sql: Any) -> str:
+    return read_text(sql.as_string(connection) if hasattr(sql, "as_string") else sql)
+
+
+def note_abort(connection: Any) -> None:
+    """Note that the server will not commit a connection's transaction, unless it returns to a savepoint."""
+    if (transaction := _find_transaction(connection)) is not None:
+        transaction.is_aborted = True
+
+
+def note_statement(connection: Any, sql: object, read_status: ReadStatus) -> None:
+    """Note a statement that has succeeded."""
     if _is_idle():
         return
-    if hasattr(sql, "as_string"):
-        sql = sql.as_string(connection)
-    text = read_text(sql)
-    if (transaction := _transactions.get(connection)) is not None:
-        transaction.note(text)
+    text = read_statement(connection, sql)
+    status = read_status(connection)
+    if (transaction := _find_transaction(connection)) is not None:
+        transaction.note(text, status)
         if not transaction.is_followed:  # the connection's next transaction may be another job's
-            _transactions.pop(connection, None)
+            _transactions.pop(_find_key(connection), None)
     if (tables := capture_tables.get()) is not None:
         tables.note_statement(text)
-    if (written := _written.get()) is None:
-        _note_outside_tool(connection, text, is_open)
-    elif is_end(text) or not is_open(connection):
-        written.pop(connection, None)
-        if tables is not None:
-            tables.written.pop(connection, None)
-    elif is_in_callers_flush():
+    if (watch := current_watch.get()) is None:
+        _note_outside_tool(connection, text, status)
         return
-    elif is_write(text):
-        _note_write(connection, _Write(is_open, is_certain=True))
-        if tables is not None:
-            tables.note_write(connection, text)
-    elif calls_function(text):
-        _note_write(connection, _Write(is_open, is_certain=False))
-
-
-def _note_write(connection: Any, write: _Write) -> None:
-    """Note a write of the running tool, if there is one."""
-    written = _written.get()
-    if written is not None and (write.is_certain or connection not in written):
-        written[connection] = write
-
-
-def _note_outside_tool(connection: Any, text: str, is_open: IsOpen) -> None:
-    if is_in_orm_transaction():  # an ORM follows its own transactions
+    if is_end(text) or status is Status.IDLE:
+        watch.writes.pop(connection, None)
+        if watch.tables is not None:
+            watch.tables.written.pop(connection, None)
+    is_certain = is_write(text)
+    if status is Status.IDLE or not (is_certain or calls_function(text)):
         return
-    if (end := begin_own_write(text, follows_any=connection not in _transactions)) is None:
+    write = watch.writes.setdefault(connection, _Write(read_status, is_certain))
+    write.is_certain |= is_certain
+    _add(connection, write.end)
+    if is_certain and watch.tables is not None:
+        watch.tables.note_write(connection, text)
+
+
+def _note_outside_tool(connection: Any, text: str, status: Status) -> None:
+    own_writes = find_own_writes()
+    if own_writes is None or list_atomic_connections():  # Django follows its own transactions
         return
-    if is_open(connection):
-        _follow(connection, end)
-    else:
-        end(True)
+    end = own_writes.begin(text)
+    if status is Status.IDLE:
+        if end is not None:
+            end(True)
+    elif is_write(text):  # the job's later calls are inside this transaction
+        _follow(connection, end or _ignore)
+
+
+def _ignore(_: bool) -> None:
+    pass
 
 
 @contextmanager
-def noting(connection: Any, sql: object, is_open: IsOpen) -> Iterator[None]:
+def noting(connection: Any, sql: object, read_status: ReadStatus) -> Iterator[None]:
     """Surround the sending of a statement."""
+    key = _find_key(connection)  # closing a connection would drop its stand-in too early
+    if key is not None and (transaction := _transactions.get(key)) is not None:
+        transaction.expect(read_text(sql), read_status(connection))
     try:
         yield
     except BaseException as error:
-        if error.args[:1] == _DEADLOCK or not is_open(connection):  # as after a COMMIT that the server has refused
-            note_statement(connection, "rollback", is_open)
+        if error.args[:1] == _DEADLOCK or read_status(connection) is Status.IDLE:  # as after a refused COMMIT
+            note_statement(connection, "rollback", read_status)
         raise
-    note_statement(connection, sql, is_open)
+    note_statement(connection, sql, read_status)
 
 
-def observe(owner: type, name: str, is_open: IsOpen, find_sql: Callable[..., object] | None = None) -> None:
+def observe(owner: type, name: str, read_status: ReadStatus, find_sql: Callable[..., object] | None = None) -> None:
     """Wrap a method that sends its first argument, or else the statement that `find_sql` returns for its arguments."""
-    original = getattr(owner, name)
 
-    def sending(sender: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> AbstractContextManager[None]:
+    def sending(sender: Any, *given: object) -> AbstractContextManager[None] | None:
+        if _is_idle():
+            return None
         connection = getattr(sender, "connection", None) or getattr(sender, "_connection", None) or sender
         if isinstance(connection, ProxyType):  # a cursor of Connector/Python has only this
             connection = connection.get_self()
-        given = (*arguments, *keywords.values())
-        return noting(connection, find_sql(sender, *given) if find_sql else next(iter(given), ""), is_open)
+        return noting(connection, find_sql(sender, *given) if find_sql else next(iter(given), ""), read_status)
 
-    def method(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        if _is_idle():
-            return original(sender, *arguments, **keywords)
-        with sending(sender, arguments, keywords):
-            return original(sender, *arguments, **keywords)
-
-    async def coroutine(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        with sending(sender, arguments, keywords):
-            return await original(sender, *arguments, **keywords)
-
-    def generator(sender: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        with sending(sender, arguments, keywords):
-            return (yield from original(sender, *arguments, **keywords))
-
-    is_generator = inspect.isgeneratorfunction(original)
-    wrapper = generator if is_generator else coroutine if inspect.iscoroutinefunction(original) else method
-    setattr(owner, name, functools.wraps(original)(wrapper))
+    wrap(owner, name, sending)

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
+from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import BeginCall
+from amends.producers.execution.django_transactions import list_atomic_connections, listen_to_django, watch_atomic_block
 from amends.producers.execution.driver_hooks import listen_to_drivers
-from amends.producers.execution.driver_transactions import is_in_driver_transaction, watch_drivers
-from amends.producers.execution.orm_transactions import is_in_orm_transaction, listen_to_orms, watch_orms
+from amends.producers.execution.driver_transactions import Watch, current_watch, find_callers_transaction, watching
+from amends.producers.execution.method_hooks import wrap
+from amends.producers.execution.session_transactions import list_open_sessions, listen_to_sessions, watch_sessions
 
 logger = logging.getLogger(__name__)
 
@@ -21,8 +28,31 @@ _warned: set[str] = set()
 def listen_to_databases() -> None:
     """Begin to follow sessions and drivers, before a job opens the transaction in which its tools may write."""
     listen_to_drivers()
-    listen_to_orms()
+    listen_to_django()
+    if "sqlalchemy.orm" in sys.modules:
+        listen_to_sessions()
+    _listen_to_threads()
     _warn_of_unwatched_drivers()
+
+
+@functools.cache
+def _listen_to_threads() -> None:
+    """Watch the work that a tool gives to another thread, which does not inherit its context."""
+    original = ThreadPoolExecutor.submit
+
+    @functools.wraps(original)
+    def submit(executor: Any, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        if (tool := current_watch.get()) is None:
+            return original(executor, function, *arguments, **keywords)
+        with watching(None):  # a worker that starts now will serve other callers too
+            return original(executor, watching(tool)(function), *arguments, **keywords)
+
+    def starting(thread: Any) -> None:
+        if (tool := current_watch.get()) is not None:  # its writes count once it ends, or it may be serving others
+            thread.run = watching(Watch(tool.tables), tool)(thread.run)
+
+    ThreadPoolExecutor.submit = submit  # type: ignore[assignment]
+    wrap(threading.Thread, "start", starting)
 
 
 def _warn_of_unwatched_drivers() -> None:
@@ -40,25 +70,41 @@ def _warn_of_unwatched_drivers() -> None:
 
 def is_in_transaction() -> bool:
     """Return whether the caller has an open transaction, in which a tool could write."""
-    return is_in_orm_transaction() or is_in_driver_transaction()
+    return bool(list_atomic_connections() or list_open_sessions() or find_callers_transaction())
+
+
+@contextmanager
+def _watch_tool(begin: BeginCall) -> Iterator[None]:
+    listen_to_drivers()
+    around = find_callers_transaction()
+    outer = current_watch.get()
+    watch = Watch(capture_tables.get())
+    with watching(watch, outer), ExitStack() as stack:
+        if "sqlalchemy.orm" in sys.modules:
+            stack.enter_context(watch_sessions(watch, outer, begin))
+        for connection in list_atomic_connections():
+            stack.enter_context(watch_atomic_block(connection, begin))
+        try:
+            yield
+        finally:
+            watch.follow(begin)
+            if around is not None and around.is_followed and not watch.writes:
+                around.add(begin(False))
 
 
 def call_watching_writes(begin: BeginCall, tool: Callable[[str], Any], key: str) -> Any:
     """Run a tool, and call `begin` for each transaction that is still open after it."""
-    listen_to_drivers()
-    with watch_orms(begin) as orms, watch_drivers(begin, orms):
+    with _watch_tool(begin):
         return tool(key)
 
 
 async def await_watching_writes(begin: BeginCall, tool: Callable[[str], Any], key: str) -> Any:
     """Async version of `call_watching_writes`."""
-    listen_to_drivers()
-    with watch_orms(begin) as orms, watch_drivers(begin, orms):
+    with _watch_tool(begin):
         return await tool(key)
 
 
 def watch_replay(begin: BeginCall) -> None:
     """Call `begin` for each transaction around a call whose tool does not run."""
-    listen_to_drivers()
-    with watch_orms(begin) as orms, watch_drivers(begin, orms):
+    with _watch_tool(begin):
         pass

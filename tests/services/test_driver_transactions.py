@@ -1,5 +1,6 @@
 """A retry gets no recorded result for a tool whose row `sqlite3` or SQLAlchemy's Core has rolled back."""
 
+import gc
 import pickle
 import sqlite3
 import subprocess
@@ -7,12 +8,22 @@ import sys
 from asyncio import CancelledError
 from contextlib import closing, suppress
 from contextvars import Context
+from pathlib import Path
 
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from tests.services.own_write_cases import OWN_WRITE_CASES, check_skipped_records, count_reports
-from tests.services.transaction_cases import CASES, Service, Sqlite, committed, play, retry, rolled_back
+from tests.services.transaction_cases import (
+    CASES,
+    Service,
+    Sqlite,
+    chat_rolled_back,
+    committed,
+    play,
+    retry,
+    rolled_back,
+)
 
 from amends.producers import workflow
 from amends.testing import Sandbox
@@ -226,7 +237,73 @@ def test_the_wrapped_driver_still_looks_like_itself():
         connect = pickle.loads(pickle.dumps(sqlite3.connect))
 
     with closing(Store().connect(":memory:")) as connection:
-        assert repr(connection).startswith("<sqlite3.Connection object")
+        assert type(connection) is sqlite3.Connection
+
+
+def test_a_connection_that_is_older_than_the_import_of_amends():
+    program = """
+import sqlite3
+connection = sqlite3.connect(":memory:")
+from tests.services.transaction_cases import CASES, Sqlite, play, rolled_back
+assert play(rolled_back, Sqlite(connection)) == CASES[rolled_back]
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[2], check=True)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_connection_that_is_dropped_keeps_no_lock_and_commits_nothing(tmp_path):
+    """The next connection often has the same address in memory."""
+    database = Sqlite(sqlite3.connect(tmp_path / "shop.db"))
+    service = Service(database)
+
+    def work(stumble):
+        database.connection = None
+        gc.collect()
+        database.connection = sqlite3.connect(tmp_path / "shop.db", timeout=0, autocommit=False)
+        database.connection.commit()
+        service.with_key("ada")
+        stumble()
+        database.connection.commit()
+
+    with Sandbox() as sandbox:
+        retry(sandbox, work)
+    with closing(database.connection):
+        assert (database.take_rows(), service.statement) == (["ada"], ["+ada"])
+
+
+def test_a_script_runs_on_a_connection_without_the_attribute_autocommit():
+    class OfPysqlite3(sqlite3.Connection):
+        autocommit = property()
+
+    with closing(sqlite3.connect(":memory:", factory=OfPysqlite3)) as connection:
+        database = Sqlite(connection)
+        database.store = lambda name: connection.executescript(f"begin; insert into accounts values ('{name}');")
+        assert play(chat_rolled_back, database) == CASES[chat_rolled_back]
+
+
+@pytest.mark.parametrize(("case", "requests"), [("release", 1), ("commit without effect", 2)])
+def test_only_sqlite_says_what_has_been_committed(case, requests):
+    with closing(sqlite3.connect(":memory:", autocommit=True)) as connection, Sandbox() as sandbox:
+        service = Service(Sqlite(connection))
+
+        def work(stumble):
+            connection.execute("savepoint outermost")
+            service.with_key("ada")
+            if case == "commit without effect":
+                connection.commit()
+                stumble()
+            connection.execute("release outermost")
+            stumble()
+
+        def clean_up_after(stumble):
+            try:
+                work(stumble)
+            finally:
+                if connection.in_transaction:
+                    connection.execute("rollback")
+
+        retry(sandbox, clean_up_after)
+        assert (service.database.take_rows(), len(service.requests)) == (["ada"], requests)
 
 
 def test_a_job_warns_once_of_a_driver_whose_transactions_are_not_seen():

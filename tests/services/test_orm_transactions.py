@@ -17,7 +17,7 @@ from tests.services.transaction_cases import ORM_CASES, Service, Sqlite, play, r
 
 from amends.producers import undo, workflow
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import Present, reversible
+from amends.tools import KEY, Present, reversible
 
 
 class Base(DeclarativeBase):
@@ -106,6 +106,26 @@ def test_a_change_to_an_object_that_the_job_has_loaded(tmp_path, change, names, 
 
         retry(sandbox, work)
         assert (database.take_rows(), len(service.requests)) == (names, requests)
+    engine.dispose()
+
+
+@pytest.mark.parametrize("store", [add_and_flush, STORES["text"]])
+def test_a_session_in_autocommit_mode_has_committed_what_it_has_sent(store):
+    engine = create_engine("sqlite://", isolation_level="AUTOCOMMIT")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        assert play(rolled_back, SqlAlchemy(session, store)) == [["ada", "bob"], ["+ada", "+bob"], 2]
+    engine.dispose()
+
+
+def test_an_inner_tools_query_flushes_the_outer_tools_object():
+    engine = create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        database = SqlAlchemy(session, STORES["add"])
+        inner = Service(database).declare("look_up", KEY, lambda _: database.look())
+        database.store = lambda name: (STORES["add"](session, name), inner(name))
+        assert play(rolled_back, database) == ORM_CASES[rolled_back]
     engine.dispose()
 
 

@@ -1,0 +1,40 @@
+"""Wraps a method of another library's class, for all its instances and subclasses."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import inspect
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+
+def wrap(owner: type, name: str, around: Callable[..., AbstractContextManager[None] | None]) -> None:
+    """Run each call inside the context that `around` returns for its arguments, if it returns one."""
+    original = getattr(owner, name)
+
+    def method(*arguments: Any, **keywords: Any) -> Any:
+        if (context := around(*arguments, *keywords.values())) is None:
+            return original(*arguments, **keywords)
+        with context:
+            return original(*arguments, **keywords)
+
+    async def coroutine(*arguments: Any, **keywords: Any) -> Any:
+        with around(*arguments, *keywords.values()) or nullcontext():
+            return await original(*arguments, **keywords)
+
+    def generator(*arguments: Any, **keywords: Any) -> Any:
+        with around(*arguments, *keywords.values()) or nullcontext():
+            return (yield from original(*arguments, **keywords))
+
+    is_generator = inspect.isgeneratorfunction(original)
+    wrapper = generator if is_generator else coroutine if inspect.iscoroutinefunction(original) else method
+    wrapper = functools.wraps(original)(wrapper)
+    try:
+        setattr(owner, name, wrapper)
+    except TypeError:  # a type that is written in C refuses that, so its namespace is changed directly
+        from ctypes import py_object, pythonapi
+
+        gc.get_referents(vars(owner))[0][name] = wrapper
+        pythonapi.PyType_Modified(py_object(owner))  # this clears the interpreter's caches of its methods
