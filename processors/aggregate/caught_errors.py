@@ -35,7 +35,7 @@ def note_unanswered(workflow: Workflow, step_ids: Iterable[str]) -> None:
             if not (is_harmless or is_run_again(step.tool_name)) and _was_caught(workflow, step):
                 step = replace(step, is_taken_for_failed=True)
         if is_job and not step.handled and call_status(step) is not PRESENT:
-            step = replace(step, handled=True, optional=is_harmless)
+            step = replace(step, handled=True, is_harmless=is_harmless)
         workflow.put(step)
 
 

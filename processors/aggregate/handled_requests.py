@@ -4,7 +4,8 @@ The success does not wait for a handled request, and stands whatever became of i
 took effect, or if that cannot be found out, it is kept and gets an `abandoned_call` incident, which blocks nothing. A
 request whose contract is `optional` is neither probed nor reported. A rollback treats these requests like any other.
 
-An abandoned call for which the success has not waited is followed up in the same way (see `abandoned_steps`).
+An abandoned call for which the success has not waited is followed up in the same way (see `abandoned_steps`), and
+so is a call whose error a job has caught (see `caught_errors`).
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
         if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
             step = abandoned_steps.without_report(step, at_ms)
         elif status is PRESENT:
-            step = step if _is_answered_for(workflow, step) else abandoned_steps.reported(step, offset, at_ms)
+            if not (step.is_harmless or _is_answered_for(workflow, step)):
+                step = abandoned_steps.reported(step, offset, at_ms)
         elif find_open_incident(step.incidents, "unknown") is not None:
             step = without_incident(step, "unknown", at_ms, "the program handled the call's error")
             step = abandoned_steps.reported(step, offset, at_ms)

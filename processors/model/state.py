@@ -291,6 +291,7 @@ class Step(Record, array_like=True, gc=False):
     is_taken_for_failed: bool = False  # its job has succeeded without its result (`caught_errors`)
     transaction_offset: int = NOWHERE  # its last attempt's outcome, if that tells of a rollback
     replaced_offset: int = NOWHERE  # an output for another effect than the last one, until that is reported
+    is_harmless: bool = False  # its job has caught its error, and its effect would need no report (`caught_errors`)
 
     @property
     def awaits_review(self) -> bool:

@@ -260,7 +260,18 @@ def test_a_mail_or_a_value_is_not_reported(sandbox, options):
     assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2, 3])
 
 
-def test_nor_is_a_charge_that_the_job_has_repeated(sandbox):
+def test_a_mail_whose_outcome_stays_unknown_is_reported(sandbox):
+    @compensable("mail")
+    def mail() -> None:
+        raise TimeoutError
+
+    mail.undo(idempotency="natural", commutes=True, residue="the mail stays")(lambda: None)
+    with workflow("batch", retry_within="30m"), suppress(TimeoutError):
+        mail()
+    assert list_incidents(sandbox) == ["abandoned_call"]
+
+
+def test_a_charge_that_the_job_has_repeated_is_not_reported(sandbox):
     service = Lossy()
     with workflow("batch", retry_within="30m"):
         service.bill(1, 2, 2)
