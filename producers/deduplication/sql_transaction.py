@@ -63,6 +63,11 @@ def is_end(sql: str) -> bool:
     return match is not None and not match["to"] and match["verb"].lower() not in ("savepoint", "release")
 
 
+def is_control(sql: str) -> bool:
+    """Return whether a statement acts on the transaction itself, or on a savepoint."""
+    return bool(_CONTROL.match(sql))
+
+
 def is_commit(sql: str) -> bool:
     match = _CONTROL.match(sql)
     return match is not None and match["verb"].lower() in ("commit", "end")

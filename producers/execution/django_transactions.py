@@ -51,7 +51,7 @@ def _wrap_statements(connection: Any, **_: object) -> None:
 
 def _note_own_statement(execute: Callable[..., Any], sql: object, params: object, many: bool, context: Any) -> Any:
     result = execute(sql, params, many, context)
-    if (tables := capture_tables.get()) is not None:
+    if tables := capture_tables.get():
         tables.note_statement(str(sql))
     connection = context["connection"]
     if str(sql).startswith("RELEASE SAVEPOINT") and _is_in_test_case(connection, depth=-1):
@@ -60,7 +60,7 @@ def _note_own_statement(execute: Callable[..., Any], sql: object, params: object
                 entry[1]()
     will_commit = not _is_in_test_case(connection) if connection.in_atomic_block else connection.autocommit
     own_writes = find_own_writes() if will_commit else None
-    if own_writes is not None and (end := own_writes.begin(str(sql))):
+    if own_writes and (end := own_writes.begin(str(sql))):
         _await_commit(connection, end)
     return result
 
@@ -106,7 +106,7 @@ def watch_atomic_block(connection: Any, begin: BeginCall) -> Iterator[None]:
         nonlocal has_written
         if is_write(sql):
             has_written = True
-            if (tables := capture_tables.get()) is not None:
+            if tables := capture_tables.get():
                 tables.note_write(connection, str(sql))
         return execute(sql, *arguments)
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import Any
 
-from amends.producers.deduplication.sql_transaction import Status, from_mysql, is_commit, read_text
+from amends.producers.deduplication.sql_transaction import Status, from_mysql, is_commit, is_control, read_text
 from amends.producers.execution.driver_transactions import (
     ReadStatus,
     note_abort,
@@ -28,9 +28,7 @@ from amends.producers.execution.method_hooks import wrap
 
 logger = logging.getLogger(__name__)
 
-_IDLE, _ACTIVE, _IN_TRANSACTION, _IN_ERROR = range(4)  # libpq's statuses
-_OF_LIBPQ = {_ACTIVE: Status.OPEN, _IN_TRANSACTION: Status.OPEN, _IN_ERROR: Status.ABORTED}
-_SQLITE_LEGACY = -1  # the value of `autocommit` with which a script first commits
+_OF_LIBPQ = {1: Status.OPEN, 2: Status.OPEN, 3: Status.ABORTED}  # a running statement, a transaction, a failed one
 _MYSQL_IN_TRANSACTION = 1
 _MYSQL_ROLLBACKS = ("rollback", "close", "disconnect", "ensure_closed", "cmd_reset_connection", "connect", "_connect")
 """The methods after which a transaction is gone. They include a pool's reset, and a reconnection."""
@@ -52,26 +50,23 @@ def _listen_to_sqlalchemy(sqlalchemy: Any) -> None:
     listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.engine.Engine)
     listen("after_cursor_execute", lambda connection, _, sql, *__: note_statement(connection, sql, status))
     listen("rollback", lambda connection: note_statement(connection, "rollback", status))
-    observe(sqlalchemy.engine.RootTransaction, "commit", status, lambda _: "commit")  # its event comes too early
+    observe(sqlalchemy.engine.RootTransaction, "commit", status, "commit")  # its event comes too early
+
+
+def _read_libpq(connection: Any) -> Status:
+    otherwise = Status.OPEN if getattr(connection, "_pipeline", None) else Status.IDLE
+    return _OF_LIBPQ.get(connection.info.transaction_status, otherwise)
 
 
 def _listen_to_psycopg(psycopg: Any) -> None:
-    def status(connection: Any) -> Status:
-        return _OF_LIBPQ.get(connection.pgconn.transaction_status, Status.OPEN if connection._pipeline else Status.IDLE)
-
     def unless_queued(sender: Any, sql: object, *_: object) -> str:
-        connection = sender.connection
-        text = read_statement(connection, sql)
-        is_queued = connection._pipeline and status(connection) is Status.OPEN
+        text = read_statement(sender, sql)
+        is_queued = sender.connection._pipeline and _read_libpq(sender.connection) is Status.OPEN
         return "" if is_queued and is_commit(text) else text
 
-    def find_commit(cursor: Any, sql: object, *_: object) -> str:
-        text = unless_queued(cursor, sql)
-        return text if is_commit(text) else ""
-
-    def unless_commit(cursor: Any, sql: object, *_: object) -> str:
+    def unless_control(cursor: Any, sql: object, *_: object) -> str:
         text = read_statement(cursor, sql)
-        return "" if is_commit(text) else text
+        return "" if is_control(text) else text
 
     @contextmanager
     def reading(pipeline: Any, *_: object) -> Iterator[None]:
@@ -88,14 +83,14 @@ def _listen_to_psycopg(psycopg: Any) -> None:
             with reading(pipeline):
                 yield
         finally:
-            if pipeline.pgconn.transaction_status == _IDLE:
-                note_statement(pipeline._conn, "commit", status)
+            if pipeline.pgconn.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+                note_statement(pipeline._conn, "commit", _read_libpq)
 
     for connection, cursor in ((psycopg.Connection, psycopg.Cursor), (psycopg.AsyncConnection, psycopg.AsyncCursor)):
-        observe(connection, "_exec_command", status, unless_queued)  # the driver's own BEGIN, SAVEPOINT and COMMIT
-        observe(connection, "close", status, lambda _: "rollback")
-        observe(cursor, "_convert_query", status, unless_commit)  # each kind of cursor calls this before it sends
-        observe(cursor, "_execute_gen", status, find_commit)
+        observe(connection, "_exec_command", _read_libpq, unless_queued)  # the driver's own BEGIN, SAVEPOINT and COMMIT
+        observe(connection, "close", _read_libpq, "rollback")
+        observe(cursor, "_convert_query", _read_libpq, unless_control)  # each cursor calls this before it sends
+        observe(cursor, "_execute_gen", _read_libpq, unless_queued)  # this ends after the server's answer
     for pipeline in (psycopg.Pipeline, psycopg.AsyncPipeline):
         wrap(pipeline, "_process_results", reading)
         wrap(pipeline, "_sync_gen", syncing)
@@ -116,41 +111,36 @@ def _listen_to_asyncpg(asyncpg: Any) -> None:
     asyncpg.Connection.execute = execute
     prepared = asyncpg.prepared_stmt.PreparedStatement
     observe(asyncpg.Connection, "execute", status)
-    observe(asyncpg.Connection, "close", status, lambda *_: "rollback")
+    observe(asyncpg.Connection, "close", status, "rollback")
     for name in ("copy_to_table", "copy_records_to_table"):
-        observe(asyncpg.Connection, name, status, lambda *_: "insert")
+        observe(asyncpg.Connection, name, status, "insert")
     for name in vars(prepared).keys() & {"executemany", "fetch", "fetchmany", "fetchrow", "fetchval"}:
         observe(asyncpg.Connection, name, status)
         observe(prepared, name, status, lambda statement, *_: statement._query)
 
 
 def _listen_to_psycopg2(psycopg2: Any) -> None:
-    def status(connection: Any) -> Status:
-        return _OF_LIBPQ.get(connection.info.transaction_status, Status.IDLE)
-
     connection, cursor = psycopg2.extensions.connection, psycopg2.extensions.cursor
     for name in ("execute", "executemany", "copy_expert"):
-        observe(cursor, name, status)
-    observe(cursor, "copy_from", status, lambda *_: "insert")
-    observe(cursor, "callproc", status, lambda *_: "select procedure()")
-    observe(connection, "commit", status, lambda _: "commit")
+        observe(cursor, name, _read_libpq)
+    observe(cursor, "copy_from", _read_libpq, "insert")
+    observe(cursor, "callproc", _read_libpq, "select procedure()")
+    observe(connection, "commit", _read_libpq, "commit")
     for name in ("rollback", "close"):
-        observe(connection, name, status, lambda _: "rollback")
+        observe(connection, name, _read_libpq, "rollback")
 
 
 def _listen_to_sqlite(sqlite3: Any) -> None:
     status = _read_flag(attrgetter("in_transaction"))
 
-    def read_mode(connection: Any) -> object:
-        return getattr(connection, "autocommit", _SQLITE_LEGACY)  # pysqlite3 has only that mode
-
     def find_end(connection: Any, error: object = None, *_: object) -> str:
-        if read_mode(connection) is True:  # these methods then do nothing, even after BEGIN
+        if getattr(connection, "autocommit", None) is True:  # these methods then do nothing, even after BEGIN
             return ""
         return "commit" if error is None else "rollback"
 
     def find_implied(sender: Any, *_: object) -> str:
-        return "commit" if read_mode(getattr(sender, "connection", sender)) == _SQLITE_LEGACY else ""
+        mode = getattr(getattr(sender, "connection", sender), "autocommit", None)  # pysqlite3 lacks this attribute
+        return "" if isinstance(mode, bool) else "commit"  # in the legacy mode, a script first commits
 
     @contextmanager
     def leaving(connection: Any, *_: object) -> Iterator[None]:
@@ -168,7 +158,7 @@ def _listen_to_sqlite(sqlite3: Any) -> None:
     for name in ("commit", "__exit__"):
         observe(sqlite3.Connection, name, status, find_end)
     for name in ("rollback", "close"):
-        observe(sqlite3.Connection, name, status, lambda _: "rollback")
+        observe(sqlite3.Connection, name, status, "rollback")
 
 
 def _listen_to_aiosqlite(aiosqlite: Any) -> None:
@@ -199,7 +189,7 @@ def _listen_to_pg8000(core: Any) -> None:
     for name in ("execute_simple", "execute_unnamed"):
         observe(core.CoreConnection, name, status)
     observe(core.CoreConnection, "execute_named", status, lambda *arguments: arguments[-1])
-    observe(core.CoreConnection, "close", status, lambda _: "rollback")
+    observe(core.CoreConnection, "close", status, "rollback")
 
 
 def _listen_to_pymysql(module: Any) -> None:
@@ -221,7 +211,7 @@ def _listen_to_connector(connector: Any) -> None:
     status = _read_flag(attrgetter("in_transaction"))
     _observe_mysql(connector.MySQLConnection, status, "cmd_query")
     observe(connector.cursor.MySQLCursorPrepared, "execute", status)
-    observe(connector.cursor.MySQLCursor, "callproc", status, lambda *_: "call")
+    observe(connector.cursor.MySQLCursor, "callproc", status, "call")
     if connector.HAVE_CEXT:
         _observe_mysql(connector.CMySQLConnection, status, "cmd_query")
         observe(connector.cursor_cext.CMySQLCursorPrepared, "execute", status)
@@ -232,7 +222,7 @@ def _observe_mysql(owner: type, status: ReadStatus, sender: str) -> None:
     for name in ("begin", "commit", *_MYSQL_ROLLBACKS):
         sql = "rollback" if name in _MYSQL_ROLLBACKS else "commit"  # BEGIN first commits an open transaction
         if hasattr(owner, name):
-            observe(owner, name, status, lambda *_, sql=sql: sql)
+            observe(owner, name, status, sql)
 
 
 def _read_flag(is_open: Callable[[Any], object]) -> ReadStatus:

@@ -7,7 +7,7 @@ nothing, and change no result. If an ORM and its driver both follow a write, bot
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
@@ -30,6 +30,7 @@ from amends.tools.calling.blocks import find_owner
 
 ReadStatus = Callable[[Any], Status]
 
+_UNKNOWN = SqlTransaction()  # any object that takes a weak reference, and is no key of `_transactions`
 _DEADLOCK = (1213,)  # MySQL has then rolled the transaction back, but its error carries no status
 
 
@@ -95,8 +96,8 @@ def watching(watch: Watch | None, outer: Watch | None = None) -> Iterator[None]:
 def find_callers_transaction() -> SqlTransaction | None:
     """Return the transaction that this thread or task has last written in, if it is still open."""
     reference = _last_followed.get()
-    transaction = None if reference is None else reference()
-    return transaction if transaction is not None and transaction.is_followed else None
+    transaction = reference() if reference else None
+    return transaction if transaction and transaction.is_followed else None
 
 
 def _follow(connection: Any, end: EndWrite) -> None:
@@ -104,7 +105,7 @@ def _follow(connection: Any, end: EndWrite) -> None:
 
 
 def _add(connection: Any, end: EndWrite) -> SqlTransaction:
-    if (key := _find_key(connection)) is None:
+    if (key := _find_key(connection)) is _UNKNOWN:
         key = _stand_ins[id(connection)] = lambda *_: 0
         connection.create_collation("amends", key)  # the connection now keeps its stand-in alive
     transaction = _transactions.setdefault(key, SqlTransaction())
@@ -114,12 +115,7 @@ def _add(connection: Any, end: EndWrite) -> SqlTransaction:
 
 def _find_key(connection: Any) -> Any:
     """A connection of `sqlite3` takes no weak reference, and a strong one would keep a dropped connection's locks."""
-    return connection if type(connection).__weakrefoffset__ else _stand_ins.get(id(connection))
-
-
-def _find_transaction(connection: Any) -> SqlTransaction | None:
-    key = _find_key(connection)
-    return None if key is None else _transactions.get(key)
+    return connection if type(connection).__weakrefoffset__ else _stand_ins.get(id(connection), _UNKNOWN)
 
 
 def _is_idle() -> bool:
@@ -132,7 +128,7 @@ def read_statement(connection: Any, sql: Any) -> str:
 
 def note_abort(connection: Any) -> None:
     """Note that the server will not commit a connection's transaction, unless it returns to a savepoint."""
-    if (transaction := _find_transaction(connection)) is not None:
+    if transaction := _transactions.get(_find_key(connection)):
         transaction.is_aborted = True
 
 
@@ -142,18 +138,19 @@ def note_statement(connection: Any, sql: object, read_status: ReadStatus) -> Non
         return
     text = read_statement(connection, sql)
     status = read_status(connection)
-    if (transaction := _find_transaction(connection)) is not None:
+    key = _find_key(connection)
+    if transaction := _transactions.get(key):
         transaction.note(text, status)
         if not transaction.is_followed:  # the connection's next transaction may be another job's
-            _transactions.pop(_find_key(connection), None)
-    if (tables := capture_tables.get()) is not None:
+            _transactions.pop(key, None)
+    if tables := capture_tables.get():
         tables.note_statement(text)
     if (watch := current_watch.get()) is None:
         _note_outside_tool(connection, text, status)
         return
     if is_end(text) or status is Status.IDLE:
         watch.writes.pop(connection, None)
-        if watch.tables is not None:
+        if watch.tables:
             watch.tables.written.pop(connection, None)
     is_certain = is_write(text)
     if status is Status.IDLE or not (is_certain or calls_function(text)):
@@ -161,7 +158,7 @@ def note_statement(connection: Any, sql: object, read_status: ReadStatus) -> Non
     write = watch.writes.setdefault(connection, _Write(read_status, is_certain))
     write.is_certain |= is_certain
     _add(connection, write.end)
-    if is_certain and watch.tables is not None:
+    if is_certain and watch.tables:
         watch.tables.note_write(connection, text)
 
 
@@ -171,7 +168,7 @@ def _note_outside_tool(connection: Any, text: str, status: Status) -> None:
         return
     end = own_writes.begin(text)
     if status is Status.IDLE:
-        if end is not None:
+        if end:
             end(True)
     elif is_write(text):  # the job's later calls are inside this transaction
         _follow(connection, end or _ignore)
@@ -185,7 +182,7 @@ def _ignore(_: bool) -> None:
 def noting(connection: Any, sql: object, read_status: ReadStatus) -> Iterator[None]:
     """Surround the sending of a statement."""
     key = _find_key(connection)  # closing a connection would drop its stand-in too early
-    if key is not None and (transaction := _transactions.get(key)) is not None:
+    if transaction := _transactions.get(key):
         transaction.expect(read_text(sql), read_status(connection))
     try:
         yield
@@ -196,15 +193,15 @@ def noting(connection: Any, sql: object, read_status: ReadStatus) -> Iterator[No
     note_statement(connection, sql, read_status)
 
 
-def observe(owner: type, name: str, read_status: ReadStatus, find_sql: Callable[..., object] | None = None) -> None:
-    """Wrap a method that sends its first argument, or else the statement that `find_sql` returns for its arguments."""
+def observe(owner: type, name: str, read_status: ReadStatus, sql: Any = lambda _, first="", *__: first) -> None:
+    """Wrap a method that sends `sql`, which may be a function of its arguments. By default, it sends the first."""
 
-    def sending(sender: Any, *given: object) -> AbstractContextManager[None] | None:
+    def sending(sender: Any, *given: object) -> AbstractContextManager[None]:
         if _is_idle():
-            return None
+            return nullcontext()
         connection = getattr(sender, "connection", None) or getattr(sender, "_connection", None) or sender
         if isinstance(connection, ProxyType):  # a cursor of Connector/Python has only this
             connection = connection.get_self()
-        return noting(connection, find_sql(sender, *given) if find_sql else next(iter(given), ""), read_status)
+        return noting(connection, sql(sender, *given) if callable(sql) else sql, read_status)
 
     wrap(owner, name, sending)

@@ -6,26 +6,24 @@ import functools
 import gc
 import inspect
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from typing import Any
 
 
-def wrap(owner: type, name: str, around: Callable[..., AbstractContextManager[None] | None]) -> None:
-    """Run each call inside the context that `around` returns for its arguments, if it returns one."""
+def wrap(owner: type, name: str, around: Callable[..., AbstractContextManager[None]]) -> None:
+    """Run each call inside the context that `around` returns for its arguments."""
     original = getattr(owner, name)
 
     def method(*arguments: Any, **keywords: Any) -> Any:
-        if (context := around(*arguments, *keywords.values())) is None:
-            return original(*arguments, **keywords)
-        with context:
+        with around(*arguments, *keywords.values()):
             return original(*arguments, **keywords)
 
     async def coroutine(*arguments: Any, **keywords: Any) -> Any:
-        with around(*arguments, *keywords.values()) or nullcontext():
+        with around(*arguments, *keywords.values()):
             return await original(*arguments, **keywords)
 
     def generator(*arguments: Any, **keywords: Any) -> Any:
-        with around(*arguments, *keywords.values()) or nullcontext():
+        with around(*arguments, *keywords.values()):
             return (yield from original(*arguments, **keywords))
 
     is_generator = inspect.isgeneratorfunction(original)

@@ -46,7 +46,7 @@ def watch_sessions(watch: Watch, outer: Watch | None, begin: BeginCall) -> Itera
                 _note_changed(session, (state for state, _, _ in assignments))
         for session in watch.sessions | before.keys():
             session.info.get(_ADDING, set()).discard(watch)
-            if session in watch.sessions and (session.new or session.dirty or session.deleted):
+            if session in watch.sessions and not session._is_clean():
                 session.info.setdefault(_UNFLUSHED, []).append((begin, begin(True)))
             elif session.info.get(_UNFLUSHED) or _is_block(session.get_transaction()):
                 session.info.setdefault(_CALLS, []).append((_find_innermost(session), begin(False)))
@@ -74,7 +74,7 @@ def _list_unflushed(session: Any) -> set[object]:
 
 
 def _note_changed(session: Any, objects: Iterable[object]) -> None:
-    if (tables := capture_tables.get()) is not None:
+    if tables := capture_tables.get():
         states = map(sys.modules["sqlalchemy"].inspect, objects)
         tables.note_changed(session, (table.name for state in states for table in state.mapper.tables))
 
@@ -124,7 +124,7 @@ def _note_begin(session: Any, transaction: Any) -> None:
 
 
 def _note_addition(session: Any, added: object) -> None:
-    if (watch := current_watch.get()) is not None:
+    if watch := current_watch.get():
         watch.sessions.add(session)
         session.info.setdefault(_ADDING, set()).add(watch)
         _note_changed(session, [added])
@@ -168,7 +168,7 @@ def _is_joined_to_test(session: Any) -> bool:
 
 def _note_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
-        if (tables := capture_tables.get()) is not None:
+        if tables := capture_tables.get():
             tables.written.pop(session, None)
         _end(session, transaction, is_committed=False)
 

@@ -7,6 +7,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -38,20 +39,23 @@ def listen_to_databases() -> None:
 @functools.cache
 def _listen_to_threads() -> None:
     """Watch the work that a tool gives to another thread, which does not inherit its context."""
-    original = ThreadPoolExecutor.submit
+    original: Any = ThreadPoolExecutor.submit
 
     @functools.wraps(original)
     def submit(executor: Any, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        if (tool := current_watch.get()) is None:
+        tool = current_watch.get()
+        if tool is None or isinstance(executor, getattr(futures, "InterpreterPoolExecutor", ())):  # that one pickles
             return original(executor, function, *arguments, **keywords)
         with watching(None):  # a worker that starts now will serve other callers too
             return original(executor, watching(tool)(function), *arguments, **keywords)
 
-    def starting(thread: Any) -> None:
-        if (tool := current_watch.get()) is not None:  # its writes count once it ends, or it may be serving others
+    @contextmanager
+    def starting(thread: Any) -> Iterator[None]:
+        if tool := current_watch.get():  # its writes count only once it has ended, because it may be serving others
             thread.run = watching(Watch(tool.tables), tool)(thread.run)
+        yield
 
-    ThreadPoolExecutor.submit = submit  # type: ignore[assignment]
+    ThreadPoolExecutor.submit = submit  # type: ignore[method-assign]
     wrap(threading.Thread, "start", starting)
 
 
@@ -88,7 +92,7 @@ def _watch_tool(begin: BeginCall) -> Iterator[None]:
             yield
         finally:
             watch.follow(begin)
-            if around is not None and around.is_followed and not watch.writes:
+            if around and around.is_followed and not watch.writes:
                 around.add(begin(False))
 
 

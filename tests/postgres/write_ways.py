@@ -200,7 +200,15 @@ async def open_aiosqlite(path):
 def open_pg8000(url):
     address = psycopg.conninfo.conninfo_to_dict(url)
     address |= {"database": address.pop("dbname"), "port": int(address["port"])}
-    return pg8000.connect(**address)
+    connection = pg8000.connect(**address)
+    close = connection.close
+
+    def close_file_too():
+        with suppress(OSError), closing(connection._sock):  # pg8000 leaves this file open after a lost connection
+            close()
+
+    connection.close = close_file_too
+    return connection
 
 
 def open_engine(driver, url, **options):

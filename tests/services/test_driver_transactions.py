@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 from asyncio import CancelledError
+from concurrent import futures
 from contextlib import closing, suppress
 from contextvars import Context
 from pathlib import Path
@@ -238,6 +239,17 @@ def test_the_wrapped_driver_still_looks_like_itself():
 
     with closing(Store().connect(":memory:")) as connection:
         assert type(connection) is sqlite3.Connection
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python 3.14 has added this executor")
+def test_a_tool_can_still_give_work_to_another_interpreter():
+    @irreversible("count")
+    def count() -> int:
+        with futures.InterpreterPoolExecutor(1) as executor:
+            return executor.submit(len, "ada").result()
+
+    with Sandbox(), workflow("job", retry_within="30m"):
+        assert count() == 3
 
 
 def test_a_connection_that_is_older_than_the_import_of_amends():
