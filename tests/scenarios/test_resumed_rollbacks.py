@@ -23,7 +23,7 @@ class Agency:
         self.held = []
         self.errors = {"suite": SoldOutError, "ferry": TimeoutError}
 
-        @compensable("travel.book", refused_by=(SoldOutError,))
+        @compensable("travel.book", resources=["input.what"], refused_by=(SoldOutError,))
         def book(what: str, on: str = "") -> str:
             if what in self.errors:
                 raise self.errors[what]
