@@ -120,7 +120,8 @@ def _listen_to_asyncpg(asyncpg: Any) -> None:
 
 
 def _listen_to_psycopg2(psycopg2: Any) -> None:
-    connection, cursor = psycopg2.extensions.connection, psycopg2.extensions.cursor
+    connection = psycopg2.extensions.connection
+    cursor = psycopg2.extensions.cursor
     for name in ("execute", "executemany", "copy_expert"):
         observe(cursor, name, _read_libpq)
     observe(cursor, "copy_from", _read_libpq, "insert")
