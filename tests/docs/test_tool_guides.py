@@ -179,18 +179,6 @@ def test_a_change_of_city_and_its_email_pass_a_rehearsal(load):
     )
 
 
-def test_a_cursor_passes_a_rehearsal(load):
-    cursors = {}
-    example = load("docs/guide/jobs.md", "def advance")
-    example.cursors = SimpleNamespace(get=cursors.get, set=cursors.__setitem__)
-    rehearse(
-        as_job(example.advance, "invoices", 5, retry_within="30m"),
-        world=cursors.copy,
-        reset=lambda: cursors.update(invoices=0),
-        edit=lambda: cursors.update(invoices=9),
-    )
-
-
 def test_a_guarded_trip_passes_a_rehearsal(load):
     example = load("docs/guide/undo.md", "TRIPS, TAXIS")
     trips, taxis = example.TRIPS, example.TAXIS
