@@ -132,9 +132,8 @@ def reported(step: Step, offset: int, at_ms: int) -> Step:
     why = step.notes.left_in_place or "the program caught its error and may rely on it"
     reason += f". It was not undone, because {why}"
     if step.is_taken_for_failed:
-        reason = f"the job went on after {step.tool_name} or the transaction around it had failed. What the call has "
-        reason += "done at its service stays. If you keep it, correct the job's records, "
-        reason += "or a later job may make it again"
+        reason = f"the job went on after {step.tool_name} or the transaction around it had failed, but the call "
+        reason += f"{effect}. If you keep it, correct the job's records, or a later job may make it again"
     step = replace(step, is_report_withdrawn=False)
     return with_incident(step, ABANDONED_CALL, truncate_text(reason), offset, at_ms)
 

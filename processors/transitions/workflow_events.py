@@ -95,7 +95,7 @@ from amends.schemas.rules.ownership import ACQUIRE
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.threads import find_thread
 from amends.schemas.rules.undo_requests import UNDO_FOR_MAX_MS
-from amends.schemas.rules.versions import CURRENT_RULES, read_rules
+from amends.schemas.rules.versions import CURRENT_RULES, RULES_OF_1_0, read_rules
 
 AGENT: Final = Party.AGENT
 RESUMPTIONS_MAX = 16
@@ -120,6 +120,8 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             if RETRY_WITHIN in event.attributes:
                 waiting_jobs.read_options(workflow, event)
                 waiting_jobs.adopt_findings(workflow)
+                if read_rules(event.attributes) >= RULES_OF_1_0:  # an agent of 0.9.0 may have begun this job
+                    workflow.put_header(replace(workflow.header, keeps_answer=True))
         elif RETRY_WITHIN in event.attributes and waiting_jobs.is_waiting(workflow):
             workflow.put_header(replace(workflow.header, armed_at_ms=at_ms))  # a retry has come, even if it must wait
         if RETRY_WITHIN in event.attributes and header.finishes_calls:

@@ -32,6 +32,12 @@ def is_held_by_test(driver_connection: Any) -> bool:
     return any(each.connection is driver_connection and _is_in_test_case(each) for each in list_atomic_connections())
 
 
+def close_django_connections() -> None:
+    """Close the connections of a thread that is about to end. A pool would never get them back."""
+    for connection in _list_connections():
+        connection.close()
+
+
 def _list_connections() -> list[Any]:
     django = sys.modules.get("django.db")
     if django is None or not sys.modules["django.conf"].settings.configured:

@@ -42,7 +42,7 @@ class _Write:
 
     def end(self, is_committed: bool) -> None:
         """Notice a rollback by other code while the tool is running, as after the failure of a parallel call."""
-        watch = current_watch.get()
+        watch = find_watch()
         if not is_committed and (watch is None or self not in watch.writes.values()):
             self.is_lost = self.is_certain
 
@@ -55,7 +55,18 @@ class Watch:
     writes: dict[Any, _Write] = field(default_factory=dict)  # by connection
     sessions: set[Any] = field(default_factory=set)  # those in which it has changed an object
     callers_changes: dict[Any, object] = field(default_factory=dict)  # by session, what was unflushed before it
+    threads: list[Watch] = field(default_factory=list)  # those of the threads that it has started
     is_lost: bool = False  # other code has discarded its changes to a session
+    is_over: bool = False
+
+    def close(self) -> None:
+        """Stop watching when the tool returns. A thread or task that it has started may serve others for ever."""
+        self.is_over = True
+        self.writes.clear()
+        self.sessions.clear()
+        self.callers_changes.clear()
+        for each in self.threads:
+            each.close()
 
     def take(self, inner: Watch) -> None:
         """Count the writes of an inner tool, a thread or a flush as this tool's."""
@@ -75,21 +86,26 @@ class Watch:
                 _follow(connection, begin(write.is_certain or None))
 
 
-current_watch: ContextVar[Watch | None] = ContextVar("amends_watch", default=None)
+_watch: ContextVar[Watch | None] = ContextVar("amends_watch", default=None)
 _transactions: WeakKeyDictionary[Any, SqlTransaction] = WeakKeyDictionary()  # by connection, or its stand-in
 _stand_ins: WeakValueDictionary[int, Any] = WeakValueDictionary()  # by the id of a connection
 _last_followed: ContextVar[ref[SqlTransaction] | None] = ContextVar("amends_last_transaction", default=None)
 
 
+def find_watch() -> Watch | None:
+    watch = _watch.get()
+    return None if watch is None or watch.is_over else watch
+
+
 @contextmanager
 def watching(watch: Watch | None, outer: Watch | None = None) -> Iterator[None]:
     """Collect a block's writes. They are writes of `outer` too, because its replay would skip the block."""
-    token = current_watch.set(watch)
+    token = _watch.set(watch)
     try:
         yield
     finally:
-        current_watch.reset(token)
-        if watch and outer:
+        _watch.reset(token)
+        if watch and outer and not outer.is_over:
             outer.take(watch)
 
 
@@ -119,7 +135,7 @@ def _find_key(connection: Any) -> Any:
 
 
 def _is_idle() -> bool:
-    return find_owner() is None and current_watch.get() is None and not _transactions
+    return find_owner() is None and find_watch() is None and not _transactions
 
 
 def read_statement(connection: Any, sql: Any) -> str:
@@ -145,7 +161,7 @@ def note_statement(connection: Any, sql: object, read_status: ReadStatus) -> Non
             _transactions.pop(key, None)
     if tables := capture_tables.get():
         tables.note_statement(text)
-    if (watch := current_watch.get()) is None:
+    if (watch := find_watch()) is None:
         _note_outside_tool(connection, text, status)
         return
     if is_end(text) or status is Status.IDLE:

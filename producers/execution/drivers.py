@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
+from amends.producers.execution.django_transactions import close_django_connections
 from amends.producers.model.effects import Effect, Raised, Result, Returned
 
 
@@ -26,7 +27,12 @@ def start_thread(run: Callable[[], Result], name: str) -> Future[Result]:
     """Call `run` in a thread that can be abandoned, because the process does not wait for it."""
     ended = Future[Result]()
     context = contextvars.copy_context()
-    threading.Thread(target=lambda: ended.set_result(context.run(run)), name=name, daemon=True).start()
+
+    def run_and_release() -> None:
+        ended.set_result(context.run(run))
+        close_django_connections()
+
+    threading.Thread(target=run_and_release, name=name, daemon=True).start()
     return ended
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import BeginCall, Status
-from amends.producers.execution.driver_transactions import Watch, current_watch, note_statement, watching
+from amends.producers.execution.driver_transactions import Watch, find_watch, note_statement, watching
 from amends.producers.execution.method_hooks import wrap
 from amends.tools.calling.blocks import find_owner
 
@@ -124,7 +124,7 @@ def _note_begin(session: Any, transaction: Any) -> None:
 
 
 def _note_addition(session: Any, added: object) -> None:
-    if watch := current_watch.get():
+    if watch := find_watch():
         watch.sessions.add(session)
         session.info.setdefault(_ADDING, set()).add(watch)
         _note_changed(session, [added])
@@ -133,7 +133,7 @@ def _note_addition(session: Any, added: object) -> None:
 @contextmanager
 def _flushing(session: Any, *_: object) -> Iterator[None]:
     """Count a flush's statements as writes of the calls whose changes it sends."""
-    tool = current_watch.get()
+    tool = find_watch()
     if not (tool or session.info.get(_UNFLUSHED) or session.info.get(_ADDING)):
         yield
         return
@@ -175,7 +175,7 @@ def _note_end(session: Any, transaction: Any) -> None:
 
 def _end(session: Any, ended: Any, *, is_committed: bool) -> None:
     for watch in session.info.pop(_ADDING, ()):
-        watch.is_lost |= not is_committed and watch is not current_watch.get()
+        watch.is_lost |= not is_committed and watch is not find_watch()
     for _, end in session.info.pop(_UNFLUSHED, ()):  # a savepoint begins with a flush, so these are all inside it
         end(is_committed)
     for transaction, end in session.info.pop(_CALLS, ()):

@@ -9,14 +9,15 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from types import MethodType
 from typing import Any
 
 from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import BeginCall
 from amends.producers.execution.django_transactions import list_atomic_connections, listen_to_django, watch_atomic_block
 from amends.producers.execution.driver_hooks import listen_to_drivers
-from amends.producers.execution.driver_transactions import Watch, current_watch, find_callers_transaction, watching
+from amends.producers.execution.driver_transactions import Watch, find_callers_transaction, find_watch, watching
 from amends.producers.execution.method_hooks import wrap
 from amends.producers.execution.session_transactions import list_open_sessions, listen_to_sessions, watch_sessions
 
@@ -43,7 +44,7 @@ def _listen_to_threads() -> None:
 
     @functools.wraps(original)
     def submit(executor: Any, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        tool = current_watch.get()
+        tool = find_watch()
         if tool is None or isinstance(executor, getattr(futures, "InterpreterPoolExecutor", ())):  # that one pickles
             return original(executor, function, *arguments, **keywords)
         with watching(None):  # a worker that starts now will serve other callers too
@@ -51,8 +52,11 @@ def _listen_to_threads() -> None:
 
     @contextmanager
     def starting(thread: Any) -> Iterator[None]:
-        if tool := current_watch.get():  # its writes count only once it has ended, because it may be serving others
-            thread.run = watching(Watch(tool.tables), tool)(thread.run)
+        if tool := find_watch():  # its writes count only once it has ended, because it may be serving others
+            watch = Watch(tool.tables)
+            tool.threads.append(watch)
+            run = watching(watch, tool)(thread.run)
+            thread.run = MethodType(lambda _: run(), thread)  # Sentry's wrapper needs a bound method
         yield
 
     ThreadPoolExecutor.submit = submit  # type: ignore[method-assign]
@@ -81,9 +85,9 @@ def is_in_transaction() -> bool:
 def _watch_tool(begin: BeginCall) -> Iterator[None]:
     listen_to_drivers()
     around = find_callers_transaction()
-    outer = current_watch.get()
+    outer = find_watch()
     watch = Watch(capture_tables.get())
-    with watching(watch, outer), ExitStack() as stack:
+    with closing(watch), watching(watch, outer), ExitStack() as stack:
         if "sqlalchemy.orm" in sys.modules:
             stack.enter_context(watch_sessions(watch, outer, begin))
         for connection in list_atomic_connections():

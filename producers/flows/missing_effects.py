@@ -31,7 +31,7 @@ from amends.schemas._record import replace
 from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import contains_not_kept, decode_payload
 from amends.schemas.rules.repeats import Write
-from amends.tools.answers import AlreadyUndone, NothingToUndo, Present, Undone
+from amends.tools.answers import AlreadyUndone, InUse, NothingToUndo, Present, StillThere, Undone
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Handler
 from amends.tools.http_errors import is_unavailable
@@ -45,12 +45,12 @@ SETTLING_MS_MAX = 10_000
 _GONE = Undone | AlreadyUndone | NothingToUndo
 
 
-def is_gone_flow(call: Call, made: Write, *, is_own: bool = False) -> Generator[Effect, Any, bool]:
-    """Return whether `verify` finds that `made` has no effect any more. It is `call`'s own write, or an earlier one."""
+def is_gone_flow(call: Call, made: Write) -> Generator[Effect, Any, bool]:
+    """Return whether `verify` finds that `made`, which `call` repeats, has no effect any more."""
     verify = _find_verify(call)
     if verify is None or made.outcome is None or not made.has_succeeded:
         return False
-    ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made), is_own=is_own)
+    ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made))
     now: Instant = yield ReadClock()
     settling_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms - now.wall_ms
     if settling_ms > SETTLING_MS_MAX or not isinstance((yield from ask()), _GONE):
@@ -95,11 +95,12 @@ def _find_verify(call: Call) -> Handler | None:
     return None if verify.takes_key or verify.is_ready_made or call.contract.captures else verify
 
 
-def _ask(
-    call: Call, about: Write, role: str, run: Callable[[], object], *, is_own: bool = False
-) -> Generator[Effect, Any, object]:
+def _ask(call: Call, about: Write, role: str, run: Callable[[], object]) -> Generator[Effect, Any, object]:
+    """Ask a handler. Only another thread can be given a time limit, but it lacks the job's connection and tenant."""
     terms = call.contract.probe if role == "probe" else call.contract.undo
-    answer: Result = yield AskPreflight(run, (terms or call.contract.call).lease_ms, is_own)
+    answer: Result = yield AskPreflight(run, (terms or call.contract.call).lease_ms)
+    if _is_worth_asking_again(answer):
+        answer = yield AskPreflight(run)
     if not isinstance(answer, Raised):
         return answer.value
     if not isinstance(answer.error, Exception):
@@ -110,6 +111,12 @@ def _ask(
     message = "amends could not check that %s in workflow %r is still in effect: its %s failed with %s."
     logger.warning(message, tool_name, about.started.workflow_id, role, type(answer.error).__name__)
     return None
+
+
+def _is_worth_asking_again(answer: Result) -> bool:
+    if isinstance(answer, Raised):
+        return isinstance(answer.error, Exception) and not is_unavailable(answer.error)
+    return not isinstance(answer.value, StillThere | InUse | Present)
 
 
 def _run_probe(probe: Handler, sent: Write) -> object:

@@ -406,7 +406,6 @@ class AskPreflight(Record):
 
     check: Callable[[], Any]
     within_ms: int = 0  # If set, it runs in a thread of its own, and then fails with `TimeoutError`.
-    reads_own_write: bool = False  # In an open transaction it gets no thread, whose connection would miss that write.
 
 
 class Withdraw(Record):

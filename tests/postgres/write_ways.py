@@ -97,6 +97,10 @@ def with_block(connection):
     return replace(through_cursor(connection), transaction=lambda: connection)
 
 
+def with_keywords(connection):
+    return replace(with_block(connection), store=lambda: connection.cursor().execute(vars=None, query=STORE))
+
+
 def with_transaction(connection):
     return Client(connection.execute, connection.transaction, connection.transaction)
 
@@ -260,6 +264,7 @@ POSTGRES_WAYS = {
     "psycopg, async pipeline": (psycopg.AsyncConnection.connect, in_pipeline),
     "psycopg2": (psycopg2.connect, with_block),
     "psycopg2, own factory": (partial(psycopg2.connect, connection_factory=psycopg2.extras.DictConnection), with_block),
+    "psycopg2, keywords": (psycopg2.connect, with_keywords),
     "asyncpg": (asyncpg.connect, with_transaction),
     "pg8000": (open_pg8000, through_cursor),
     "core, psycopg2": (partial(open_core, "psycopg2"), in_core),

@@ -310,3 +310,16 @@ def test_nor_is_one_that_an_earlier_retry_has_repeated(sandbox):
     with workflow("batch", retry_within="30m"):
         service.bill(3, 4)
     assert (list_incidents(sandbox), service.list_orders()) == ([], [1, 2, 3, 4])
+
+
+def test_a_job_that_an_earlier_release_has_begun_keeps_its_work_if_its_retry_returns(sandbox, monkeypatch):
+    billing = Billing()
+    with monkeypatch.context() as old:
+        old.setattr(lifecycle, "CURRENT_RULES", RULES_OF_0_9)
+        old.setattr(lifecycle, "KEEPS_ANSWER", "ignored")
+        with suppress(ConnectionError), workflow("orders", retry_within="30m"):
+            raise ConnectionError
+    with workflow("orders", retry_within="30m"):
+        ship_anyway(billing, (2,))
+    sandbox.advance("1h")
+    assert (billing.list_orders("ship"), billing.undone) == ([2], [])

@@ -304,3 +304,28 @@ def test_a_row_that_is_written_again_is_verified_on_the_threads_own_connection(s
     assert (len(db().execute("select * from holds").fetchall()), sandbox.incidents()) == (1, [])
     for connection in connections.values():
         connection.close()
+
+
+@pytest.mark.parametrize(("has_lapsed", "requests"), [(False, 1), (True, 2)])
+def test_only_the_jobs_own_thread_finds_an_effect_gone(sandbox, has_lapsed, requests):
+    tenant = threading.local()
+    tenant.holds = []
+    sent = []
+
+    @compensable("seats.hold", settles_in="1ms")
+    def hold(key: str = KEY) -> None:
+        sent.append(key)
+        tenant.holds.append(key)
+
+    def check():
+        holds = tenant.holds if has_lapsed else getattr(tenant, "holds", [])  # another thread raises, or finds nothing
+        return StillThere() if holds else Undone()
+
+    hold.undo()(lambda key=KEY: None)
+    hold.verify(check)
+    fail_after(sandbox, hold)
+    if has_lapsed:
+        tenant.holds.clear()
+    with job():
+        hold()
+    assert (len(sent), len(tenant.holds), sandbox.incidents()) == (requests, 1, [])

@@ -19,7 +19,6 @@ from amends.producers.execution.scope.events import EventTracker, Process
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.execution.scope.status import StatusTracker
 from amends.producers.execution.task_lookup import TaskLookup
-from amends.producers.execution.tool_transactions import is_in_transaction
 from amends.producers.flows.child_workflows import STOPPED_LEASE_MS, ReferenceFlow, reference_flow
 from amends.producers.flows.lifecycle import (
     Opening,
@@ -201,8 +200,7 @@ class Scope:
         if isinstance(effect, ReadOthers):
             return self.events.read_others(effect)
         if isinstance(effect, AskPreflight):
-            has_limit = effect.within_ms and not (effect.reads_own_write and is_in_transaction())
-            return _run_check(partial(_call_within, effect) if has_limit else effect.check)
+            return _run_check(partial(_call_within, effect) if effect.within_ms else effect.check)
         if isinstance(effect, FindJob):
             return self._find_job(effect.workflow_id or self.terms.workflow_id)
         assert isinstance(effect, ReadLastStatus), effect
