@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from amends.common.wording import notices
 from amends.schemas.attributes.calls import LABEL
 from amends.schemas.contract import POSTGRES_TRANSACTION, Contract
 from amends.schemas.facts import StepEvent
@@ -17,37 +18,6 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 UNCONFIRMED = "unconfirmed"
 """The state of a `Change` that could be undone, but may not have happened."""
-
-_NOT_FOUND = "not found"
-_HEADINGS: Mapping[str, str] = {
-    CallState.UNDONE: "Undone",
-    _NOT_FOUND: "Nothing was found to undo for",
-    CallState.PENDING: "Not undone yet",
-    CallState.UNDOABLE: "Done",
-    UNCONFIRMED: "Not confirmed yet",
-    CallState.CHANGED: "Changed or used since",
-    CallState.STAYS: "Cannot be taken back",
-    CallState.FINAL: "Final",
-}
-_LABELS_MAX = 20
-_TRANSACTION = "a change in the database"
-_AFTER_REFUSAL = {**_HEADINGS, CallState.UNDOABLE: "Not undone"}  # someone may have overwritten it
-_OPERATOR = "A part cannot be undone automatically, and has been passed on to our staff."
-_REFUSALS = {
-    "unknown": "This request was not found. It has not begun yet, or is too old to undo.",
-    "no_consent": "Undo is not available for this request.",
-    "expired": "The time for undoing this has passed.",
-    "too_large": "Too much was changed to undo this here.",
-    "final": "This cannot be undone, because one of its steps is final.",
-    "later": "A later request has made changes too. Undo that first.",
-    "changed": "This was not undone, because a part of it has been changed or used since.",
-    "replaced": "This has been run again since.",
-    "busy": "A request is still in progress. Please try again in a moment.",
-    "unchecked": "This was not undone, because a service could not be checked. Please try again later.",
-    "unfinished": "Only a part has been undone so far. Please try again in a moment.",
-    "missed": "A part of this could not be found, and may still be in place. Please check it.",
-    "cancelled": "This had already been cancelled, and will not be run again.",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,19 +108,18 @@ class Receipt:
         is_news = self._is_from_undo or not self.changes or self.refusal == "missed"
         is_explained = self.refusal and is_news
         is_stuck = self.needs_operator and self.refusal == "unfinished"
-        sentences = [_REFUSALS[self.refusal]] if is_explained and not is_stuck else []
-        total = sum(each.label == _TRANSACTION for each in self.changes)
-        for state, heading in (_AFTER_REFUSAL if is_explained else _HEADINGS).items():
+        sentences = [notices.REFUSALS[self.refusal]] if is_explained and not is_stuck else []
+        total = sum(each.label == notices.TRANSACTION for each in self.changes)
+        for state, heading in (notices.AFTER_REFUSAL if is_explained else notices.HEADINGS).items():
             changes = [each for each in self.changes if _choose_heading(each) == state]
             if named := _list_labels(changes, labels or {}):
-                count = sum(each.label == _TRANSACTION for each in changes)
-                if count < total and _TRANSACTION in named:
-                    named[named.index(_TRANSACTION)] = f"{count} of {total} changes in the database"
-                rest = f" and {len(named) - _LABELS_MAX} more" if len(named) > _LABELS_MAX else ""
-                sentences.append(f"{heading}: {', '.join(named[:_LABELS_MAX])}{rest}.")
+                count = sum(each.label == notices.TRANSACTION for each in changes)
+                if count < total and notices.TRANSACTION in named:
+                    named[named.index(notices.TRANSACTION)] = notices.SOME_TRANSACTIONS.format(count, total)
+                sentences.append(notices.list_labels(heading, named))
         if self.needs_operator:
-            sentences.append(_OPERATOR)
-        return " ".join(sentences) or "Nothing was changed."
+            sentences.append(notices.OPERATOR)
+        return " ".join(sentences) or notices.NO_CHANGE
 
     __str__ = text
 
@@ -169,8 +138,8 @@ class Receipt:
 
 
 def _choose_heading(change: Change) -> str:
-    """Return a key of `_HEADINGS`."""
-    return change._shown_state if change.was_found else _NOT_FOUND
+    """Return a key of `notices.HEADINGS`."""
+    return change._shown_state if change.was_found else notices.NOT_FOUND
 
 
 def _list_labels(changes: Iterable[Change], templates: Mapping[str, str]) -> list[str]:
@@ -178,7 +147,7 @@ def _list_labels(changes: Iterable[Change], templates: Mapping[str, str]) -> lis
     found = {}
     for change in changes:
         label = read_label(change._started, templates.get(change.tool))
-        call = None if label == _TRANSACTION else (change._started.workflow_id, change.call_id)
+        call = None if label == notices.TRANSACTION else (change._started.workflow_id, change.call_id)
         found[label, call] = label
     return list(found.values())
 
@@ -195,5 +164,5 @@ def read_label(started: StepEvent, template: str | None = None) -> str:
         if template:
             arguments = _decode(started.input_payload) or {}
             label = fill_label(template, arguments, _decode(started.output_payload), _decode(started.captured))
-    name = _TRANSACTION if started.tool_name == POSTGRES_TRANSACTION else started.tool_name
+    name = notices.TRANSACTION if started.tool_name == POSTGRES_TRANSACTION else started.tool_name
     return label or started.attributes.get(LABEL) or name

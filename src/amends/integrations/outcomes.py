@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from amends.common.wording import notices
 from amends.integrations.agents.conversation.messages import Turn
 from amends.producers import Receipt
 from amends.producers.extension import in_own_thread, perform
@@ -26,12 +27,6 @@ from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.threads import name_thread
 from amends.schemas.rules.undo_requests import CallState
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
-
-_SENTENCES = {
-    "interrupted": "This request was interrupted.",
-    "failed": "This request did not succeed.",
-    "unavailable": "The status of this request is not available right now.",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +55,7 @@ class Outcome:
 
     def text(self) -> str:
         """Return English sentences for the user, or "" if nothing was changed and nothing went wrong."""
-        sentences = [_SENTENCES.get(self.state, ""), _describe(self.receipt), self._given_up]
+        sentences = [notices.STATES.get(self.state, ""), _describe(self.receipt), self._given_up]
         if self.turn is not None:
             has_receipt = self.state not in ("unknown", "unavailable")
             sentences.append(self.turn._beside_receipt if has_receipt else self.turn.notice)
@@ -163,6 +158,6 @@ def _describe_given_up(calls: list[StepEvent]) -> str:
     for call in calls:
         contract = decoded_contract(call.contract)
         stays = contract is not None and stays_after_undo(contract)
-        heading = "Possibly done despite an error" if stays else "Undone after an error"
+        heading = notices.GIVEN_UP_STAYS if stays else notices.GIVEN_UP
         labels[heading].append(read_label(call))
-    return " ".join(f"{heading}: {', '.join(named)}." for heading, named in labels.items())
+    return " ".join(notices.list_labels(heading, named) for heading, named in labels.items())

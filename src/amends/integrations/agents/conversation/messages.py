@@ -33,9 +33,9 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
+from amends.common.wording.notices import LASTING_ITEMS
 from amends.integrations.agents.conversation.decisions import digest_name
 from amends.integrations.agents.conversation.notices import (
-    LASTING_SENTENCES,
     Notice,
     NoticeItem,
     drop_replaced,
@@ -94,7 +94,7 @@ class Turn:
 
     @property
     def _beside_receipt(self) -> str:
-        return write_notice(self._list_beside_receipt(), LASTING_SENTENCES)
+        return write_notice(self._list_beside_receipt(), LASTING_ITEMS)
 
     def _list_beside_receipt(self) -> list[NoticeItem]:
         items = list_items(each.omit_receipt() for each in drop_replaced(self._notices))

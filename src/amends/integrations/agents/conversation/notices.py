@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from itertools import groupby
 
+from amends.common.wording.notices import DELEGATED, ITEMS
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.producers import Story
@@ -23,43 +24,6 @@ from amends.schemas.rules.labels import fill_label
 from amends.schemas.rules.repeats import may_overlap
 from amends.schemas.rules.undo_requests import shorten
 from amends.tools.errors import AlreadyRunning, Rejected, WorkflowTurned
-
-_SENTENCES = {
-    "kept": "This request was interrupted. These steps were done by then: {}.",
-    "not_done": "{} was not done.",
-    "unknown": "{} did not finish, and is being checked.",
-    "not_repeated": "{} was asked for again, and was not repeated.",
-    "failed": "This request did not finish.",
-    "undone": "These steps of it were undone: {}.",
-    "stays": "These steps of it could not be taken back: {}.",
-    "may_remain": "These steps of it may remain, and are being checked: {}.",
-    "unsettled": "A part of this request did not finish, so these steps may be undone where that is possible: {}.",
-    "undoing": "What was done for it is being undone, and some of it may remain.",
-    "unconfirmed": "This request could not be confirmed, so it may be undone. If so, the next reply will say it.",
-    "unfinished": "This request has not finished, so what was done for it may be undone.",
-    "earlier_kept": "These steps of an interrupted request were already done: {}.",
-    "earlier_undone": "These steps of an earlier request were undone: {}.",
-    "earlier_stays": "These steps of an earlier request could not be taken back: {}.",
-    "earlier_may_remain": "These steps of an earlier request may remain, and are being checked: {}.",
-    "earlier_incomplete": "These steps of an interrupted request may be incomplete or no longer in effect: {}.",
-    "earlier_undoing": "What was done for an earlier request is being undone, and some of it may remain.",
-    "refused_later": "{} was accepted earlier, but was not done.",
-    "other_version": "These steps of another version of this conversation are still in effect: {}.",
-    "approval_withdrawn": "The step that was waiting for approval was not done. Please ask again if you want it.",
-    "receipt": "{}",
-    "busy": "An earlier request is still in progress. Please send this one again in a moment.",
-    "duplicate": "This request has arrived before or is out of date, so nothing more was done for it.",
-    "expired": "This request belongs to an earlier one that has failed, expired or been undone. Please ask again.",
-    "not_started": "This request could not be started, so nothing more was done for it.",
-}
-LASTING_SENTENCES = {
-    **_SENTENCES,
-    "unknown": "{} was not confirmed at the time.",
-    "earlier_kept": "These steps of an interrupted request had already been done at the time: {}.",
-    "earlier_may_remain": "These steps of an earlier request were still being checked at the time: {}.",
-    "earlier_undoing": "What was done for an earlier request was still being undone at the time.",
-}
-"""For a notice that is stored, and shown beside a receipt. The receipt says what has become of a call since."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,7 +240,7 @@ def list_items(notices: Iterable[Notice]) -> tuple[NoticeItem, ...]:
     return tuple(dict.fromkeys(item for notice in notices for item in notice.list_items()))
 
 
-def write_notice(items: Iterable[NoticeItem], wording: Mapping[str, str] = _SENTENCES) -> str:
+def write_notice(items: Iterable[NoticeItem], wording: Mapping[str, str] = ITEMS) -> str:
     """Return the English text of these items."""
     sentences: list[str] = []
     for kind, group in groupby(items, lambda item: item.kind):
@@ -305,7 +269,7 @@ def drop_replaced(notices: list[Notice]) -> Iterator[Notice]:
 
 def name_step(step: ToldStep) -> str:
     """Return a step's name for the user. In place of a tool's name, a child workflow has its id after a space."""
-    return "delegated work" if " " in step.tool_name and not step.call_id else step.tool_name
+    return DELEGATED if " " in step.tool_name and not step.call_id else step.tool_name
 
 
 def _may_match(failed: str, done: str) -> bool:

@@ -1,0 +1,104 @@
+"""What a customer reads: a turn's notice, a receipt and a card. The card's script has only its own few `words`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+_LABELS_MAX = 20
+
+# --- the label of a change that has none ------------------------------------------------------------------------------
+
+DELEGATED = "delegated work"
+TRANSACTION = "a change in the database"
+SOME_TRANSACTIONS = "{} of {} changes in the database"
+
+# --- a turn's notice --------------------------------------------------------------------------------------------------
+
+ITEMS = {
+    "kept": "This request was interrupted. These steps were done by then: {}.",
+    "not_done": "{} was not done.",
+    "unknown": "{} did not finish, and is being checked.",
+    "not_repeated": "{} was asked for again, and was not repeated.",
+    "failed": "This request did not finish.",
+    "undone": "These steps of it were undone: {}.",
+    "stays": "These steps of it could not be taken back: {}.",
+    "may_remain": "These steps of it may remain, and are being checked: {}.",
+    "unsettled": "A part of this request did not finish, so these steps may be undone where that is possible: {}.",
+    "undoing": "What was done for it is being undone, and some of it may remain.",
+    "unconfirmed": "This request could not be confirmed, so it may be undone. If so, the next reply will say it.",
+    "unfinished": "This request has not finished, so what was done for it may be undone.",
+    "earlier_kept": "These steps of an interrupted request were already done: {}.",
+    "earlier_undone": "These steps of an earlier request were undone: {}.",
+    "earlier_stays": "These steps of an earlier request could not be taken back: {}.",
+    "earlier_may_remain": "These steps of an earlier request may remain, and are being checked: {}.",
+    "earlier_incomplete": "These steps of an interrupted request may be incomplete or no longer in effect: {}.",
+    "earlier_undoing": "What was done for an earlier request is being undone, and some of it may remain.",
+    "refused_later": "{} was accepted earlier, but was not done.",
+    "other_version": "These steps of another version of this conversation are still in effect: {}.",
+    "approval_withdrawn": "The step that was waiting for approval was not done. Please ask again if you want it.",
+    "receipt": "{}",
+    "busy": "An earlier request is still in progress. Please send this one again in a moment.",
+    "duplicate": "This request has arrived before or is out of date, so nothing more was done for it.",
+    "expired": "This request belongs to an earlier one that has failed, expired or been undone. Please ask again.",
+    "not_started": "This request could not be started, so nothing more was done for it.",
+}
+"""By the kind of a `NoticeItem`. A sentence that begins with a label is repeated for each label."""
+LASTING_ITEMS = {
+    **ITEMS,
+    "unknown": "{} was not confirmed at the time.",
+    "earlier_kept": "These steps of an interrupted request had already been done at the time: {}.",
+    "earlier_may_remain": "These steps of an earlier request were still being checked at the time: {}.",
+    "earlier_undoing": "What was done for an earlier request was still being undone at the time.",
+}
+"""For a notice that is stored, and shown beside a receipt. The receipt says what has become of a call since."""
+NOTHING_LEFT = "The last request did not finish and has left no change, so nothing more was undone."
+UNDONE_BEFORE = "The last change had been undone already, so nothing more was undone."
+
+# --- a receipt --------------------------------------------------------------------------------------------------------
+
+NOT_FOUND = "not found"
+HEADINGS = {
+    "undone": "Undone",
+    NOT_FOUND: "Nothing was found to undo for",
+    "pending": "Not undone yet",
+    "undoable": "Done",
+    "unconfirmed": "Not confirmed yet",
+    "changed": "Changed or used since",
+    "stays": "Cannot be taken back",
+    "final": "Final",
+}
+"""By the state of a `Change`, in the order in which a receipt lists them."""
+AFTER_REFUSAL = {**HEADINGS, "undoable": "Not undone"}  # someone may have overwritten it
+REFUSALS = {
+    "unknown": "This request was not found. It has not begun yet, or is too old to undo.",
+    "no_consent": "Undo is not available for this request.",
+    "expired": "The time for undoing this has passed.",
+    "too_large": "Too much was changed to undo this here.",
+    "final": "This cannot be undone, because one of its steps is final.",
+    "later": "A later request has made changes too. Undo that first.",
+    "changed": "This was not undone, because a part of it has been changed or used since.",
+    "replaced": "This has been run again since.",
+    "busy": "A request is still in progress. Please try again in a moment.",
+    "unchecked": "This was not undone, because a service could not be checked. Please try again later.",
+    "unfinished": "Only a part has been undone so far. Please try again in a moment.",
+    "missed": "A part of this could not be found, and may still be in place. Please check it.",
+    "cancelled": "This had already been cancelled, and will not be run again.",
+}
+OPERATOR = "A part cannot be undone automatically, and has been passed on to our staff."
+NO_CHANGE = "Nothing was changed."
+
+# --- a card, which has its turn's state, then its receipt, and then its notice ----------------------------------------
+
+STATES = {
+    "interrupted": "This request was interrupted.",
+    "failed": "This request did not succeed.",
+    "unavailable": "The status of this request is not available right now.",
+}
+GIVEN_UP = "Undone after an error"
+GIVEN_UP_STAYS = "Possibly done despite an error"
+
+
+def list_labels(heading: str, labels: Sequence[str]) -> str:
+    """Return a sentence such as "Done: a visit, its payment."."""
+    rest = f" and {len(labels) - _LABELS_MAX} more" if len(labels) > _LABELS_MAX else ""
+    return f"{heading}: {', '.join(labels[:_LABELS_MAX])}{rest}."
