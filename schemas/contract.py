@@ -48,6 +48,11 @@ HAS_SECRETS = "an argument is secret"
 
 POSTGRES_TRANSACTION = "postgres.transaction"
 """The name of the ready-made contract for a PostgreSQL transaction, and of its steps."""
+TRANSACTION_RESIDUE = (
+    "a risk to others who relied on its changes without writing a row, for example through a read, an ON CONFLICT DO "
+    "NOTHING or a repeated DELETE"
+)
+"""What the undo of any such transaction leaves behind. It is for operators, so a model's note omits it."""
 
 GUARDED_UNDO = "postgres.guarded_transaction"
 """The name of the undo of a transaction that has guards. By it, compensators run them and processors keep its order."""

@@ -23,8 +23,8 @@ from tests.frameworks.servers import read_events
 from tests.frameworks.trips import ModelDown, call, car, fails_with, flight, hotel
 from tests.frameworks.world import VARIABLE, World
 
+from amends.common.wording.notes import NOTE_MARK
 from amends.integrations import NotProtected, RolledBack, answering
-from amends.integrations.agents.conversation.differences import NOTE_MARK
 from amends.integrations.google_adk import _sessions, protect
 
 
@@ -150,7 +150,7 @@ def test_a_rewind_undoes_nothing_and_the_model_is_told_once(backend, world, is_f
     if not is_first:
         chat.send()
     chat.rewind(chat.send())
-    assert find_notice(chat.send()).endswith("still in effect: book_flight.")
+    assert find_notice(chat.send()).endswith("were not undone: book_flight.")
     chat.send()
     assert (script.requests[-1].count(NOTE_MARK), "travel.hotel" in script.requests[-1]) == (1, False)
     assert "flight Rome" in world.booked()

@@ -178,8 +178,8 @@ def test_a_regenerated_turn_has_a_marked_note_before_its_message(backend, world)
     agent.invoke(ASK, THREAD)
     note, message, _ = agent.invoke(None, start_of_turn(agent))["messages"]
     assert (message.text, world.booked()) == ("Book my trip.", ["flight Rome"])
-    assert ("still in effect" in note.text, note.id.startswith("do-not-render-"), note.name) == (True, True, None)
-    assert "still in effect" in agent.last_run.notice
+    assert ("were not undone" in note.text, note.id.startswith("do-not-render-"), note.name) == (True, True, None)
+    assert "were not undone" in agent.last_run.notice
 
 
 def list_notes(agent):
@@ -205,7 +205,7 @@ def test_a_chat_hears_of_a_finished_turn_that_its_server_has_lost(backend, world
     lose_checkpoints(saver, after=saved)
     agent.invoke(ASK, THREAD)
     agent.invoke(ASK, THREAD)
-    assert ["still in effect" in note and "Rome" in note for note in list_notes(agent)] == [True]
+    assert ["were not undone" in note and "Rome" in note for note in list_notes(agent)] == [True]
 
 
 def test_a_resume_hears_of_a_call_that_was_made_after_its_last_checkpoint(backend, world):
@@ -215,7 +215,7 @@ def test_a_resume_hears_of_a_call_that_was_made_after_its_last_checkpoint(backen
         next(update for update in stream if "tools" in update)
     lose_checkpoints(saver, after=2)
     agent.invoke(None, THREAD)
-    assert ["still in effect" in note and "flight" in note for note in list_notes(agent)] == [True]
+    assert ["were not undone" in note and "flight" in note for note in list_notes(agent)] == [True]
     assert world.booked() == ["flight Rome", "hotel Rome"]
 
 
@@ -234,7 +234,7 @@ def test_regenerating_a_paused_turn_tells_of_its_finished_calls(backend, world):
     agent.invoke(ASK, THREAD)
     agent.invoke(None, start_of_turn(agent))
     backend.advance("2d")
-    assert ("still in effect" in str(script.requests[-1]), world.booked()) == (True, ["flight Rome"])
+    assert ("were not undone" in str(script.requests[-1]), world.booked()) == (True, ["flight Rome"])
 
 
 def test_a_new_task_never_goes_on_with_the_state_of_another(backend, world):

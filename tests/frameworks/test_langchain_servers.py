@@ -95,8 +95,8 @@ def test_an_ag_ui_client_gets_each_notice(backend, world):
     script.turns[:] = [hotel(), "Booked.", "It is booked."]
     assert asyncio.run(send("m2", shown[-1]))[1] == "RUN_FINISHED"  # Retry
     notices, ending, _ = asyncio.run(send("m2", shown[-1], "Book a car."))  # Edit
-    assert notices[0].endswith("These steps of another version of this conversation are still in effect: travel.hotel.")
-    assert "are still in effect" in script.requests[-1]
+    assert notices[0].endswith("These steps of another version of this conversation were not undone: travel.hotel.")
+    assert "were not undone" in script.requests[-1]
     assert (ending, world.booked()) == ("RUN_FINISHED", ["flight Rome", "hotel Rome"])
 
 

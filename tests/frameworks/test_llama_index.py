@@ -227,7 +227,7 @@ def test_an_earlier_context_is_told_of_the_calls_that_stand(backend, world):
             await agent.run(text, ctx=context, memory=memory)
 
     asyncio.run(edit())
-    assert (script.requests[-1].count("still in effect"), "Oslo" in script.requests[-1]) == (1, True)
+    assert (script.requests[-1].count("were not undone"), "Oslo" in script.requests[-1]) == (1, True)
     assert world.booked() == ["flight Oslo"]
 
 

@@ -107,7 +107,7 @@ def test_an_edit_is_noticed_although_an_earlier_answer_has_the_same_words(trip):
     send(trip, "Book.", flight(), "Booked.", session=stored)
     del stored.items[4:]
     send(trip, "A train.", "There is none.", session=stored)
-    assert trip.runs[-1].notice.endswith("still in effect: book_flight.")
+    assert trip.runs[-1].notice.endswith("were not undone: book_flight.")
 
 
 @pytest.mark.parametrize("is_streamed", [False, True])
@@ -129,7 +129,7 @@ def test_an_edit_of_a_turn_that_waits_for_the_user_is_noticed(backend, world):
     assert send(trip, "Book.", flight(), hotel(), session=stored).interruptions
     stored.items.clear()
     send(trip, "A train.", "There is none.", session=stored)
-    assert (world.booked(), "still in effect: book_flight." in trip.runs[-1].notice) == (["flight Rome"], True)
+    assert (world.booked(), "were not undone: book_flight." in trip.runs[-1].notice) == (["flight Rome"], True)
 
 
 @pytest.fixture(params=[None, 4], ids=["whole", "limited"])
@@ -152,7 +152,7 @@ def test_an_edit_is_noticed_after_turns_that_only_talk_and_that_recur(trip, sqli
         send(trip, text, *([flight()] if text == "Book." else []), "Fine.", session=sqlite)
     keep_first(sqlite, 4)
     send(trip, "A train.", "There is none.", session=sqlite)
-    assert trip.runs[-1].notice.endswith("still in effect: book_flight.")
+    assert trip.runs[-1].notice.endswith("were not undone: book_flight.")
 
 
 def test_neither_a_failed_turn_nor_an_edit_of_later_talk_disowns_a_booking(trip, sqlite):
@@ -163,7 +163,7 @@ def test_neither_a_failed_turn_nor_an_edit_of_later_talk_disowns_a_booking(trip,
         send(trip, text, "Fine.", session=sqlite)
     asyncio.run(sqlite.pop_item())
     send(trip, "Four.", "Fine.", session=sqlite)
-    assert "still in effect" not in str(trip.script.requests)
+    assert "were not undone" not in str(trip.script.requests)
 
 
 @pytest.mark.parametrize("is_streamed", [False, True])
@@ -194,7 +194,7 @@ def test_an_edit_during_an_outage_does_not_book_twice(trip, backend, world, sqli
     with pytest.raises(EarlierTaskOpen):
         send(trip, "Paris.", flight("Paris"), "Booked.", session=sqlite)
     send(trip, "Paris.", "You still have Rome.", session=sqlite)
-    assert (world.booked(), "still in effect" in trip.script.requests[-1]) == (["flight Rome"], True)
+    assert (world.booked(), "were not undone" in trip.script.requests[-1]) == (["flight Rome"], True)
 
 
 def test_an_edit_does_not_disown_the_sub_agent_of_an_earlier_turn(backend, sqlite):
@@ -203,7 +203,7 @@ def test_an_edit_does_not_disown_the_sub_agent_of_an_earlier_turn(backend, sqlit
     send(team, "A flight.", flight(), "Booked.", session=sqlite)
     keep_first(sqlite, 4)
     send(team, "A train.", "There is none.", session=sqlite)
-    assert team.runs[-1].notice.endswith("still in effect: book_flight.")
+    assert team.runs[-1].notice.endswith("were not undone: book_flight.")
 
 
 def test_a_session_that_hangs_does_not_hold_a_duplicate(trip, monkeypatch):

@@ -111,7 +111,7 @@ def test_only_a_history_that_is_passed_can_be_an_edit(backend, history):
     chat.run("Book.", history, flight(), "Booked.")
     backend.advance("1s")
     chat.run("Hello.", history, "Hi.")
-    assert ("still in effect" in chat.ended[-1].notice) == (history is not None)
+    assert ("were not undone" in chat.ended[-1].notice) == (history is not None)
 
 
 def test_agents_with_their_own_names_can_share_a_conversation_id(backend):

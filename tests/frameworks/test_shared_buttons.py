@@ -14,7 +14,7 @@ from amends.integrations import answering
 from amends.tools import Rejected
 
 NOTE = "[Note from amends, not from the user]"
-STANDING = "still in effect"
+STANDING = "were not undone"
 
 reads_messages = pytest.mark.only_for("openai_agents", "pydantic_ai")
 # LangGraph, ADK and LlamaIndex store conversations in ways of their own, and have their own tests of these buttons.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from typing import Any
 
-from amends.integrations.agents.conversation.differences import NOTE_MARK
+from amends.common.wording.notes import NOTE_MARK
 
 _NOTE = object()
 

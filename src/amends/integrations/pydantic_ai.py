@@ -35,6 +35,7 @@ from typing import Any, NoReturn, Unpack, cast
 
 from pydantic_core import to_jsonable_python
 
+from amends.common.wording.notes import RETRY_NOTE
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations._in_place import parse_result
 from amends.integrations._notes import insert_note, is_asked_once
@@ -53,7 +54,6 @@ from amends.integrations.agents import (
 )
 from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_payload
-from amends.integrations.agents.conversation.differences import NOTE_MARK
 from amends.integrations.agents.delegation import find_agents, is_from_framework
 from amends.integrations.agents.protection import find_parent, refuse_request
 from amends.integrations.agents.run.context import list_enclosing
@@ -81,7 +81,6 @@ __all__ = ["protect"]
 _METADATA_KEY = "amends"
 # How Pydantic AI answers a call that it drops, because the same response holds the final output.
 _DROPPED = "Tool not executed"
-_RETRY_NOTE = f"{NOTE_MARK} An earlier try at this request has failed, and what it had changed was undone."
 
 # A hook that was renamed would never be called.
 _HOOKS = (
@@ -450,7 +449,7 @@ async def _retry(run: Run, agent_run: Any, task: str) -> None:
     run.retry(task, [part.tool_call_id for part in _list_parts(messages[:end], ToolReturnPart)])
     agent_run.ctx.state.message_history = messages[:end]
     if end < len(messages):  # An application that stores only new messages keeps the undone calls.
-        agent_run.enqueue(_RETRY_NOTE)
+        agent_run.enqueue(RETRY_NOTE)
 
 
 def _list_parts[Part](messages: Sequence[ModelMessage], kind: type[Part]) -> list[Part]:

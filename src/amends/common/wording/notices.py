@@ -34,7 +34,7 @@ ITEMS = {
     "earlier_incomplete": "These steps of an interrupted request may be incomplete or no longer in effect: {}.",
     "earlier_undoing": "What was done for an earlier request is being undone, and some of it may remain.",
     "refused_later": "{} was accepted earlier, but was not done.",
-    "other_version": "These steps of another version of this conversation are still in effect: {}.",
+    "other_version": "These steps of another version of this conversation were not undone: {}.",
     "approval_withdrawn": "The step that was waiting for approval was not done. Please ask again if you want it.",
     "receipt": "{}",
     "busy": "An earlier request is still in progress. Please send this one again in a moment.",

@@ -15,15 +15,14 @@ postgres-mcp 0.3.0. For another server, name the tool and its argument in a cont
 
 from __future__ import annotations
 
-from amends.schemas.contract import POSTGRES_TRANSACTION
+from amends.schemas.contract import POSTGRES_TRANSACTION, TRANSACTION_RESIDUE
 from amends.tools.contracts.ready_made import ContractSet
 
 _PACKAGE = "amends.integrations.postgres"
 
 _TRANSACTION = {
     "effect": "compensable",
-    "residue": "a risk to others who relied on its changes without writing a row, for example through a read, an ON "
-    "CONFLICT DO NOTHING or a repeated DELETE",
+    "residue": TRANSACTION_RESIDUE,
     "duplicates": "allow",
     "resources": ["input.database"],  # so that a workflow's transactions are undone one by one, newest first
     "around_waiting": "halt",

@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from langchain_core.messages import AIMessage, BaseMessage, ToolCall, ToolMessage
 
+from amends.common.wording.notes import OPEN_CALL, UNKNOWN, join_note
 from amends.integrations._modes import Mode
-from amends.integrations.agents.conversation.differences import OPEN_CALL, UNKNOWN, join_note
 from amends.integrations.agents.run.context import RunContext
 from amends.tools.errors import LedgerUnavailable
 

@@ -8,7 +8,7 @@ from itertools import dropwhile
 from typing import Any
 from zlib import crc32
 
-from amends.integrations.agents.conversation.differences import NOTE_MARK
+from amends.common.wording.notes import NOTE_MARK
 
 # Users' sessions store this text, so do not reword it.
 _MARKER = re.compile(r"\[amends task (\w+): bookkeeping, not a message from the user\]")

@@ -161,7 +161,7 @@ def checkpoints(monkeypatch):
 def test_the_next_task_is_told_that_a_paused_task_is_in_effect(desk):
     tools = desk.protect()
     paused = wait_for_operator(tools, [hold("1A"), ("pay", {"cents": 5}, "call_1")])
-    assert "still in effect, so do not repeat them" in answer(tools, "Not yet.", after=paused).run.note
+    assert "were not undone, so do not repeat them" in answer(tools, "Not yet.", after=paused).run.note
     assert desk.seats == ["1A"]
 
 
@@ -169,7 +169,7 @@ def test_a_paused_task_is_mentioned_although_the_conversation_names_an_older_one
     tools = desk.protect()
     greeting = answer(tools, "Hello.")
     wait_for_operator(tools, [hold("1A"), ("pay", {"cents": 5}, "call_1")])
-    assert "still in effect, so do not repeat them" in answer(tools, "Not yet.", after=greeting).run.note
+    assert "were not undone, so do not repeat them" in answer(tools, "Not yet.", after=greeting).run.note
 
 
 def test_a_sub_agent_cannot_repeat_a_call_of_the_paused_task(desk):

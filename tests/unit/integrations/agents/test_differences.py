@@ -85,14 +85,14 @@ def test_an_edit_undoes_nothing_and_names_the_calls_that_stand(chat):
     chat.turn("b", "a", "car")
     edited = chat.turn("edited-b", "a")
     assert ('book {"item":"car"}' in edited.note.replace(": ", ":"), "room" in edited.note) == (True, False)
-    assert "still in effect: book" in edited.notice
+    assert "were not undone: book" in edited.notice
     assert (chat.turn("c", "edited-b").note, chat.booked) == ("", ["room", "car"])
 
 
 @pytest.mark.parametrize(("shown", "is_told"), [([], True), (["call-room"], False)])
 def test_a_regenerated_answer_hears_only_of_the_calls_that_its_branch_lacks(chat, shown, is_told):
     chat.turn("a", None, "room")
-    assert ("still in effect" in chat.turn("again", "a", shown=shown).note) is is_told
+    assert ("were not undone" in chat.turn("again", "a", shown=shown).note) is is_told
 
 
 def test_an_undone_task_is_tried_again_without_a_word_of_the_earlier_tries(chat):
@@ -152,7 +152,7 @@ def test_a_retry_hears_of_an_earlier_turns_rollback_and_of_a_later_success(chat)
 
     stale = chat.begin("b", resuming=True)
     stale.retry("in another tab", shown=["call-room"])
-    assert 'still in effect:\n- book {"item": "car"}' in chat.finish(stale).note
+    assert 'were not undone:\n- book {"item": "car"}' in chat.finish(stale).note
 
 
 def test_a_note_has_only_the_arguments_that_a_model_gives():
@@ -174,4 +174,4 @@ def test_a_resume_from_an_old_checkpoint_hears_of_the_calls_that_it_has_lost(cha
     chat.finish(chat.begin("a"), "room", "car", error=asyncio.CancelledError())
     run = chat.begin("a", resuming=True)
     run.note_conversation(shown=["call-room"])
-    assert chat.finish(run).note.endswith('still in effect:\n- book {"item": "car"}')
+    assert chat.finish(run).note.endswith('were not undone:\n- book {"item": "car"}')

@@ -15,39 +15,23 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from amends.common.wording import notes
 from amends.producers.extension.model import TURNED_PHASES, is_rollback_over, read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.contract import Effect
+from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
+from amends.schemas.contract import TRANSACTION_RESIDUE, Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 
-NOTE_MARK = "[Note from amends, not from the user]"
-"""The beginning of every note."""
-PAUSED_NOTE = (
-    "The previous task in this conversation is paused and not finished. Its actions are still in effect, so do not "
-    "repeat them. They are undone only if that task fails or is not resumed in time."
-)
-REFUSED_NOTE = "An earlier call of {} was accepted, but was never carried out. The other calls are still in effect."
-UNRESOLVED_NOTE = (
-    "An earlier call of {} got no result. If it has taken effect, it may yet be undone, so do not build on it even if "
-    "a lookup shows it."
-)
-OPEN_CALL = "The request was interrupted before this call's result was stored."
-NO_RECORD = "Unless another note says otherwise, no effect of it is on record."
-UNKNOWN = "Unless another note says what became of it, that is unknown."
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
 
 ListParameters = Callable[[str, Collection[str]], Collection[str]]
 """Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""
-
-_FAILED = "task in this conversation did not succeed, whatever was said above."
-_TAKEN_BACK = "task in this conversation was taken back on request. Do its work again only if the next message asks."
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,39 +88,40 @@ def describe_rollback(
     task: WorkflowEcho, calls: Mapping[str, StepEvent], list_parameters: ListParameters, *, is_previous: bool
 ) -> str:
     """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
-    which = "The previous" if is_previous else "An earlier"
-    fate = _TAKEN_BACK if UNDONE_BY in task.attributes else _FAILED
-    lines = [f"{which} {fate}"]
-    if OBJECTION in task.attributes:
-        lines[0] += f" The reason was: {json.dumps(task.attributes[OBJECTION], ensure_ascii=False)}."
+    lines = [notes.introduce_rollback(task.attributes.get(OBJECTION), is_previous, UNDONE_BY in task.attributes)]
     if not is_rollback_over(task):
-        writes = [call for call in calls.values() if call.side_effect_classification is not Effect.NONE]
-        named = (f"- {call.tool_name}: being undone{quote_arguments(call, list_parameters)}" for call in writes)
-        return "\n".join([f"{lines[0]} Its actions are being undone, which may fail.", *named])
-    for step in reversed(task.steps):
-        call = f" (call {step.call_id})" if step.call_id else ""
-        residue = f"; it leaves behind: {step.residue}" if step.residue else ""
-        arguments = quote_arguments(calls.get(step.step_id), list_parameters)
-        maker = name_maker(calls.get(step.step_id))
-        lines.append(f"- {step.tool_name}{maker and ' by '}{maker}: {step.fate}{residue}{call}{arguments}")
-    if any(step.is_open for step in task.steps):
-        lines.append("An operator will decide on what is not undone. Do not assume that it is present or gone.")
-    return "\n".join(lines) if task.steps else f"{lines[0]} It had changed nothing."
+        lines[0] += notes.UNDOING
+        for call in calls.values():
+            if call.side_effect_classification is not Effect.NONE:
+                arguments = quote_arguments(call, list_parameters)
+                lines.append(notes.list_call(name_maker(call) or call.tool_name, notes.BEING_UNDONE, arguments))
+    elif not task.steps:
+        lines[0] += notes.NO_CHANGE
+    else:
+        lines += [_describe_step(it, calls.get(it.step_id), list_parameters) for it in reversed(task.steps)]
+        if any(step.is_open for step in task.steps):
+            lines.append(notes.OPERATOR)
+    return "\n".join(dict.fromkeys(lines))  # a tool's code may have made several steps
+
+
+def _describe_step(step: ToldStep, call: StepEvent | None, list_parameters: ListParameters) -> str:
+    """Leave out what is written for an operator: what an open step waits for, and the caveat of every transaction."""
+    fate = notes.NOT_UNDONE if step.is_open else step.fate
+    residue = step.residue.replace(TRANSACTION_RESIDUE, "").strip("; ")
+    arguments = quote_arguments(call, list_parameters)
+    return notes.list_call(name_maker(call) or step.tool_name, fate, arguments, residue, read_models_id(step.call_id))
 
 
 def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
     """Name only the tools of another agent's tasks. It may use the same thread id for other people."""
-    is_whole = all(task.phase is Phase.COMPENSATED for task in tasks)
-    what = "Its actions have been undone." if is_whole else "Some of its actions may not have been undone."
-    tools = ", ".join(dict.fromkeys(step.tool_name for task in tasks for step in reversed(task.steps)))
-    return f"An earlier {_FAILED} {what} It had called {tools or 'no tool'}. Other tasks are unaffected."
+    tools = dict.fromkeys(step.tool_name for task in tasks for step in reversed(task.steps))
+    return notes.describe_other_agent(tools, all(task.phase is Phase.COMPENSATED for task in tasks))
 
 
 def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -> str:
-    """List the calls that are in effect although the conversation does not show them."""
-    lines = ["These calls were made for a version of this conversation that is not shown, and are still in effect:"]
-    lines += [f"- {call.tool_name}{quote_arguments(call, list_parameters)}" for call in calls[-CALLS_MAX:]]
-    return "\n".join(lines) if calls else ""
+    """List the calls that were not undone although the conversation does not show them."""
+    lines = [f"- {name_maker(it) or it.tool_name + quote_arguments(it, list_parameters)}" for it in calls[-CALLS_MAX:]]
+    return "\n".join([notes.OTHER_VERSION, *lines]) if calls else ""
 
 
 def name_maker(call: StepEvent | None) -> str:
@@ -152,9 +137,3 @@ def quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> 
             recorded = decode_payload(call.input_payload or b"{}")
             given = {name: recorded[name] for name in list_parameters(call.tool_name, recorded)}
     return f" {json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX]}" if given else ""
-
-
-def join_note(parts: Iterable[str]) -> str:
-    """Return the note that has these parts, or "" if there is nothing to tell."""
-    text = "\n".join(filter(None, parts))
-    return text and f"{NOTE_MARK} {text}"

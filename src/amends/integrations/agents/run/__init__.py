@@ -16,6 +16,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
+from amends.common.wording.notes import join_note
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents import streams
@@ -25,7 +26,7 @@ from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.calls import build_reply
 from amends.integrations.agents.conversation.decisions import Action, Continuation, read_intent
-from amends.integrations.agents.conversation.differences import Shown, join_note
+from amends.integrations.agents.conversation.differences import Shown
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.notices import NoticeItem, list_items, write_notice
