@@ -9,7 +9,7 @@ from amends.integrations import answering
 
 
 class OutputGuardrailTripwireTriggered(Exception):  # noqa: N818 - as OpenAI Agents names it
-    pass
+    """An application's own class."""
 
 
 def test_a_redelivery_finishes_the_interrupted_work_and_a_further_one_is_refused(driver, needs, backend, world):
@@ -37,4 +37,4 @@ def test_only_an_objection_undoes_the_turn(driver, backend, world, ending):
     with fails_with(Exception):
         asyncio.run(trip.run())
     backend.advance("1h")
-    assert world.booked() == ["flight Rome"] * isinstance(ending, ModelDown)
+    assert world.booked() == ["flight Rome"] * isinstance(ending, Exception)

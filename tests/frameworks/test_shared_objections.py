@@ -2,11 +2,15 @@
 
 import asyncio
 import inspect
+import pkgutil
+from importlib.util import find_spec
 
 import pytest
 from tests.frameworks import travel
 from tests.frameworks.driver import Blueprint, Script, load_driver, selected_frameworks
 from tests.frameworks.trips import fails_with, flight, hotel
+
+from amends.integrations._unfinished import REJECTIONS, is_objection
 
 
 def list_cases():
@@ -36,3 +40,12 @@ if CASES := list(list_cases()):
         backend.advance("1h")
         assert world.booked() == []
         assert "flight Rome" in world.cancelled()
+
+
+if INSTALLED := [name for name in REJECTIONS if find_spec(name.partition(".")[0])]:
+
+    @pytest.mark.parametrize("name", INSTALLED)
+    def test_a_listed_class_and_its_subclasses_reject_an_answer_but_not_its_namesake(name):
+        listed = pkgutil.resolve_name(name)
+        kinds = [type(listed.__name__, (base,), {"__str__": lambda _: ""}) for base in (listed, Exception)]
+        assert [is_objection(kind.__new__(kind)) for kind in kinds] == [True, False]

@@ -182,7 +182,6 @@ def _may_have_tools(agent: AbstractAgent[Any, Any], options: dict[str, Any]) -> 
 
 class _PydanticAIAdapter(Adapter):
     name = "Pydantic AI"
-    objections = ("ContentFilterError",)
     reports_progress = True
 
     def judge_error(self, error: BaseException) -> Verdict:

@@ -295,7 +295,6 @@ def _changes_only_the_session(function: object) -> bool:
 
 class _Adapter(Adapter):
     name = "Agent Framework"
-    objections = ("ChatClientContentFilterException",)
     reports_progress = True
 
     def judge_error(self, error: BaseException) -> Verdict:

@@ -28,7 +28,10 @@ class Adapter:
     reports_progress = False
     """Whether the adapter calls `Run.note_progress`, so that a resume which its framework rejects can be recognised."""
     objections: tuple[str, ...] = ()
-    """The class names of the errors for a filtered or rejected answer, or the wording of one without its own class."""
+    """The framework's errors for a filtered or rejected answer, beside those that amends lists.
+
+    Each is a class with its module, such as "acme.errors.Blocked", or else the start of a plain exception's message.
+    """
 
     def judge_result(self, result: Any) -> Verdict:
         """Return the meaning of what the framework returned for a tool call."""

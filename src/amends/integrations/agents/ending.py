@@ -225,24 +225,3 @@ def in_brackets(error: str) -> str:
     if len(text) > 200:
         text = re.sub(r"\w{0,30}$", "…", text[:200], count=1)
     return f" ({text})" if text else ""
-
-
-_GUARDRAIL = re.compile(r"(Guardrail|ContentFilter|Moderation|PIIDetection)(?!.*(Timeout|Unavailable|Connection))")
-_GUARDRAIL_TEXT = re.compile(r"refused or filtered|guardrail_intervened|content_filtered|failed guardrail.* validation")
-
-
-def is_objection(cause: BaseException | str | None, known: Collection[str] = ()) -> bool:
-    """Return whether a guardrail has rejected a run, which is no interruption.
-
-    `known` is `Adapter.objections`. The patterns cover finish reasons, and the errors of applications and providers.
-    """
-    if cause is None:
-        return False
-    text = str(cause)
-    names = [text] if isinstance(cause, str) else [kind.__name__ for kind in type(cause).__mro__]
-    if any(each in names or each in text for each in known):
-        return True
-    if _GUARDRAIL_TEXT.search(text) or any(map(_GUARDRAIL.search, names)):
-        return True
-    inner = (getattr(cause, "__cause__", None), *getattr(cause, "exceptions", ()))
-    return any(is_objection(each, known) for each in inner)

@@ -49,7 +49,7 @@ _READERS = frozenset(
 
 class CrewAIAdapter(Adapter):
     name = "CrewAI"
-    objections = ("Agent's guardrail failed validation", "Task failed guardrail")
+    objections = ("Agent's guardrail failed validation", "Task failed guardrail")  # CrewAI has no class for them
 
     def judge_result(self, result: Any) -> Verdict:
         return Verdict.ERROR if isinstance(result, ToolFailure) else Verdict.OK

@@ -41,7 +41,6 @@ class ToolResult:
 
 class LangChainAdapter(Adapter):
     name = "LangChain"
-    objections = ("ModelRefusalError", "PIIDetectionError")
     reports_progress = True
 
     def judge_result(self, result: ToolResult) -> Verdict:

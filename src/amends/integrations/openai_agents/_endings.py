@@ -11,7 +11,7 @@ from typing import Any
 from agents import Model
 from agents.models.fake_id import FAKE_RESPONSES_ID
 
-from amends.integrations._unfinished import explain_finish_reason
+from amends.integrations._unfinished import FILTERED, explain_finish_reason, is_objection
 from amends.integrations.agents import Run
 from amends.integrations.openai_agents._finish_reasons import join_text
 
@@ -28,7 +28,8 @@ def watch_error_handlers(handlers: Mapping[str, Any], run: Run) -> dict[str, Any
             output = handler(details)
             output = await output if inspect.isawaitable(output) else output
             if output is not None:  # otherwise the SDK raises the error, or asks the model again
-                run.give_up(f"the {kind} handler replaced {type(details.error).__name__} with a final output")
+                reason = f"the {kind} handler replaced {type(details.error).__name__} with a final output"
+                run.give_up(f"{FILTERED}, and {reason}" if is_objection(details.error) else reason)
             return output
 
         return handle

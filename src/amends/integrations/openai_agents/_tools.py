@@ -77,7 +77,6 @@ async def current_scope() -> Scope:
 
 class OpenAIAgentsAdapter(Adapter):
     name = "OpenAI Agents"
-    objections = ("ModelRefusalError", "OutputGuardrailTripwireTriggered")
     reports_progress = True
 
     def judge_result(self, result: ToolExecution) -> Verdict:
