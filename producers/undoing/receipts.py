@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from amends.common.wording import notices
@@ -13,6 +13,7 @@ from amends.schemas.contract import POSTGRES_TRANSACTION, Contract
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, is_cut
 from amends.schemas.rules.labels import fill_label
+from amends.schemas.rules.repeats import sets_value
 from amends.schemas.rules.undo_requests import CallState
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
@@ -108,10 +109,12 @@ class Receipt:
         is_news = self._is_from_undo or not self.changes or self.refusal == "missed"
         is_explained = self.refusal and is_news
         is_stuck = self.needs_operator and self.refusal == "unfinished"
-        sentences = [notices.REFUSALS[self.refusal]] if is_explained and not is_stuck else []
+        listed = _merge_repeats(self.changes)
+        is_in_list = self.refusal == CallState.CHANGED and any(each.state == CallState.CHANGED for each in listed)
+        sentences = [notices.REFUSALS[self.refusal]] if is_explained and not (is_stuck or is_in_list) else []
         total = sum(each.label == notices.TRANSACTION for each in self.changes)
         for state, heading in (notices.AFTER_REFUSAL if is_explained else notices.HEADINGS).items():
-            changes = [each for each in self.changes if _choose_heading(each) == state]
+            changes = [each for each in listed if _choose_heading(each) == state]
             if named := _list_labels(changes, labels or {}):
                 count = sum(each.label == notices.TRANSACTION for each in changes)
                 if count < total and notices.TRANSACTION in named:
@@ -135,6 +138,28 @@ class Receipt:
             fields.append("cause")
         changes = [{name: getattr(each, name) for name in fields} for each in self.changes]
         return {**plain, "text": self.text(), "changes": changes}
+
+
+def _merge_repeats(changes: Iterable[Change]) -> list[Change]:
+    """Count a call that only sets the same value again, as a Retry may, as a part of the first one's change.
+
+    The repeat gives that change its state until it is undone. Two equal bookings remain two changes.
+    """
+    merged: list[Change] = []
+    last: dict[object, int] = {}  # by resources, a position in `merged`
+    for change in changes:
+        call = change._started
+        at = last.get(call.touches)
+        if at is None or not _sets_again(call, merged[at]._started):
+            last[call.touches] = len(merged)
+            merged.append(change)
+        elif change.state != CallState.UNDONE:
+            merged[at] = replace(change, _started=merged[at]._started)
+    return merged
+
+
+def _sets_again(call: StepEvent, first: StepEvent) -> bool:
+    return call.call_digest == first.call_digest and sets_value(decode_as(Contract, call.contract), call.touches)
 
 
 def _choose_heading(change: Change) -> str:

@@ -133,8 +133,8 @@ class Work:
                 state = CallState(finding.refusal) if finding.refusal in (CHANGED, FINAL) else call.state
                 self.calls[number] = call._replace(state=state, cause=finding.cause)
 
-    def read(self) -> Flow[None]:
-        """Read the tasks and their calls."""
+    def read(self, *, is_for_card: bool = False) -> Flow[None]:
+        """Read the tasks and their calls. A card leaves those of a further message to that message's own card."""
         yield from self._read_own()
         own = self.own
         others = []
@@ -143,6 +143,9 @@ class Work:
                 others.append((yield from _refresh(task)) if _has_intent(task) else task)
         now_ms = (yield ReadClock()).wall_ms
         self.tries = find_tries(own, others)
+        further = [it for it in self.tries if _is_further_message(it, own)]
+        if is_for_card:
+            self.tries = [it for it in self.tries if it not in further]
         # No turn can rely on a try that has changed nothing. An edit still drops all that has followed that try.
         counted = self.tries if self.request.later else [own, *filter(has_changes, self.tries)]
         first = min(map(order_of, counted))
@@ -157,14 +160,14 @@ class Work:
                 raise RefusedError("expired")
         elif is_repeat or not self.request.later:
             return
-        if self.request.keep_later and any(_is_further_message(each, own) for each in self.tries):
+        if self.request.keep_later and further:
             raise RefusedError("later")
         yield from self._check_later_turns(later)
 
     def read_for_outcome(self) -> Flow[None]:
         """Like `read`, and fill `given_up`."""
         try:
-            yield from self.read()
+            yield from self.read(is_for_card=True)
         except RefusedError:
             yield from self._read_given_up()
             raise

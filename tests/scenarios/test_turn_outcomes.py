@@ -188,3 +188,56 @@ def test_a_chats_records_have_only_declared_attributes(desk):
     records = [*desk.sandbox.events(), *map(desk.sandbox.status, desk.sandbox.workflows())]
     found = {describe_mismatch(type(it).__name__, *each) for it in records for each in it.attributes.items()}
     assert found == {""}
+
+
+def send(tools, id, *calls, is_interrupted=False):
+    with suppress(ConnectionError), answering(id), tools.task(thread="ada") as task:
+        for tool, arguments in calls:
+            task.call_tools([(tool, arguments, uuid.uuid4().hex)])
+        if is_interrupted:
+            raise ConnectionError
+        task.finish("Done.")
+
+
+@pytest.mark.parametrize("keep_later", [False, True])
+def test_an_interrupted_turns_card_leaves_a_later_messages_call_to_that_message(desk, keep_later):
+    monday, tuesday = (("book", {"day": day}) for day in ("Mon", "Tue"))
+    send(desk.tools, "m1", monday, is_interrupted=True)
+    send(desk.tools, "m2", monday, tuesday)
+    first = read_outcome("m1", thread="ada", keep_later=keep_later)
+    assert ([each.arguments["day"] for each in first.receipt.changes], first.receipt.refusal) == (["Mon"], "later")
+    assert (undo("m2", thread="ada").text(), desk.booked) == ("Undone: a visit, a visit.", {})
+    assert read("m1").text() == "Undone: a visit."
+
+
+@pytest.fixture
+def seats(desk):
+    """The airline's record, and a chat that changes it."""
+    record = {"ada": "1A"}
+
+    def move(who: str, seat: str) -> None:
+        record[who] = seat
+
+    declared = contract("move", effect="reversible", resources=["input.who"], label="seat {seat}", duplicates="allow")
+    declared.capture(writes="input.seat")(lambda who: record[who])
+    declared.restore(arguments={"who": "input.who", "seat": "captured"})(lambda who, seat: move(who, seat))
+    return record, protect([move], contracts=[declared], chat="keep", undo_for="1h")
+
+
+@pytest.mark.parametrize(
+    ("moves", "named"), [(["9F", "9F"], "seat 9F"), (["9F", "3A", "9F"], "seat 9F, seat 3A, seat 9F")]
+)
+def test_a_value_that_is_set_again_is_one_change(seats, moves, named):
+    record, tools = seats
+    send(tools, "m1", *(("move", {"who": "ada", "seat": seat}) for seat in moves))
+    outcome = read("m1")
+    assert (outcome.text(), len(outcome.receipt.changes)) == (f"Done: {named}.", len(moves))
+    assert (undo("m1", thread="ada").text(), record) == (f"Undone: {named}.", {"ada": "1A"})
+
+
+def test_a_refusal_names_a_repeated_change_and_its_reason_once(seats):
+    record, tools = seats
+    send(tools, "m1", *[("move", {"who": "ada", "seat": "9F"})] * 2)
+    record["ada"] = "2B"
+    told = "Not undone, because it has been changed or used since: seat 9F."
+    assert (undo("m1", thread="ada").text(), record) == (told, {"ada": "2B"})

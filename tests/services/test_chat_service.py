@@ -142,7 +142,7 @@ def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(
     expect_trip("2B")
     for role, take_back in {"status": button(turns, "Undo").click, "alert": lambda: edit(turns, "Seat 8D")}.items():
         take_back()
-        expect(page.get_by_role(role)).to_contain_text("Changed or used since: the change to seat 3A.")
+        expect(page.get_by_role(role)).to_contain_text("changed or used since: the change to seat 3A.")
         expect_trip("2B")
         expect(page.locator(".text")).to_have_text(["Seat 3A"])
 

@@ -16,6 +16,7 @@ SOME_TRANSACTIONS = "{} of {} changes in the database"
 
 ITEMS = {
     "kept": "This request was interrupted. These steps were done by then: {}.",
+    "done": "{} was done.",
     "not_done": "{} was not done.",
     "unknown": "{} did not finish, and is being checked.",
     "not_repeated": "{} was asked for again, and was not repeated.",
@@ -61,9 +62,9 @@ HEADINGS = {
     "undone": "Undone",
     NOT_FOUND: "Nothing was found to undo for",
     "pending": "Not undone yet",
+    "changed": "Not undone, because it has been changed or used since",
     "undoable": "Done",
     "unconfirmed": "Not confirmed yet",
-    "changed": "Changed or used since",
     "stays": "Cannot be taken back",
     "final": "Final",
 }
@@ -84,6 +85,7 @@ REFUSALS = {
     "missed": "A part of this could not be found, and may still be in place. Please check it.",
     "cancelled": "This had already been cancelled, and will not be run again.",
 }
+"""By a receipt's `refusal`. That for `changed` is needed only if amends cannot tell which change is in the way."""
 OPERATOR = "A part cannot be undone automatically, and has been passed on to our staff."
 NO_CHANGE = "Nothing was changed."
 

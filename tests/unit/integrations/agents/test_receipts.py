@@ -81,7 +81,7 @@ def test_the_cause_of_a_refusal_reaches_the_application_but_not_the_customer(cal
     result = undo(turn)
     assert [each.cause for each in result.changes] == ["", "Bob has accepted it"]
     assert result.cause == "calendar.create: Bob has accepted it"
-    assert result.text().endswith("since. Not undone: lunch. Changed or used since: review.")
+    assert result.text() == "Not undone, because it has been changed or used since: review. Not undone: lunch."
     assert ("Bob" in str(result.as_json()), "Bob" in str(result.as_json(causes=True))) == (False, True)
     assert calendar.titles == ["lunch", "review"]
 

@@ -35,7 +35,8 @@ class NoticeItem:
             `not_repeated`, or in a rollback `undone`, `stays` or `may_remain`. The call of a failed or stopped
             sub-agent is `unsettled` until its rollback is over. For an earlier request, the kinds are `earlier_kept`,
             `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `earlier_incomplete`, `refused_later` and
-            `other_version`. These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
+            `other_version`. A call is `done` if its result reads like an error, but its probe has found it.
+            These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
             `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired` and `not_started`. The label
             of a `receipt` is the text of what `undo_last_request` has done.
         tool: The tool's name, or "".
@@ -91,6 +92,13 @@ class Notice:
         self.failed = [call for call in self.failed if call not in recovered]
         self.refused = [call for call in self.refused if call.tool not in tools]
 
+    def note_answer(self) -> None:
+        """Note that the run has not been interrupted again. Its answer covers the calls that its model has repeated."""
+        repeated = {each._step_id for each in self.done if each not in self.done_before}
+        unseen = (each._step_id for each in self.done_before if each._step_id not in repeated)
+        self.kept += filter(None, map(self.starts.get, unseen))
+        self.done_before = []
+
     def note_rollback(self, report: Story, writes: list[CallRecord]) -> None:
         """Note the run's own rollback. If that has not listed its steps yet, none of the run's writes is settled."""
         self.report = report
@@ -129,7 +137,8 @@ class Notice:
         """
 
         def of_others(calls: list[StepEvent]) -> list[StepEvent]:
-            return [each for each in calls if shorten(each.workflow_id) not in self.continues]
+            own = self.continues + shorten(self.workflow_id)
+            return [each for each in calls if shorten(each.workflow_id) not in own]
 
         failed = self.failed + self._list_unmatched()
         failed = [each for each in failed if each.took_effect is False or not self.is_cut_off]
@@ -167,6 +176,7 @@ class Notice:
         if self.report is not None:
             return [*items, NoticeItem("failed"), *self._list_undos(self.report, "")]
         items += [self._name("kept", call.tool, call._step_id) for call in self.done_before]
+        items += [self._name("done", call.tool, call._step_id) for call in self.done if call._is_guess]
         # A call that took effect is no slip that the model has corrected.
         others = [it for it in self._list_unmatched() if it.took_effect or self._is_for_other_item(it)]
         doubted = set(map(read_label, self.doubted))
