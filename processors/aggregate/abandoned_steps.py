@@ -35,7 +35,7 @@ from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, ids_in
 from amends.schemas.rules.interrupted_turns import SETTLED, TOLD
 from amends.schemas.rules.late_requests import PROMPT_MS
 
-BUILT_ON_REASON = "a later call names its resource or its values, and may rely on it"
+BUILT_ON_REASON = "a later call or the agent's answer may rely on it"
 _NO_EFFECT = "it did not happen"
 _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 

@@ -26,7 +26,7 @@ GAPS = {
         "a_declined_",
         "approval_and_an_operators.*False",
     ],
-    "`error_text` and `refusal_text`": ["error_text_runs.*Sorry"],
+    "`error_text` and `refusal_text`": ["error_text_runs.*Sorry", "declared_error_text"],
 }
 
 

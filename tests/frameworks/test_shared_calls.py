@@ -118,8 +118,18 @@ def test_the_models_retry_after_an_error_text_runs_and_is_then_a_repeat(driver, 
 
 
 @pytest.mark.core
-def test_an_error_text_is_no_refusal(driver, world):
+def test_a_call_that_merely_reads_like_an_error_stays(driver, world):
     contracts = taxi_contract(probe=find_taxi)
+    with Sandbox(contracts=contracts) as sandbox:
+        tools = [answering("Failed to get a van. Booked a taxi.", acts=True)]
+        asyncio.run(Trip(driver, flight(), taxi(), "Booked.", tools=tools, contracts=contracts).run())
+        sandbox.advance("1h")
+        assert (kinds(sandbox), world.booked()) == ([], ["flight Rome", TAXI])
+
+
+@pytest.mark.core
+def test_a_declared_error_text_is_no_refusal(driver, world):
+    contracts = taxi_contract(probe=find_taxi, error_text="Error")
     with Sandbox(contracts=contracts) as sandbox:
         tools = [answering("Error: timeout", acts=True)]
         with pytest.raises(RolledBack, match="Error: timeout"):

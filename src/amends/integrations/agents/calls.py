@@ -153,6 +153,10 @@ class Calls:
                 within = min(within, BRIEF_RESOLVE, key=duration_ms)
             found = await mode.either(workflow.resolve_calls, workflow.resolve_calls_async, within=within)
             self.journal.resolve({each.step_id: each.took_effect for each in found})
+            for call in self.journal.calls():
+                if call._is_guess and call.took_effect and call._step_id in self.journal.unreported_steps():
+                    call.succeeded = True
+                    workflow.keep(call._step_id)
 
     def note_invalid(self, name: str, turn: str | None) -> None:
         """Note a call with invalid arguments. It matters unless a later response attempts an effect.

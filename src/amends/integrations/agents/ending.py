@@ -2,6 +2,7 @@
 
 The guide has the table (docs/guide/agents.md). A failure is an error from a tool with declared side effects. Invalid
 arguments and rejected approvals are not failures, and neither is an intercepted request whose tool catches the error.
+A result that merely reads like an error is a failure only if a probe or a capture shows that the call had no effect.
 
 A try is a call of the same tool, or of a declared alternative, in a later response of the model. Each try replaces one
 failure, and equal calls count as one. So "Rome refused, Berlin refused, Paris booked" succeeds with a warning, because
@@ -59,6 +60,7 @@ class CallRecord:
     _call_id: str = field(default="", repr=False)
     _overwrites: bool = field(default=False, repr=False)  # it has a before-image
     _is_error_text: bool = field(default=False, repr=False)  # the tool answered with an error in words
+    _is_guess: bool = field(default=False, repr=False, init=False)  # no declaration says that those words are one
     _is_left: bool = field(default=False, repr=False)  # if the run succeeds, it is reported and not waited for
     _is_slow: bool = field(default=False, repr=False, init=False)  # its probe waits too long to hold up a success
     _touches: tuple[str, ...] = field(default=(), repr=False, init=False)  # the digests of its declared resources
@@ -186,7 +188,8 @@ def find_unexplained(calls: Sequence[CallRecord]) -> list[CallRecord]:
 def _is_failure(call: CallRecord, optional: Collection[str]) -> bool:
     """The error of an alternative that amends tried does not count, nor does that of a request that was handled."""
     is_excused = call.tool in optional or INSTEAD in call._call_id or call._is_handled
-    return not call.succeeded and call._effect in _DECLARED and not is_excused
+    is_unproven = call._is_guess and call.took_effect is None
+    return not call.succeeded and call._effect in _DECLARED and not (is_excused or is_unproven)
 
 
 def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[str]]) -> list[str]:

@@ -10,7 +10,7 @@ from amends.integrations.agents.conversation.notes import CallWithoutStep, Note,
 from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.errors import ErrorText, NotRun
+from amends.integrations.agents.errors import ErrorText, ErrorWording, NotRun
 from amends.producers.extension.model import qualified_name
 from amends.schemas.attributes.calls import ABANDONED, KEPT, LATE
 from amends.schemas.attributes.contracts import DECLARED
@@ -24,7 +24,8 @@ from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 _NOT_FAILURES = (qualified_name(NotRun), INTERRUPTED)
-_ERROR_TEXT = qualified_name(ErrorText)
+_ERROR_WORDING = qualified_name(ErrorWording)
+_ERROR_TEXTS = (qualified_name(ErrorText), _ERROR_WORDING)
 _WRAPPER = "#wrapper"  # part of the call id of a wrapper's own step
 _OUTCOMES = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN})
 
@@ -161,9 +162,10 @@ class Journal:
                 if is_repeat and held.took_effect is None:
                     held.took_effect = False
             return record
-        if error is not None and error.type == _ERROR_TEXT:
+        if error is not None and error.type in _ERROR_TEXTS:
             record._is_error_text = self.has_error_text = True
-        is_unanswered = status is StepStatus.UNKNOWN and not (error and error.type in (ACCEPTED, _ERROR_TEXT))
+            record._is_guess = error.type == _ERROR_WORDING
+        is_unanswered = status is StepStatus.UNKNOWN and not (error and error.type in (ACCEPTED, *_ERROR_TEXTS))
         record._may_land_for_good = is_unanswered and record._effect is Effect.IRREVERSIBLE
         if LATE not in event.attributes and event.attempt not in self._given_up:  # or else nobody received it
             record._ended = next(_clock)

@@ -343,7 +343,7 @@ def _find_error(contract: Contract, reply: Reply, rules: AgentRules) -> str:
     if not declares_effects(contract):  # the result may be what it has read
         return ""
     if rules.is_error(find_text(reply.body) or ""):
-        return "its text says so"
+        return handshake.WORDED if rules.is_guess(reply.body) else "its text says so"
     is_wrapped = as_object(reply.body).keys() == {"result"}  # as by a Python server, if the return type is a union
     return reported_error(reply.body["result"] if is_wrapped else reply.body, Source.AGENT_RESULT) or ""
 

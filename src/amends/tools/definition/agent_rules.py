@@ -9,7 +9,7 @@ from typing import Any
 
 from amends.schemas.attributes.contracts import REFUSED_WHEN
 from amends.schemas.contract import Contract, Effect
-from amends.tools.arguments.error_results import ERROR_TEXT, find_text, is_error_text
+from amends.tools.arguments.error_results import ERROR_TEXT, Source, find_text, is_error_text, reported_error
 from amends.tools.arguments.refusals import is_refused, warn_once
 from amends.tools.errors import ContractError
 
@@ -27,6 +27,11 @@ class AgentRules:
     def is_error(self, text: str) -> bool:
         """Return whether a text result reports an error."""
         return self.error_text is not None and is_error_text(text, self.error_text)
+
+    def is_guess(self, result: object) -> bool:
+        """Return whether a result merely reads like an error: no flag, field or declared pattern says that it is."""
+        is_worded = self.error_text is ERROR_TEXT and ERROR_TEXT.match(find_text(result) or "") is not None
+        return is_worded and not reported_error(result, Source.AGENT_RESULT)
 
 
 DEFAULT_RULES = AgentRules()

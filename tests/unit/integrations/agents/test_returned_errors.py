@@ -90,19 +90,28 @@ def test_an_asynchronous_run_finds_the_refusal_too(crm):
 
 @pytest.mark.parametrize("later", [[], [MOVE], [ERASE]])
 def test_an_error_after_the_write_is_reported(crm, later):
+    crm.error = {"success": False}
     crm.turn(("move", "ada", "halfway"), *later)
     assert crm.incidents() == ["abandoned_call" if later else "changed_since"]
 
 
 def test_a_write_that_lands_before_the_reply_is_reported(crm):
+    crm.error = {"success": False}
     crm.turn(REFUSED, then=lambda: crm.cities.update(ada="nowhere"))
     assert crm.incidents() == ["changed_since"]
 
 
 def test_a_failed_write_that_is_restored_is_reported_as_not_done(crm):
+    crm.error = {"success": False}
     crm.capture_options = {"writes": "input.city"}
     assert crm.turn(("move", "ada", "halfway")).notice == "move was not done."
     assert (crm.cities["ada"], crm.incidents()) == ("Rome", [])
+
+
+def test_a_write_whose_result_merely_reads_like_an_error_is_not_restored(crm):
+    crm.capture_options = {"writes": "input.city"}
+    crm.turn(("move", "ada", "halfway"))
+    assert (crm.incidents(), crm.cities["ada"]) == (["abandoned_call"], "halfway")
 
 
 def test_a_call_without_a_capture_does_not_hide_a_late_write(crm):
@@ -113,6 +122,7 @@ def test_a_call_without_a_capture_does_not_hide_a_late_write(crm):
 
 
 def test_a_capture_that_fails_is_no_proof(crm):
+    crm.error = {"success": False}
     crm.turn(REFUSED, then=crm.cities.clear)
     assert crm.incidents() == ["undo_failed"]
 

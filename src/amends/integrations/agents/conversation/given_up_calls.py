@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from amends.integrations.agents.conversation.overdue_undos import list_values
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BUILT_ON
@@ -69,16 +68,13 @@ def replaces(later: StepEvent, call: StepEvent) -> bool:
 
 
 def may_rely_on(later: StepEvent, call: StepEvent) -> bool:
-    """Return whether a call shares a resource with an earlier one or, if either has none, the value of an argument."""
+    """Return whether a call may rely on an earlier one. Only the declared resources of both can rule that out."""
     contract = decoded_contract(later.contract)
     if contract is not None and stays_after_undo(contract):  # such as the email that reports the failure
         return False
-    has_sql = is_run_again(later.tool_name) or is_run_again(call.tool_name)
-    if later.touches and call.touches and not has_sql:
-        return may_overlap(later.touches, call.touches)
-    ours, _ = list_values(later)
-    theirs, _ = list_values(call)
-    return not ours.isdisjoint(theirs)
+    # The resources of intercepted SQL and requests name a database or a service, and not the order.
+    is_intercepted = any(each.is_request or is_run_again(each.tool_name) for each in (later, call))
+    return is_intercepted or may_overlap(later.touches, call.touches)
 
 
 def build_heartbeat(task: WorkflowEcho | StepEvent, step_id: str, now_ms: int) -> WorkflowEvent:

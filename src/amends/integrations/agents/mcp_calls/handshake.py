@@ -38,6 +38,9 @@ PLANNED = 7301
 NOT_FORWARDED = 7302
 
 
+WORDED = "its text reads like one"
+"""Ends the reason of a report if only the wording of the result suggests an error."""
+
 UNRECORDED = "unrecorded"
 """In a ticket, in place of a before-image's digest: the caller needs neither a comparison nor a report."""
 

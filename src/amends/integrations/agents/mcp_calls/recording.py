@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from amends.integrations.agents.declarations import declared_effect
-from amends.integrations.agents.errors import ErrorText, NotProtected, NotRun, ToolError
+from amends.integrations.agents.errors import ErrorText, ErrorWording, NotProtected, NotRun, ToolError
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.mcp_calls import handshake
 from amends.integrations.agents.mcp_calls.handshake import PREFIX, Plan, Report, Status
@@ -281,7 +281,8 @@ class ProxiedCall:
         elif report.status is Status.REFUSED:
             step.refuse(report.why)
         elif report.status is Status.UNKNOWN:
-            raise ErrorText(report.why) if self._error is None else ToolError(report.why)
+            kind = ErrorWording if report.why.endswith(handshake.WORDED) else ErrorText
+            raise kind(report.why) if self._error is None else ToolError(report.why)
         else:
             if report.status is Status.STALE and self._started is not None:
                 self._handle.withdraw(self._started, report.why)

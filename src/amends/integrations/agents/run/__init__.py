@@ -426,8 +426,7 @@ class Run:
         except ApprovalPending as pending:
             approvals.hold(run, id, call, pending)
             raise
-        if run.root.settings.is_chat:
-            run.save_needed_calls()
+        run.save_needed_calls()
         return made
 
     def _may_have_effects(self, call: ToolCall) -> bool:

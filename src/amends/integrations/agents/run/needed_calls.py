@@ -1,18 +1,18 @@
-"""Finds the failed calls on which other calls of the same turn may rely (see `conversation.given_up_calls`). No I/O."""
+"""Finds the failed calls on which a turn's answer or its other calls may rely. No I/O.
+
+`conversation.given_up_calls` has the rule, and applies it to later turns.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from amends.integrations.agents.conversation.given_up_calls import can_be_undone, may_rely_on
-from amends.integrations.agents.conversation.overdue_undos import list_values
+from amends.integrations.agents.conversation.given_up_calls import can_be_undone, may_rely_on, replaces
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.journal import Journal
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.facts import StepEvent
-from amends.schemas.payload.codec import decode_payload
-from amends.schemas.rules.data_flow import id_fields, is_id
 
 
 class Made(NamedTuple):
@@ -28,6 +28,11 @@ def list_made(journal: Journal) -> list[Made]:
     unreported = journal.unreported_steps()
     calls = (each for each in journal.calls() if each.succeeded or (each._step_id in unreported and each.error))
     return [Made(it, journal.starts[it._step_id], it._turn) for it in calls if it._step_id in journal.starts]
+
+
+def list_guessed(journal: Journal) -> list[StepEvent]:
+    """Return the calls whose results merely read like errors. The model may have taken them for successes."""
+    return [each.started for each in list_made(journal) if each.record._is_guess]
 
 
 def list_needed(calls: Sequence[Made], alternatives: Mapping[str, set[str]]) -> list[StepEvent]:
@@ -59,21 +64,9 @@ def _may_follow(made: Made, failure: Made) -> bool:
 
 
 def _is_needed(call: StepEvent, later: Sequence[StepEvent]) -> bool:
-    """Return whether another tool has named a call's resource or id, for which no further try has worked."""
+    """Return whether another tool may rely on a call, which no further try has replaced."""
+    if any(replaces(each, call) for each in later):
+        return False
     contract = decoded_contract(call.contract)
     own_undo = contract.undo.agent_tool if contract and contract.undo else ""
-    tries = [each for each in later if each.tool_name == call.tool_name]
-    others = [each for each in later if each.tool_name not in (call.tool_name, own_undo) and may_rely_on(each, call)]
-    resources = set(call.touches).difference(*(each.touches for each in tries))
-    ids = _list_ids([call]) - _list_ids(tries)
-    return any(resources.intersection(each.touches) for each in others) or not ids.isdisjoint(_list_ids(others))
-
-
-def _list_ids(calls: Sequence[StepEvent]) -> set[str]:
-    """Return the arguments that may name an item, as 7 and "A-1" may. A city, a currency or a date does not."""
-    ids = set[str]()
-    for call in calls:
-        words, _ = list_values(call)
-        ids.update(word for word in words if is_id(word) or (word.isalnum() and not word.isalpha()))
-        ids.update(str(each).casefold() for each in id_fields(decode_payload(call.input_payload or b"{}")).values())
-    return ids
+    return any(may_rely_on(each, call) for each in later if each.tool_name not in (call.tool_name, own_undo))
