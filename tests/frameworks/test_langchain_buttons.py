@@ -219,6 +219,20 @@ def test_a_resume_hears_of_a_call_that_was_made_after_its_last_checkpoint(backen
     assert world.booked() == ["flight Rome", "hotel Rome"]
 
 
+@pytest.mark.parametrize(("repeats", "kind"), [(True, "not_repeated"), (False, "earlier_kept")])
+def test_a_finished_retry_names_a_call_once_and_is_not_called_interrupted(backend, world, repeats, kind):
+    saver = InMemorySaver()
+    script = Script(flight(), *[flight()] * repeats, "Booked.")
+    agent = protected(graph_of(script, checkpointer=saver), chat="keep", undo_for="1h")
+    with closing(agent.stream(ASK, THREAD, durability="sync")) as stream:
+        next(update for update in stream if "tools" in update)
+    lose_checkpoints(saver, after=2)
+    with answering("m1") as turn:
+        agent.invoke(None, THREAD)
+    assert ([each.kind for each in turn.notice_items], world.booked()) == ([kind], ["flight Rome"])
+    assert "interrupted" not in turn.as_json()["beside_receipt"]
+
+
 def test_a_turn_with_effects_is_not_answered_twice_under_its_id(backend, world):
     agent = protected(graph_of(Script(flight(), "Booked.", flight(), "Booked.")), chat=True)
     with answering("m1"):

@@ -22,7 +22,7 @@ from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
-from amends.schemas.contract import TRANSACTION_RESIDUE, Effect
+from amends.schemas.contract import POSTGRES_TRANSACTION, TRANSACTION_RESIDUE, Effect
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.jobs import Attempt, judge_attempt
@@ -126,7 +126,11 @@ def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -
 
 def name_maker(call: StepEvent | None) -> str:
     """Name the model's call whose code has made a request or a transaction, or return ""."""
-    return f"{call.attributes[MADE_BY].split()[0]} ({read_label(call)})" if call and MADE_BY in call.attributes else ""
+    if call is None:
+        return ""
+    if MADE_BY in call.attributes:
+        return f"{call.attributes[MADE_BY].split()[0]} ({read_label(call)})"
+    return read_label(call) if call.tool_name == POSTGRES_TRANSACTION else ""  # only a chat records the model's tool
 
 
 def quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:
