@@ -45,7 +45,7 @@ PAUSED_AT = declare("paused_at", "WorkflowEvent", JSON, "0.8.0")
 """The response of each call that waits, by its id, for a conversation that cannot name its task."""
 
 QUESTIONED = declare("questioned", "WorkflowEvent", JSON, "0.9.0")
-"""The earlier turns' steps whose repeats were questioned before a pause, each with the id of the model's call."""
+"""The earlier turns' steps whose repeats were questioned before a pause. Only release 0.9.0 writes and reads it."""
 
 TOOL_RESULT = declare("tool_result", "WorkflowEvent", JSON, "0.9.0")
 """The steps that a tool's code has made, and the payload that the tool has returned.

@@ -43,6 +43,9 @@ OPEN_LABEL = declare("open_label", "StepEvent", TEXT, "0.9.0")
 MADE_BY = declare("made_by", "StepEvent", TEXT, "0.8.0")
 """On STARTED, the name of the tool whose code has made the call, a space, and a digest of that tool's arguments."""
 
+MADE_FOR = declare("made_for", "StepEvent", LIST, "1.0.0")
+"""Beside `made_by`, the digests of the resources that this tool declares."""
+
 LATE = declare("late", "StepEvent", FLAG, "0.2.0")
 """On an outcome, the agent had stopped waiting and did not receive it."""
 

@@ -6,8 +6,8 @@ model's calls, and `producers.deduplication.kept_calls` applies the same lines t
 1. An equal call gets the earlier result.
 2. If the agent has cancelled that very booking, or overwritten that very value, the call runs again.
 3. If the first call got no answer, it is sent under the same key, or waits.
-4. A similar call, which has the same tool and item, is questioned if its caller has not seen the first result. So is an
-   equal call if rule 2 may apply.
+4. Two calls of a tool are similar unless their declared resources tell them apart (`is_same_item`). A similar call is
+   questioned if its caller has not seen the first result. So is an equal call if rule 2 may apply.
 5. A model that is questioned may insist. A job cannot answer, so it starts afresh.
 """
 

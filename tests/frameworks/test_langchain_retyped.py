@@ -20,7 +20,7 @@ from amends.integrations import answering
 from amends.integrations.langchain import protect
 from amends.producers import undo
 from amends.testing import Sandbox
-from amends.tools import KEY, Rejected, StillThere, Undone, compensable, contract
+from amends.tools import KEY, StillThere, Undone, compensable, contract
 
 APPROVE = Command(resume={"decisions": [{"type": "approve"}]})
 
@@ -90,12 +90,17 @@ def shop():
     return shop
 
 
-def test_the_retyped_turn_takes_the_payment_over(shop):
-    assert "was not repeated" in shop.send("again", "pay", "ship").notice
-    with pytest.raises(Rejected):
-        shop.send("first", "pay", "ship")
+def test_undo_of_a_retyped_message_takes_back_only_its_own_calls_and_says_so(shop):
+    shop.send("again", "ship")
+    undone = undo("again", thread="ada")
+    assert (undone.text(), shop.books) == ("Undone: ship.", ["pay"])
+    assert (undo("first", thread="ada").text(), shop.books) == ("Undone: pay.", [])
+
+
+def test_a_retry_gets_the_result_of_a_call_that_the_checkpoint_shows(shop):
+    shop.send("first", "pay", "ship")
     assert shop.books == ["pay", "ship"]
-    assert (undo("again", thread="ada").is_undone, shop.books) == (True, [])
+    assert (undo("first", thread="ada").is_undone, shop.books) == (True, [])
 
 
 def test_a_late_retry_is_questioned_about_a_later_turns_call_that_the_checkpoint_shows(shop):
@@ -103,41 +108,39 @@ def test_a_late_retry_is_questioned_about_a_later_turns_call_that_the_checkpoint
     assert ("was not repeated" in shop.send("first", "ship").notice, shop.books) == (True, ["pay", "ship"])
 
 
-def test_a_model_that_insists_makes_a_payment_of_its_own(shop):
-    assert (shop.send("another", "pay", "pay").notice, shop.books) == ("", ["pay", "pay"])
+def test_a_new_message_makes_a_payment_of_its_own(shop):
+    assert (shop.send("another", "pay").notice, shop.books) == ("", ["pay", "pay"])
     assert (undo("another", thread="ada").is_undone, shop.books) == (True, ["pay"])
 
 
-@pytest.mark.parametrize("message", ["first", "again"])
-def test_a_second_interruption_does_not_deny_the_payment(shop, message):
-    assert [each.kind for each in shop.send(message, "pay", fails=True).notice_items] == ["not_repeated"]
+def test_a_second_interruption_does_not_deny_the_payment(shop):
+    assert [each.kind for each in shop.send("first", "pay", fails=True).notice_items] == ["not_repeated"]
 
 
-def test_a_second_order_is_told_how_to_get_each_of_its_calls():
+def test_a_second_order_makes_each_of_its_calls():
     shop = Shop()
     shop.send("first", "pay", "ship", fails=True)
-    shop.send("another", "pay", "pay", "ship")
-    stored = shop.agent.get_state({"configurable": {"thread_id": "ada"}}).values["messages"]
-    assert "If the user wants a further one" in stored[-2].text
+    shop.send("another", "pay", "ship")
+    assert shop.books == ["pay", "pay", "ship", "ship"]
 
 
-def test_it_may_insist_in_a_retry_of_the_new_message(shop):
+def test_so_does_a_retry_of_the_new_message(shop):
     shop.send("another", fails=True)
-    shop.send("another", "pay", "pay")
+    shop.send("another", "pay")
     assert shop.books == ["pay", "pay"]
 
 
-def test_insisting_runs_the_whole_of_a_tool_that_pauses():
+def test_a_new_message_runs_the_whole_of_a_tool_that_pauses():
     shop = Shop()
-    for message, calls in (("first", ["order"]), ("another", ["order", "order"])):
-        shop.send(message, *calls)
+    for message in ("first", "another"):
+        shop.send(message, "order")
         shop.send(f"yes to {message}", input=Command(resume="yes"), fails=message == "first")
     assert shop.books == ["pay", "pay", "ship", "ship"]
 
 
-def test_it_may_insist_if_the_first_payment_has_been_refunded(shop):
+def test_a_new_message_pays_if_the_first_payment_has_been_refunded(shop):
     shop.records.clear()
-    assert (shop.send("again", "pay", "pay").notice, shop.books) == ("", ["pay"])
+    assert (shop.send("again", "pay").notice, shop.books) == ("", ["pay"])
 
 
 def test_an_equal_call_is_new_work_once_the_user_has_had_an_answer(shop):
@@ -145,18 +148,16 @@ def test_an_equal_call_is_new_work_once_the_user_has_had_an_answer(shop):
     assert (shop.send("another", "pay").notice, shop.books) == ("", ["pay", "pay"])
 
 
-def test_it_may_insist_across_an_approval():
+def test_a_second_payment_needs_only_one_approval():
     shop = Shop(HumanInTheLoopMiddleware({"pay": True}))
     shop.send("first", "pay")
     shop.send("yes 1", input=APPROVE, fails=True)
     shop.send("another", "pay")
-    shop.send("yes 2", "pay", input=APPROVE)
-    assert shop.books == ["pay"]
-    shop.send("yes 3", input=APPROVE)
+    shop.send("yes 2", input=APPROVE)
     assert shop.books == ["pay", "pay"]
 
 
-def test_a_node_that_runs_again_after_its_pause_does_not_insist():
+def test_a_node_that_runs_again_after_its_pause_makes_its_call_once():
     shop = Shop()
 
     def ask() -> str:
@@ -170,4 +171,4 @@ def test_a_node_that_runs_again_after_its_pause_does_not_insist():
     shop.send("first", "wire", fails=True)
     shop.send("again", "wire ask")
     shop.send("yes", input=Command(resume="yes"))
-    assert shop.books == ["wire"]
+    assert shop.books == ["wire", "wire"]

@@ -38,3 +38,27 @@ def test_only_an_objection_undoes_the_turn(driver, backend, world, ending):
         asyncio.run(trip.run())
     backend.advance("1h")
     assert world.booked() == ["flight Rome"] * isinstance(ending, Exception)
+
+
+def test_one_more_flight_after_an_interruption_books_a_second_one(driver, needs, backend, world):
+    needs("threads")
+    trip = Trip(driver, flight(), ModelDown(), chat="keep")
+    with answering("m1"), fails_with(ModelDown):
+        asyncio.run(trip.run())
+    trip.script.turns[:] = flight(), "Booked."
+    respond = trip.script.respond
+
+    def insist_once(request):
+        """A model that has its first call only from amends' note is given that result, and asks again."""
+        if trip.script.turns == ["Booked."] and "interrupted after these calls" in trip.script.requests[-1]:
+            assert "If the user wants a further one, make it again" in str(request)
+            trip.script.turns[:] = flight(), "Booked again."
+        return respond(request)
+
+    trip.script.respond = insist_once
+    trip.rebuild()
+    with answering("m2") as turn:
+        asyncio.run(trip.run("One more flight to Rome, please."))
+    backend.advance("1h")
+    assert (world.booked(), backend.incidents()) == (["flight Rome", "flight Rome"], [])
+    assert "not repeated" not in turn.notice

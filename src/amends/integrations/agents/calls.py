@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, cast
 from uuid import uuid4
 
+from amends.common.wording import questions
 from amends.integrations._modes import Mode
 from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.conversation.note_writer import save_notes
@@ -57,7 +58,6 @@ This layer only passes the run on. The layers above read it with `run.context.fi
 BRIEF_RESOLVE = "10s"
 _NAME_CHARACTERS_MAX = 64  # of a name that a model has made up
 _RESULT_CHARACTERS_MAX = 16 * 1024
-_ASK_USER = " If it is needed once more, ask the user to confirm that. It will run after their reply."
 
 
 class _Direct(Adapter):
@@ -311,7 +311,7 @@ class Calls:
             route = Route.BLOCKED
         elif route is Route.BLOCKED:  # the other modes block nothing
             route = Route.BY_NAME
-        passing = ToolInvocation(call, adapter, self.index, self.stop, self.handle, tool, self._toolbox.rules_of)
+        passing = ToolInvocation(call, adapter, self.index, self.stop, self.handle, tool, self._toolbox)
         passing.is_chat = self._settings.is_chat and not self._settings.keep_open  # or else a reply is no new task
         passing.may_wait = self.must_wait or not (call.can_pause or self.parent_pauses)
         if self.is_enforced:
@@ -427,39 +427,38 @@ def build_reply(last: ToolInvocation | Answer) -> Any:
     if isinstance(last, Answer):
         return last
     if last.is_blocked:
-        return Answer(note=f"{last.call.name} was not run, because it has no contract and is blocked.", is_error=True)
+        return Answer(note=questions.BLOCKED.format(tool=last.call.name), is_error=True)
     is_unanswered = last.result is NO_RESULT and last.error is None
-    advice = _ASK_USER if last.skipped and last.is_chat else ""
+    advice = questions.CONFIRM_FIRST if last.skipped and last.is_chat else ""
     if last.has_replayed:
-        advice = " That was for an earlier request. If the user wants a further one, make it again."
+        advice = questions.FOR_EARLIER_REQUEST
     lacks_result = is_unanswered or last.verdict in (Verdict.ERROR, Verdict.REJECTED)
     # A tool's `except Exception` may tell the model to try again, and that try would count as insisting.
     hides_question = bool(last.questioned) and last.verdict is Verdict.OK
     if hides_question and last.made_steps:
-        note = f"A part of {last.call.name} was not run, because it may repeat an earlier call. The rest returned:"
-        return Answer(last.output(), note)
+        return Answer(last.output(), questions.PARTLY_RUN.format(last.call.name))
     if last.refusal is not None and (lacks_result or hides_question):
         answer = answer_to_refusal(last.call.name, last.refusal)
         return replace(answer, note=answer.note + advice) if answer.is_error else Answer(answer.text + advice)
     if isinstance(last.error, RolledBack) and last.error.workflow_id in last.sub_agents:
         # Without amends the sub-agent would have returned, so its rollback must not end the parent's run.
-        return Answer(note=f"{last.call.name} did not finish its task: {last.error.message}", is_error=True)
+        return Answer(note=questions.SUB_AGENT_FAILED.format(last.call.name, last.error.message), is_error=True)
     if last.error is not None:
         raise last.error
     # A tool that has also made new calls keeps its own result.
     has_only_repeats = last.skipped and last.skipped >= len(last.records)
     if has_only_repeats and last.verdict is Verdict.OK:
-        note = f"{last.call.name} was not run again, because it has already succeeded with these arguments"
+        note = questions.REPLAYED.format(last.call.name)
         if last.doubt:
             note += f"; {last.doubt}"
-        return Answer(last.value if is_unanswered else last.output(), f"{note}.{advice} Its earlier result:")
+        return Answer(last.value if is_unanswered else last.output(), f"{note}.{advice}{questions.EARLIER_RESULT}")
     return Answer(last.value) if is_unanswered else last.result
 
 
 def _repeat_replaced(call: ToolCall, other: ToolInvocation) -> Answer:
     if other.verdict is Verdict.OK and other.refusal is None:
         return answer_of_alternative(f"{call.name} failed earlier", other)
-    return Answer(note=f"{call.name} was not run, because {other.call.name} has taken its place.", is_error=True)
+    return Answer(note=questions.REPLACED.format(tool=call.name, other=other.call.name), is_error=True)
 
 
 def _direct(mode: Mode, call: ToolCall) -> Invoke:

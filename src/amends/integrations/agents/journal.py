@@ -12,7 +12,7 @@ from amends.integrations.agents.declarations import called_as, declared_effect
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import ErrorText, ErrorWording, NotRun
 from amends.producers.extension.model import qualified_name
-from amends.schemas.attributes.calls import ABANDONED, KEPT, LATE
+from amends.schemas.attributes.calls import ABANDONED, KEPT, LATE, MADE_BY
 from amends.schemas.attributes.contracts import DECLARED
 from amends.schemas.attributes.undos import UNCHANGED
 from amends.schemas.contract import Contract, Effect
@@ -59,17 +59,16 @@ class Journal:
         self.starts: dict[str, StepEvent] = {}  # of the side effects, with their results, by step id
         self.has_error_text = False
         self.not_repeated: list[str] = []  # see `Run.not_repeated`
-        self.questioned: dict[str, str] = {}  # by digest, the tools of those that the model may yet insist on
-        self.reworded: dict[str, NoticeItem] = {}  # by digest, those that got a similar call's result
+        self.reworded: dict[str, NoticeItem] = {}  # those that were questioned, until the model insists
         self.not_run: dict[str, CallRecord] = {}  # by tool, a last call that has failed without making a step
         self.all_not_run: dict[str, CallRecord] = {}  # all such calls, by `call_ids.name_call`
         self.inherited: set[str] = set()  # the steps of earlier processes
 
-    def note_insisting(self, digest: str) -> None:
+    def note_insisting(self, started: StepEvent) -> None:
         """Stop reporting a questioned call as not repeated, now that it is made."""
-        self.reworded.pop(digest, None)
-        if (tool := self.questioned.pop(digest, None)) in self.not_repeated:
-            self.not_repeated.remove(tool)
+        for key in (started.call_digest, f"{started.attributes.get(MADE_BY)} {started.tool_name}"):
+            if (item := self.reworded.pop(key, None)) and item.tool in self.not_repeated:
+                self.not_repeated.remove(item.tool)
 
     def calls(self) -> tuple[CallRecord, ...]:
         """Return the attempts, oldest first. One that has not ended is a failure with an unknown outcome."""

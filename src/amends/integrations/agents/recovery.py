@@ -17,10 +17,11 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 
+from amends.common.wording import questions
 from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.ending import CallRecord, in_brackets
 from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation, is_already_done
-from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
+from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallLost, EarlierCallUnknown
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown
@@ -90,7 +91,7 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
     how_often = f" {tries} times" if tries > 1 else ""
     what = f"{name} failed{how_often}{in_brackets(failures[0].error)}"
     if any(each.took_effect is not False for each in failures):
-        return Answer(note=f"{what}, and it may still have taken effect.", is_error=True)
+        return Answer(note=questions.MAY_STILL_HAVE_ACTED.format(what), is_error=True)
     is_partly_done = any(each.succeeded for each in last.records)  # an alternative could do that part again
     return (yield from _try_alternatives(what, [] if is_partly_done else others))
 
@@ -107,8 +108,7 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
         if any(each.took_effect is None for each in other.records):
             yield Resolve()
         if any(each.took_effect is not False for each in other.records):
-            note = f"{what}, and {call.name}, which was called instead, failed but may still have taken effect."
-            return Answer(note=note, is_error=True)
+            return Answer(note=questions.ALTERNATIVE_MAY_HAVE_ACTED.format(what, call.name), is_error=True)
         tried.append(call.name)
     also = f", and so did {' and '.join(tried)}" if tried else ""
     return Answer(note=f"{what}{also}, with no effect.", is_error=True)
@@ -117,26 +117,26 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
 def answer_of_alternative(what: str, other: ToolInvocation) -> Answer:
     """Return what the model is told about a successful alternative. `what` says which call failed."""
     value = other.value if other.result is NO_RESULT else other.result
-    return Answer(value, f"{what}, so {other.call.name} was called instead and succeeded.")
+    return Answer(value, questions.ALTERNATIVE_SUCCEEDED.format(what, other.call.name))
 
 
 def answer_to_refusal(name: str, error: AmendsError) -> Answer:
     """Return what the model is told about a call that amends did not make."""
     if isinstance(error, EarlierCallDone):
         return Answer(error.output, error.message)
-    if isinstance(error, EarlierCallUnknown):
+    if isinstance(error, EarlierCallUnknown | EarlierCallLost):
         return Answer(note=error.message, is_error=True)
     if is_already_done(error):
-        note = f"{name} has already succeeded with these arguments, so it was not run again."
+        note = questions.ALREADY_DONE.format(name)
         if isinstance(error, AlreadyDone):
             return Answer(note=note, is_error=True)
         return Answer(note)
     if isinstance(error, AlreadyRunning):
-        why = "the same call is already running"
+        note = questions.RUNNING.format(tool=name)
     elif isinstance(error, OutcomeUnknown):
-        why = "the same call was made before and may have taken effect"
+        note = questions.MADE_BEFORE.format(tool=name)
     elif isinstance(error, NotApproved):
-        why = f"an operator rejected it{in_brackets(error.reason)}"
+        note = questions.NOT_APPROVED.format(tool=name, why=in_brackets(error.reason))
     else:
-        why = f"it was rejected{in_brackets(error.message.partition(': ')[2] or error.message)}"
-    return Answer(note=f"{name} was not run, because {why}.", is_error=True)
+        note = questions.REJECTED.format(tool=name, why=in_brackets(error.message.partition(": ")[2] or error.message))
+    return Answer(note=note, is_error=True)

@@ -21,7 +21,7 @@ from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.toolbox import declares_effects
 from amends.producers.extension.model import Call
 from amends.schemas._record import replace
-from amends.schemas.attributes.calls import MADE_BY
+from amends.schemas.attributes.calls import MADE_BY, MADE_FOR
 from amends.schemas.contract import ALLOW
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.jobs import is_run_again
@@ -64,14 +64,12 @@ class NewCall:
 
     Attributes:
         key: For the call of the model's own tool, the `key` of its `SavedCall`. For a call by a tool's code, "".
-        asked_as: The id of the model's call that makes it.
     """
 
     call: Call
     digest: str
     run: Member
     key: str
-    asked_as: str = ""
 
     @cached_property
     def touches(self) -> tuple[str, ...]:
@@ -190,6 +188,7 @@ class LostWrite(ListedWrite):
         is_shown: The conversation has it.
         is_doubted: Its transaction was not committed, or its `verify` does not find it.
         is_renewed: This task has sent it again, so its model takes it for a call of its own.
+        is_overwritten: Someone else has changed the value that it has set, and the model has been told so.
         may_be_incomplete: Others have changed its rows, or its tool fails when it is repeated.
     """
 
@@ -202,16 +201,12 @@ class LostWrite(ListedWrite):
     is_being_undone: bool = False
     is_doubted: bool = False
     is_renewed: bool = False
+    is_overwritten: bool = False
     may_be_incomplete: bool = False
 
     @property
     def stays(self) -> bool:
         return self.has_succeeded and not self.is_doubted
-
-    @property
-    def is_of_other_request(self) -> bool:
-        """Whether the run neither repeats its message nor has to finish it, so that a repeat is only questioned."""
-        return self.is_overtaking or (self.is_shown and not (self.is_retried or self.is_doubted))
 
     @property
     def maker(self) -> str | None:
@@ -236,7 +231,7 @@ class LostWrite(ListedWrite):
             return Likeness.NONE
         if (self.is_shown or self.is_overtaking) and maker != new.maker:
             return Likeness.NONE
-        if self.is_of_other_request and not (maker or new.is_by_model):  # no model could answer the question
+        if self.is_overtaking and not (maker or new.is_by_model):  # no model could answer the question
             return Likeness.NONE
         has_chosen_key = call.own_key and call.call_id  # which may name another order, or merely another run
         has_same_origin = maker == new.maker or not has_chosen_key
@@ -244,13 +239,19 @@ class LostWrite(ListedWrite):
             return Likeness.EQUAL
         if maker and maker == new.maker:  # the tool's code may have added the time or a new reference
             return Likeness.DISGUISED
-        if self.is_shown or not is_same_item(new.touches, self.started.touches):
-            return Likeness.NONE
-        if new.maker:
-            is_similar = self.is_retried and new.maker.split()[0] == (maker or "").partition(" ")[0]
-        else:  # as in a job, a retry's call needs no declared resource
-            is_similar = new.is_by_model and (self.is_retried or bool(new.touches))
-        return Likeness.SIMILAR if is_similar else Likeness.NONE
+        return Likeness.SIMILAR if not self.is_shown and self._is_similar(new) else Likeness.NONE
+
+    def _is_similar(self, new: NewCall) -> bool:
+        """Compare the model's two calls. After a new message, only declared resources can make them similar."""
+        if not new.maker:
+            resources = new.touches
+            is_same = new.is_by_model and is_same_item(resources, self.started.touches)
+        else:  # the resource of a transaction or a request may be a whole database or service
+            resources = tuple((new.call.attributes or {}).get(MADE_FOR, "").split())
+            earlier = self.started.attributes.get(MADE_FOR, "").split()
+            is_same = is_same_item(resources, earlier) if resources else is_same_item(new.touches, self.started.touches)
+            is_same = is_same and new.maker.split()[0] == (self.maker or "").partition(" ")[0]
+        return is_same and (self.is_retried or bool(resources))
 
     def counts_calls(self, new: NewCall) -> bool:
         is_same_request = self.is_retried or self.is_renewed  # after a new message, the user may want a further one
@@ -274,12 +275,13 @@ class OpenWrite(ListedWrite):
 
 
 class Finding(NamedTuple):
-    """The earlier call that decides about a new one."""
+    """The earlier call that decides about a new one, and the other similar ones for which its question stands too."""
 
     write: ListedWrite
     likeness: Likeness
     fate: Fate
     verdict: Verdict
+    others: tuple[ListedWrite, ...] = ()
 
 
 class TaskWrites:
@@ -288,8 +290,6 @@ class TaskWrites:
     def __init__(self) -> None:
         self._writes: list[ListedWrite] = []
         self._seen: set[tuple[str, str, bool]] = set()  # a step, who has heard of it, and whether by repeating it
-        self._asked_as: dict[str, str] = {}  # by step, the model's first call that has repeated it
-        self._before_pause: dict[str, str] = {}  # those of an earlier run, until their steps are repeated again
         self._lock = threading.RLock()
 
     def add(self, write: RunWrite) -> None:
@@ -311,21 +311,6 @@ class TaskWrites:
     def note_repeated(self, write: LostWrite) -> None:
         self._seen.add((write.started.step_id, "", True))
 
-    def list_questioned(self) -> tuple[tuple[str, str], ...]:
-        """Return the steps on whose repeats a model may insist after a pause, each with the id of its first repeat.
-
-        A framework may run a paused response again, which is no insisting. Its ids may change, as in a sub-agent, so
-        the model must have the step in its conversation too.
-        """
-        shown = (each for each in self.list_of(LostWrite) if each.is_shown and each.is_of_other_request)
-        steps = (each.started.step_id for each in shown if self.is_met(each))
-        return tuple((step, self._asked_as.get(step, "")) for step in steps)
-
-    def load_questioned(self, questioned: Iterable[tuple[str, str]]) -> None:
-        self._before_pause.update(questioned)
-        self._asked_as |= self._before_pause
-        self._seen.update((step_id, "", True) for step_id in self._before_pause)
-
     def forget_repeat(self, write: LostWrite, *, is_told: bool = False) -> None:
         """Have a lost call answer the next equal call too, because the last one has not got its result.
 
@@ -345,9 +330,13 @@ class TaskWrites:
             best = max((likeness for _, likeness, _ in like), default=Likeness.NONE)
             findings = (Finding(*each, self._decide(new, *each)) for each in like if each[1] is best)
             stops = (each for each in findings if each.verdict is not Verdict.RUN)
-            if best is Likeness.SIMILAR:  # one question stands for all of them, such as the items in a cart
-                return min(stops, key=lambda each: each.verdict is not Verdict.WAIT, default=None)
-            return next(stops, None)
+            if best is not Likeness.SIMILAR:
+                return next(stops, None)
+            similar = sorted(stops, key=lambda each: each.verdict is not Verdict.WAIT)  # such as the items in a cart
+            if not similar:
+                return None
+            first, *others = similar
+            return first._replace(others=tuple(each.write for each in others if each.verdict is first.verdict))
 
     def _list_like(self, new: NewCall) -> list[tuple[ListedWrite, Likeness, Fate]]:
         """Return the calls that a new one may repeat. The task's last call counts, but the first lost one."""
@@ -381,9 +370,6 @@ class TaskWrites:
         hearer = new.run.id if isinstance(write, RunWrite) else ""  # all agents of a task share its conversation
         hearing = step_id, hearer, likeness is not Likeness.SIMILAR
         is_seen = hearing in self._seen or (step_id, hearer, True) in self._seen
-        if self._before_pause.pop(step_id, None) == new.asked_as:  # the framework runs the paused response again
-            is_seen = False
-        self._asked_as.setdefault(step_id, new.asked_as)
         self._seen.add(hearing)
         counts_calls = write.counts_calls(new)
         return decide(likeness, fate, is_answered=write.is_answered, is_seen=is_seen, counts_calls=counts_calls)

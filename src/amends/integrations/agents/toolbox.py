@@ -193,6 +193,10 @@ class Toolbox:
                 return [each for each in recorded if each in given and each not in hidden]
         return []
 
+    def name_for_model(self, recorded_name: str) -> str:
+        """Return the name by which the model calls a tool, given its name in the ledger."""
+        return next((name for name, it in self._tools.items() if it.entry.tool.name == recorded_name), recorded_name)
+
     def list_labels(self) -> dict[str, str]:
         """Return the tools' labels, by their names for the model and in the ledger."""
         contracts = {name: known.entry.contract for name, known in self._tools.items()}

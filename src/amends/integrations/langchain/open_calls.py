@@ -31,7 +31,7 @@ async def load_answers(mode: Mode, run: RunContext, stored: list[BaseMessage], *
     used = [call["id"] for each in stored if isinstance(each, AIMessage) for call in each.tool_calls]
     unique = [id for id in ids if used.count(id) == 1]
     with suppress(LedgerUnavailable):
-        await mode.blocking(work.load_open_calls, unique, run.toolbox.list_parameters)
+        await mode.blocking(work.load_open_calls, unique, run.toolbox)
 
 
 def insert_answers(messages: list[BaseMessage], answers: Mapping[str, str]) -> None:

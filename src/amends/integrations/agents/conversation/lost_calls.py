@@ -5,8 +5,8 @@ new model is told of the flight. If it books the flight all the same, it gets th
 
 A call that is only like a lost one is not made either, and the model is told to repeat it if it is meant. After a new
 message, each of these happens once for each lost call, because the model then knows of it. A call stays lost until an
-answered turn has had an effect or has met it. If the conversation shows a call, only an equal one is questioned, and
-only until a turn has been answered: the user has seen no answer, so she may merely have typed her message again.
+answered turn has had an effect or has met it. If the conversation shows a call, only a Retry's equal call is held
+back. A model that has seen the first call and has a new message decides for itself.
 
 A user may also type her message again, get her answer, and then press Retry on the first. The turns that have come
 between have *overtaken* that Retry, and their calls are questioned in the same way.
@@ -16,15 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from amends.common.wording import questions
 from amends.integrations.agents.conversation.differences import (
     ARGUMENTS_CHARACTERS_MAX,
-    CALLS_MAX,
-    ListParameters,
     Shown,
-    name_maker,
     quote_arguments,
 )
+from amends.integrations.agents.conversation.models_calls import group_by_call, name_tool, quote_call, shorten_list
+from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.integrations.agents.task_writes import LostWrite, RunWrite, TaskWrites
+from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import decoded_contract
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED, MADE_BY
@@ -36,7 +37,6 @@ from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.data_flow import newly_made
 from amends.schemas.rules.jobs import is_run_again
-from amends.schemas.rules.repeats import may_overlap
 
 
 class LostCalls:
@@ -67,14 +67,9 @@ class LostCalls:
         made = self._list_made()
         makers = {each.attributes.get(MADE_BY) for each in made}
         doubted = (it for it in self.calls if it.is_doubted or (it.may_be_incomplete and it.maker not in makers))
-        return [each for each in doubted if not any(_is_on_same_record(each.started, it) for it in made)]
-
-    def list_taken_over(self) -> list[str]:
-        """Return the turns with a shown call that the model has repeated, unless it has then made one in its place."""
-        made = self._list_made()
-        shown = (it for it in self.calls if it.is_shown and not (it.is_overtaking or it.may_be_incomplete))
-        repeated = filter(self._writes.is_met, shown)
-        return [it.task_id for it in repeated if not any(_may_stand_for(each, it.started) for each in made)]
+        digests = {each.call_digest for each in made}
+        overwritten = [it for it in self.calls if it.is_overwritten and it.started.call_digest not in digests]
+        return overwritten + [it for it in doubted if not any(_is_on_same_record(it.started, each) for each in made)]
 
     def _list_made(self) -> list[StepEvent]:
         return [each.started for each in self._writes.list_of(RunWrite) if each.record.took_effect is not False]
@@ -126,7 +121,7 @@ class LostCalls:
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
-                counts = write.has_succeeded and (is_untold or is_overtaking or write.is_retried)
+                counts = write.has_succeeded and (is_overtaking or write.is_retried)
             else:
                 counts = (write.has_succeeded or is_untold) and not event.optional
             write.reader = self._id if counts else ""
@@ -154,41 +149,27 @@ class LostCalls:
         self._own = [self._build(each, each.workflow_id, stays=True) for each in finished]
         self._list([*self._listed, *self._own])
 
-    def describe(self, list_parameters: ListParameters) -> str:
-        """Return their part of the model's note. It quotes only results that the model would have seen."""
-        lines = [f"- {tool}: undone" for tool in self._undone]
-        lines += [_describe_write(each, list_parameters) for each in self.news[-CALLS_MAX:]]
-        return "\n".join(["An earlier request was interrupted after these calls:", *lines]) if lines else ""
+    def describe(self, toolbox: Toolbox) -> str:
+        """Return their part of the model's note."""
+        lines = [f"{name_tool(tool, toolbox)}: undone" for tool in dict.fromkeys(self._undone)]
+        lines += _describe_calls(self.news, toolbox)
+        return questions.INTERRUPTED_AFTER.format("\n".join(f"- {each}" for each in lines)) if lines else ""
 
-    def describe_call(
-        self, id: str, task: WorkflowEcho, events: list[StepEvent], list_parameters: ListParameters
-    ) -> list[str]:
-        """Return a line for each step that the tool call `id` has made in a task. `events` may be in effect."""
+    def describe_call(self, id: str, task: WorkflowEcho, events: list[StepEvent], toolbox: Toolbox) -> list[str]:
+        """Return what the tool call `id` has done in a task. `events` may be in effect."""
         call = Shown(frozenset([id]))
-        lines = {it.step_id: f"- {it.tool_name}: {it.fate}" for it in task.steps if call.has_call(it.call_id)}
-        for write in self._describe(task, events, call, is_untold=False):
-            if write.is_shown and not write.started.optional:
-                lines[write.started.step_id] = _describe_write(write, list_parameters)
-        return list(lines.values())[-CALLS_MAX:]
+        steps = {it.step_id: it for it in task.steps if call.has_call(it.call_id)}
+        writes = self._describe(task, events, call, is_untold=False)
+        made = [each for each in writes if each.is_shown and not each.started.optional]
+        for each in made:
+            steps.pop(each.started.step_id, None)
+        undone = dict.fromkeys(f"{name_tool(it.tool_name, toolbox)}: {it.fate}" for it in steps.values())
+        return [f"- {each}" for each in (*undone, *_describe_calls(made, toolbox))]
 
 
-def _describe_write(write: LostWrite, list_parameters: ListParameters) -> str:
-    event = write.started
-    arguments = quote_arguments(event, list_parameters)
-    line = f"- {name_maker(event) or event.tool_name + arguments}: {_describe_state(write)}"
-    is_models_call = arguments and MADE_BY not in event.attributes
-    if write.stays and is_models_call and event.output_payload:
-        line += f"; it returned {event.output_payload.decode()[:ARGUMENTS_CHARACTERS_MAX]}"
-    return line
-
-
-def _may_stand_for(later: StepEvent, lost: StepEvent) -> bool:
-    """Whether the model has made both steps with one tool, and perhaps for one item."""
-    return _name_models_tool(later) == _name_models_tool(lost) and may_overlap(later.touches, lost.touches)
-
-
-def _name_models_tool(step: StepEvent) -> str:
-    return step.attributes.get(MADE_BY, step.tool_name).partition(" ")[0]
+def _describe_calls(writes: list[LostWrite], toolbox: Toolbox) -> list[str]:
+    calls = group_by_call(writes)
+    return shorten_list([f"{quote_call(it[-1].started, toolbox)}: {_describe_state(it, toolbox)}" for it in calls])
 
 
 def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:
@@ -203,9 +184,19 @@ def _list_given_up(task: WorkflowEcho) -> set[str]:
     return set(steps_in(task.attributes, ABANDONED)).difference(steps_in(task.attributes, BEING_FINISHED))
 
 
-def _describe_state(write: LostWrite) -> str:
-    if write.is_doubted:
-        return "half done, because its transaction was not committed; make the same call now to finish it"
-    if write.stays:
-        return "in effect"
-    return "got no result, and is being undone" if write.is_being_undone else "may have taken effect"
+def _describe_state(steps: list[LostWrite], toolbox: Toolbox) -> str:
+    """Say what has become of one of the model's calls. Quote only a result that the model would have seen."""
+    if any(each.is_doubted for each in steps):
+        return questions.UNCOMMITTED
+    if not all(each.stays for each in steps):
+        return questions.BEING_UNDONE if all(each.is_being_undone for each in steps) else questions.UNKNOWN
+    event = steps[-1].started
+    if MAKER_RESULT in event.attributes:
+        result = event.attributes[MAKER_RESULT].partition(" ")[2]
+    elif MADE_BY in event.attributes:
+        return questions.PARTLY_DONE
+    elif event.output_payload and quote_arguments(event, toolbox.list_parameters):  # or else code may have made it
+        result = event.output_payload.decode()
+    else:
+        return questions.DONE
+    return questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX])

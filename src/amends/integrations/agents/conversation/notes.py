@@ -96,7 +96,6 @@ class Note(msgspec.Struct, omit_defaults=True):
     tool_result: tuple[list[str], str] | None = None
     built_on: str = ""
     unsure_child: str = ""
-    questioned: tuple[tuple[str, str], ...] = ()
 
     def to_attributes(self) -> dict[str, str]:
         """Return the attributes of the heartbeat."""

@@ -7,6 +7,7 @@ an error, so an application can show it to its user as it is.
 from __future__ import annotations
 
 import glob
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
@@ -62,8 +63,8 @@ class Notice:
     unsettled: list[CallRecord] = field(default_factory=list)  # those of sub-agents whose rollback is not over
     not_repeated: list[str] = field(default_factory=list)
     reworded: list[NoticeItem] = field(default_factory=list)  # the calls that got a similar call's result
-    held_back: dict[str, str] = field(default_factory=dict)  # by tool, the label of a call that was like a lost one
-    done_instead: dict[str, str] = field(default_factory=dict)  # by tool, the label of that one if it was only similar
+    # By the label of a call that was like a lost one, that one's label, or None if it is among the `doubted`.
+    done_instead: dict[str, str | None] = field(default_factory=dict)
     undone_before: dict[str, Story] = field(default_factory=dict)  # by workflow id
     discarded_pause: str | None = None
     has_withdrawn_request: bool = False  # that pause had a call that needed an operator's approval
@@ -187,20 +188,24 @@ class Notice:
             items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
         unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))
         items += [self._name("unsettled", call.tool, call._step_id) for call in unsettled]
-        for tool in self.not_repeated:
-            labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
-            label = self.held_back.get(tool, min(labels) if len(labels) == 1 else "")
-            other = self.done_instead.get(tool, label)
-            if other != label and label not in labels:  # an email to Bob does not repeat one to Ada
-                if other:
-                    items.append(NoticeItem("earlier_kept", tool, other))
-                items.append(NoticeItem("not_done", tool, label))
-            else:
-                items.append(self._name("not_repeated", tool, label=label))
-        # A slot on Tuesday is no answer to a request for Wednesday.
-        reworded = (each for each in self.reworded if each.label not in ("", self.done_instead.get(each.tool)))
-        items += [each for each in reworded if not self._is_done(each.label)]
+        items += self._list_not_repeated()
         return [*items, NoticeItem("unconfirmed")] if self.may_be_undone else items
+
+    def _list_not_repeated(self) -> Iterator[NoticeItem]:
+        held_back = [each for each in self.reworded if each.label in self.done_instead]
+        for each in held_back:
+            other = self.done_instead[each.label]
+            if other == each.label or each.label in map(read_label, self.starts.values()):
+                yield self._name("not_repeated", each.tool, label=each.label)
+            elif other is not None:  # an email to Bob does not repeat one to Ada
+                if other:
+                    yield NoticeItem("earlier_kept", each.tool, other)
+                yield each
+        for tool in Counter(self.not_repeated) - Counter(each.tool for each in held_back):
+            labels = {read_label(each) for each in self.starts.values() if each.tool_name == tool}
+            yield self._name("not_repeated", tool, label=min(labels) if len(labels) == 1 else "")
+        # A slot on Tuesday is no answer to a request for Wednesday.
+        yield from (it for it in self.reworded if it.label and it not in held_back and not self._is_done(it.label))
 
     def _classify_failure(self, call: CallRecord) -> str:
         is_gone = call.took_effect is False or call._step_id in self.undone_alone

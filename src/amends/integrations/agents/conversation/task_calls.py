@@ -104,6 +104,7 @@ def _as_success(started: StepEvent, outcome: StepEvent | Resolution, output: byt
         status=StepStatus.SUCCEEDED,
         output_payload=output,
         optional=False,
+        written=(outcome.written if isinstance(outcome, StepEvent) else None) or started.written,
         makes=outcome.makes,
         undo_arguments=outcome.undo_arguments or started.undo_arguments,
         external_resource_ids=outcome.external_resource_ids,

@@ -87,7 +87,7 @@ class CallIndex:
             write = RunWrite(contract, event, record=record, holder=self.member.id, team=self.member.team)
             self._own[event.attempt] = write
             self.writes.add(write)
-            self.journal.note_insisting(event.call_digest)
+            self.journal.note_insisting(event)
         if contract.undo is not None and contract.undo.agent_tool:
             self._agent_tools.update((contract.undo.agent_tool, *contract.undo.covers))
 
@@ -215,7 +215,6 @@ class CallIndex:
         entries: dict[tuple[str, str, str], SavedCall] = {}
         for note in read_notes(history):
             entries |= {(each.tool, each.key, each.maker): each for each in note.calls_done}  # the last one is valid
-            self.writes.load_questioned(note.questioned)
             if note.changed_step:
                 self._changes[note.changed_step] = note.change or _IN_DOUBT
         for write in self._own.values():

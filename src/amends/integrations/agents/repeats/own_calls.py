@@ -17,6 +17,7 @@ from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from amends.common.wording import questions
 from amends.integrations.agents.task_writes import NewCall
 from amends.producers.extension.model import Call, Effect, Raised, ReadImage
 from amends.schemas import contract as terms
@@ -47,29 +48,33 @@ def check_own_repeat(
     if not last.has_succeeded:  # a retry of the second call must not match the first
         return _with_id(call, ids[-1]) if ids[-1].endswith(f"#{new.digest}") else call, ""
     if contract.captures and contract.duplicates == terms.RESULT:
-        holds = yield from _check_value(call, last, image_bytes_max)
+        holds = yield from check_value(call, [read_written(last)], image_bytes_max)
         if holds:
             return call, ""
         is_overwritten = fate and (new.sets_value or contract.effect is terms.Effect.REVERSIBLE)
         if is_overwritten or (new.sets_value and holds is False):
             return _with_id(call, own), ""
         if holds is False and fate is not Fate.TAKEN_BACK:
-            return call, "the value that it wrote has changed since"
+            return call, questions.VALUE_CHANGED
     if fate is Fate.TAKEN_BACK:
         return _with_id(call, own), ""
     if fate is Fate.IN_DOUBT:
-        return call, "another agent may have changed or undone it since"
-    return call, "amends has not checked whether it still holds" if last.started.step_id in inherited else ""
+        return call, questions.OTHERS_MAY_HAVE_CHANGED
+    return call, questions.UNCHECKED if last.started.step_id in inherited else ""
 
 
 def _with_id(call: Call, call_id: str) -> Call:
     return replace(call, call_id=call_id, tool_call_id=None)
 
 
-def _check_value(call: Call, last: Write, bytes_max: int) -> Generator[Effect, Any, bool | None]:
-    """Return whether the capture still reads what `last` wrote, or None if that cannot be found out."""
-    written = (last.outcome.written if last.outcome else None) or last.started.written
-    if call.capture is None or written is None:
+def read_written(write: Write) -> bytes | None:
+    """Return the after-image of a call, if it has one."""
+    return (write.outcome.written if write.outcome else None) or write.started.written
+
+
+def check_value(call: Call, images: Sequence[bytes | None], bytes_max: int) -> Generator[Effect, Any, bool | None]:
+    """Return whether the capture reads one of these images, or None if that cannot be found out."""
+    if call.capture is None or not any(images):
         return None
     read = yield ReadImage(call.capture, call.as_given)
     if isinstance(read, Raised):
@@ -77,11 +82,14 @@ def _check_value(call: Call, last: Write, bytes_max: int) -> Generator[Effect, A
             raise read.error
         return None
     try:
-        current = encode_after_image(read.value, 0 if is_cut(written) else bytes_max)
-        if current is None:
-            return None
-        now = decode_payload(current)
-        then = decode_payload(written)
-        return bool(now == then) and canonical_digest(now) == canonical_digest(then)
+        for image in filter(None, images):
+            current = encode_after_image(read.value, 0 if is_cut(image) else bytes_max)
+            if current is None:
+                return None
+            now = decode_payload(current)
+            then = decode_payload(image)
+            if now == then and canonical_digest(now) == canonical_digest(then):
+                return True
     except UnreadablePayload:
         return None
+    return False

@@ -16,6 +16,7 @@ from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from amends.common.wording import questions
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.ending import CallRecord
 from amends.producers.extension import WorkflowHandle, unwrap_result
@@ -26,11 +27,14 @@ from amends.tools.arguments.resource_keys import resource_digests
 from amends.tools.errors import AlreadyDone, OutcomeUnknown, Rejected
 
 _PROBE_WAIT_MS = 20_000
-_IF_MEANT = "If this call was not meant as its retry, make it again."
 
 
 class EarlierCallDone(AlreadyDone):
     """An unanswered call for the same resource has taken effect."""
+
+
+class EarlierCallLost(Rejected):
+    """An earlier call has been cancelled, or has lost its database writes. The model may insist."""
 
 
 class ToolAnswered(AlreadyDone):
@@ -68,25 +72,25 @@ def find_reworded(call: Call, calls: Sequence[CallRecord], digest: str, inherite
 
 
 def reworded_flow(
-    call: Call, earlier: CallRecord, handle: WorkflowHandle, proceed: Callable[[Call], CallFlow]
+    call: Call, earlier: CallRecord, names: tuple[str, str], handle: WorkflowHandle, proceed: Callable[[Call], CallFlow]
 ) -> CallFlow:
-    """Make `call`, unless the model must first hear what became of `earlier`."""
+    """Make `call`, unless the model must first hear what became of `earlier`. `names` has its names for both."""
+    tool, name = names
     step = earlier._step_id
     has_probe = call.contract.probe is not None
     results = yield from resolve_flow(handle.config, _PROBE_WAIT_MS if has_probe else 0, at_once=True)
     took_effect = next((each.took_effect for each in results if each.step_id == step), False)
-    why = f"{earlier.tool} was not run, because an earlier call for the same resource, which seemed to fail,"
     if took_effect:
         output = None
         with suppress(Rejected):  # the ledger may lack the result
             output = unwrap_result((yield from proceed(replace(call, call_id=earlier._call_id, repeatable=False))))
-        message = f"{why} has succeeded. {_IF_MEANT} The earlier result:"
+        message = questions.SUCCEEDED_AFTER_ALL.format(tool=tool, earlier=name)
         raise EarlierCallDone(message, output, step=step)
     if took_effect is None and (has_probe or not earlier._is_error_text):
-        message = f"{why} may have taken effect. Retry only with that call's arguments."
+        message = questions.MAY_HAVE_SUCCEEDED.format(tool=tool, earlier=name)
         if call.contract.undo is None:
             raise EarlierCallUnknown(message, step=step)
         if call.contract.call.idempotency is Idempotency.KEY and not earlier._is_doubt_reported:
             earlier._is_doubt_reported = True
-            raise EarlierCallUnknown(f"{message} {_IF_MEANT}", step=step)
+            raise EarlierCallUnknown(message + questions.IF_MEANT, step=step)
     return (yield from proceed(call))

@@ -31,6 +31,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
+from amends.common.wording import questions
 from amends.integrations.agents.adapter import Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
 from amends.integrations.agents.approvals.requests import HeldCall
@@ -93,7 +94,7 @@ def check_waiting(run: RunContext, id: str, call: ToolCall) -> Answer | None:
         held.postpone(id)
     if run.stopped is not None or held.admit(id, call):
         return None
-    return Answer(note=f"{call.name} was not run, because the user declined it.", is_error=True)
+    return Answer(note=questions.DECLINED.format(tool=call.name), is_error=True)
 
 
 def hold(run: RunContext, id: str, call: ToolCall, pending: ApprovalPending) -> None:

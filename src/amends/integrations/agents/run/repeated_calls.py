@@ -11,14 +11,29 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, NoReturn
 
+from amends.common.wording import questions
 from amends.integrations._changed_rows import find_changed
-from amends.integrations.agents.conversation.differences import read_models_id
+from amends.integrations.agents.conversation.models_calls import (
+    group_by_call,
+    is_of_same_call,
+    quote_call,
+    shorten_list,
+)
 from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import RESULT_NOT_KEPT, ToolInvocation
-from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown
+from amends.integrations.agents.repeats.own_calls import check_value, read_written
+from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallLost, EarlierCallUnknown
 from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.task_writes import Finding, LostWrite, Member, NewCall, RunWrite, TaskWrites
+from amends.integrations.agents.task_writes import (
+    Finding,
+    ListedWrite,
+    LostWrite,
+    Member,
+    NewCall,
+    RunWrite,
+    TaskWrites,
+)
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
     AskPreflight,
@@ -39,14 +54,9 @@ from amends.schemas.facts import StepStatus
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.labels import fill_label
-from amends.schemas.rules.repeats import Fate, Likeness, Verdict, Write, can_send_again, list_built_on
+from amends.schemas.rules.repeats import Fate, Likeness, Verdict, Write, can_send_again, list_built_on, may_overlap
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.errors import AlreadyDone, AmendsError, Rejected
-
-_INTERRUPTED = "an interrupted request"
-_OVERTAKING = "another request"
-_GONE = "its effect cannot be found any more"
-_ASK_USER = "Ask the user before you make it again."
 
 
 def answer_other_agents(new: NewCall, write: RunWrite, found: Finding, invocation: ToolInvocation) -> Result:
@@ -57,14 +67,14 @@ def answer_other_agents(new: NewCall, write: RunWrite, found: Finding, invocatio
     if is_missing and write.outcome is not None and not write.outcome.payload_digest:
         result = call.result(write.outcome.output_payload)
     if found.verdict is not Verdict.REPLAY:
-        _question(new, "another agent of this task", found, result, invocation)
+        _question(new, found, result, invocation)
     invocation.is_repeat = True
     message = f"{call.contract.tool_name} has already succeeded with these arguments in workflow {write.maker!r}"
     if call.contract.duplicates == REFUSE:
         raise AlreadyDone(message)
     if result is MISSING:
         raise Rejected(message, which=RESULT_NOT_KEPT)
-    invocation.doubt_if_repeat = "another agent made that call, and amends has not checked whether it still holds"
+    invocation.doubt_if_repeat = questions.BY_OTHER_AGENT
     return Returned(result)
 
 
@@ -88,7 +98,7 @@ def answer_lost(
             is_gone = yield from is_cancelled_flow(call, write, handle.config.limits)
         else:
             is_gone = yield from is_gone_flow(call, write)
-    if is_gone and not write.is_of_other_request:  # a re-send would make the other request's work a part of this one's
+    if is_gone and not write.is_overtaking:  # a re-send would make the other request's work a part of this one's
         write.is_doubted = True
     if write.is_doubted and found.verdict is not Verdict.WAIT:
         return (yield from _resend(root, handle, new, write, invocation, is_repeat=found.likeness is Likeness.EQUAL))
@@ -100,10 +110,10 @@ def answer_lost(
             return (yield from fetch_flow(call, handle.config, write.started, payload))
         return Returned(call.result(payload, is_for_caller=True))
     if found.verdict is Verdict.WAIT:
-        _question(new, _INTERRUPTED, found, result, invocation)
+        _question(new, found, result, invocation)
     doubt = ""
     if found.likeness is not Likeness.SIMILAR:
-        doubt = _GONE if is_gone else (yield from _check_rows(root, write))
+        doubt = questions.GONE if is_gone else (yield from _check_rows(root, write))
         write.may_be_incomplete = bool(doubt)
         if write.is_news:  # the model takes that call for its own
             root.note_continued(write.task_id)
@@ -114,13 +124,31 @@ def answer_lost(
             _take_steps(root.open_calls().index.writes, write, new.run)
     label = fill_label(call.contract.attributes.get(LABEL, ""), call.arguments)
     label = label or (call.attributes or {}).get(LABEL, "")
-    name = called_as(call.contract)
-    root.notice.held_back[name] = label or name
     done = {read_label(each.started) for each in root.open_calls().index.writes.list_of(LostWrite)}
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
-    root.notice.done_instead[name] = instead if is_other_item else label or name
-    _question(new, _OVERTAKING if write.is_overtaking else _INTERRUPTED, found, result, invocation, doubt)
+    root.notice.done_instead[label] = instead if is_other_item else label
+    if write.maker and invocation is not None:  # the step's result is not one that the model would have seen
+        returned = write.started.attributes.get(MAKER_RESULT)
+        result = _decode_result(returned) if returned else MISSING
+    _question(new, found, result, invocation, doubt)
+
+
+def check_overwrite(
+    root: RunContext, new: NewCall, invocation: ToolInvocation, bytes_max: int
+) -> Generator[Effect, Any]:
+    """Question a Retry that sets a value again, if someone else has entered another one since."""
+    writes = root.open_calls().index.writes
+    equal = [it for it in writes.list_of(LostWrite) if it.started.call_digest == new.digest and it.is_retried]
+    write = next((it for it in equal if it.stays and it.reader and read_written(it)), None)
+    if write is None or write.is_overwritten or not new.sets_value:
+        return
+    related = [it for it in writes.list_of(ListedWrite) if may_overlap(it.started.touches, new.touches)]
+    images = [*map(read_written, related), *(it.started.captured for it in related)]
+    if (yield from check_value(new.call, images, bytes_max)) is False:
+        write.is_overwritten = True
+        root.notice.done_instead[invocation.find_label(new.call)] = None
+        _stop(new, EarlierCallDone(_write(questions.OVERWRITTEN, new, [write], invocation), ""), invocation)
 
 
 def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
@@ -139,15 +167,16 @@ def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
     has_rows = any(is_run_again(each.started.tool_name) for each in steps)
     for each in steps:
         each.may_be_incomplete |= has_rows or not returned
-    error = f"its repeat has failed{', perhaps on its own rows' if has_rows else ''} ({invocation.describe_error()})"
+    error = (questions.REPEAT_FAILED_ON_ROWS if has_rows else questions.REPEAT_FAILED).format(
+        invocation.describe_error()
+    )
     if returned:
         _note_replay(root, first, invocation)
         invocation.doubt = error
         invocation.replace_error(_decode_result(returned))
     else:  # the tool was cut off, perhaps between two transactions
         root.note_continued(first.task_id)
-        why = f"{_INTERRUPTED} has saved all or part of {invocation.call.name}, and {error}"
-        invocation.refusal = EarlierCallUnknown(f"{why}. {_ASK_USER}")
+        invocation.refusal = EarlierCallUnknown(questions.CUT_OFF.format(tool=invocation.call.name, doubt=error))
 
 
 def _decode_result(maker_result: str) -> object:
@@ -156,21 +185,13 @@ def _decode_result(maker_result: str) -> object:
 
 def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostWrite]:
     """Return the steps of the tool call that has made `write`, and note them as repeated, if all are in effect."""
-    steps = [it for it in writes.list_of(LostWrite) if it.maker == write.maker and _is_of_same_call(it, write)]
+    equal = (it for it in writes.list_of(LostWrite) if it.maker == write.maker)
+    steps = [it for it in equal if is_of_same_call(it.started, write.started)]
     if not all(each.stays and writes.find_fate(each, run) is Fate.IN_EFFECT for each in steps):
         return []
     for each in steps:
         writes.note_repeated(each)
     return steps
-
-
-def _is_of_same_call(one: LostWrite, other: LostWrite) -> bool:
-    """A tool's result names only the steps since its last pause, so the id of the model's call counts too."""
-    if one.started.attributes.get(MAKER_RESULT) == other.started.attributes.get(MAKER_RESULT):
-        return True
-    id = read_models_id(one.started.call_id)
-    is_same_workflow = one.started.workflow_id == other.started.workflow_id
-    return is_same_workflow and id != "" and id == read_models_id(other.started.call_id)
 
 
 def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, str]:
@@ -186,10 +207,10 @@ def _check_rows(root: RunContext, write: LostWrite) -> Generator[Effect, Any, st
     tags = [decode_payload(each.input_payload or b"{}").get("tag") for each in steps if is_run_again(each.tool_name)]
     answer: Result = yield AskPreflight(partial(find, list(filter(None, tags))))
     if isinstance(answer, Returned):
-        return f"its rows in {answer.value} have since been changed or deleted" if answer.value else ""
+        return questions.ROWS_CHANGED.format(answer.value) if answer.value else ""
     if not isinstance(answer.error, Exception):
         raise answer.error
-    return "amends could not check that its rows are still there"  # as with an installation of an older release
+    return questions.ROWS_UNCHECKED  # as with an installation of an older release
 
 
 def _resend(
@@ -216,21 +237,17 @@ def _resend(
             if invocation is not None:
                 invocation.not_made(call, handle, None)
             return result
-    why = f"{called_as(call.contract)} was not run, because {_INTERRUPTED} has made such a call"
-    if is_cancelled and not (write.is_news or write.is_retried):  # an answered turn has heard of it
-        root.open_calls().index.writes.replace((write,), ())  # the model may insist
-        why += ", which has since been cancelled. If the user wants a new one, make it again"
-        _stop(new, Rejected(why, which="duplicate"), invocation)
-    if is_uncommitted and not is_cancelled and not can_send_again(call.contract, 0):
-        root.open_calls().index.writes.replace((write,), ())  # the model may insist
-        why = f"{_INTERRUPTED} has made it without a commit. Anything that it did elsewhere remains"
-        advice = "If it only writes to the database, make it again"
-        _stop(new, Rejected(f"{why}. {advice}", which="duplicate"), invocation)
-    if not is_repeat:
-        advice = f"Only a call with its very arguments completes it, and any other may double it. {_ASK_USER}"
-        _stop(new, EarlierCallUnknown(f"{why}, of which a part may be in effect. {advice}"), invocation)
-    root.open_calls().index.writes.forget_repeat(write, is_told=True)
-    _stop(new, EarlierCallUnknown(f"{why}, whose effect cannot be found any more. {_ASK_USER}"), invocation)
+    writes = root.open_calls().index.writes
+    is_taken_back = is_cancelled and not (write.is_news or write.is_retried)  # an answered turn has heard of it
+    has_lost_rows = is_uncommitted and not is_cancelled and not can_send_again(call.contract, 0)
+    if is_taken_back or has_lost_rows:
+        writes.replace((write,), ())  # the model may insist
+        text = questions.CANCELLED if is_taken_back else questions.NOT_COMMITTED
+        _stop(new, EarlierCallLost(_write(text, new, [write], invocation), which="duplicate"), invocation)
+    if is_repeat:
+        writes.forget_repeat(write, is_told=True)
+    text = questions.LAPSED if is_repeat else questions.HALF_DONE
+    _stop(new, EarlierCallUnknown(_write(text, new, [write], invocation)), invocation)
 
 
 def _answer_whole_tool(
@@ -257,15 +274,36 @@ def _note_replay(root: RunContext, write: LostWrite, invocation: ToolInvocation 
 
 
 def _question(
-    new: NewCall, maker: str, found: Finding, result: object, invocation: ToolInvocation | None, doubt: str = ""
+    new: NewCall, found: Finding, result: object, invocation: ToolInvocation | None, doubt: str = ""
 ) -> NoReturn:
-    why = f"{called_as(new.call.contract)} was not run, because {maker}"
+    earlier = [found.write, *found.others]
     if found.verdict is Verdict.WAIT:
-        _stop(new, EarlierCallUnknown(f"{why} may have made that call. {_ASK_USER}"), invocation)
-    condition = "the user wants a further one" + (", or a later call has reverted that" if found.fate else "")
-    why += f" has already made such a call; {doubt}" if doubt else " has already made such a call"
-    message = f"{why}. If {condition}, make it again. Its result:"
-    _stop(new, EarlierCallDone(message, None if result is MISSING else result), invocation)
+        _stop(new, EarlierCallUnknown(_write(questions.UNANSWERED, new, earlier, invocation)), invocation)
+    if found.likeness is Likeness.SIMILAR:
+        text = questions.SIMILAR
+    elif doubt:
+        text = questions.DOUBTED
+    else:
+        text = questions.MAY_BE_REVERTED if found.fate else questions.EQUAL
+    if result is not MISSING:
+        text += questions.FIRST_RESULT if len(group_by_call(earlier)) > 1 else questions.EARLIER_RESULT
+    message = _write(text, new, earlier, invocation, doubt)
+    _stop(new, EarlierCallDone(message, "" if result is MISSING else result), invocation)
+
+
+def _write(
+    text: str, new: NewCall, earlier: list[ListedWrite], invocation: ToolInvocation | None, doubt: str = ""
+) -> str:
+    """Fill in a question. Without an invocation, its reader is the application's code."""
+    first = earlier[0]
+    who = questions.OTHER_AGENT
+    if isinstance(first, LostWrite):
+        who = questions.OVERTAKING if first.is_overtaking else questions.INTERRUPTED
+    if invocation is None:
+        return text.format(tool=called_as(new.call.contract), who=who, earlier=read_label(first.started), doubt=doubt)
+    names = [quote_call(steps[-1].started, invocation.toolbox) for steps in group_by_call(earlier)]
+    named = "; ".join([names[0], *shorten_list(names[1:])])
+    return text.format(tool=invocation.call.name, who=who, earlier=named, doubt=doubt)
 
 
 def _stop(new: NewCall, error: AmendsError, invocation: ToolInvocation | None) -> NoReturn:

@@ -1,0 +1,62 @@
+"""Reads recorded steps as the calls that a model has made, so that it recognises them. No I/O.
+
+A declared tool has one step with its arguments. A tool whose code makes transactions, requests or other calls has a
+step for each of those. Its own arguments are not on the ledger, so its label names it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+from amends.common.wording import questions
+from amends.integrations.agents.conversation.differences import CALLS_MAX, quote_arguments, read_models_id
+from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
+from amends.integrations.agents.toolbox import Toolbox
+from amends.producers.extension.model import read_label
+from amends.schemas.attributes.calls import MADE_BY
+from amends.schemas.facts import StepEvent
+from amends.schemas.rules.jobs import is_run_again
+from amends.schemas.rules.repeats import Write
+
+
+def is_of_same_call(one: StepEvent, other: StepEvent) -> bool:
+    """Return whether one call of a tool has made two steps with the same `MADE_BY`."""
+    if one.attributes.get(MAKER_RESULT) == other.attributes.get(MAKER_RESULT):
+        return True
+    id = read_models_id(one.call_id)  # a tool's result names only the steps since its last pause
+    return one.workflow_id == other.workflow_id and id != "" and id == read_models_id(other.call_id)
+
+
+def group_by_call[Step: Write](writes: Iterable[Step]) -> list[list[Step]]:
+    """Return the steps of each of the model's calls, in their order."""
+    calls = []
+    by_maker: dict[str, list[list[Step]]] = defaultdict(list)
+    for write in writes:
+        equal = by_maker[write.started.attributes.get(MADE_BY, write.started.step_id)]
+        steps = next((each for each in equal if is_of_same_call(each[0].started, write.started)), [])
+        if not steps:
+            equal.append(steps)
+            calls.append(steps)
+        steps.append(write)
+    return calls
+
+
+def quote_call(step: StepEvent, toolbox: Toolbox) -> str:
+    """Return the model's tool, with the arguments of the call that has made a step, or else with its label."""
+    tool = step.attributes.get(MADE_BY, "").partition(" ")[0] or name_tool(step.tool_name, toolbox)
+    if MADE_BY not in step.attributes and (arguments := quote_arguments(step, toolbox.list_parameters)):
+        return tool + arguments
+    label = read_label(step)
+    return tool if label in (tool, step.tool_name) else f"{tool} ({label})"
+
+
+def name_tool(recorded_name: str, toolbox: Toolbox) -> str:
+    """Return the name by which the model knows the tool of a step."""
+    return questions.TRANSACTION if is_run_again(recorded_name) else toolbox.name_for_model(recorded_name)
+
+
+def shorten_list(calls: Sequence[str]) -> list[str]:
+    """Return the last calls, and how many are left out."""
+    left_out = len(calls) - CALLS_MAX
+    return [questions.LEFT_OUT.format(left_out), *calls[left_out:]] if left_out > 0 else list(calls)
