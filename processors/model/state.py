@@ -68,6 +68,7 @@ class Danger(StrEnum):
     NOT_OURS = "not_ours"  # another caller may have made the effect
     SAME_UNDO = "same_undo"  # another step's undo may revert the same effect
     LAST_COPY = "last_copy"  # it may delete the last copy of some data
+    OVERWRITTEN = "overwritten"  # another workflow of its tree has written the record since
 
 
 class StopKind(StrEnum):
@@ -292,6 +293,7 @@ class Step(Record, array_like=True, gc=False):
     transaction_offset: int = NOWHERE  # its last attempt's outcome, if that tells of a rollback
     replaced_offset: int = NOWHERE  # an output for another effect than the last one, until that is reported
     is_harmless: bool = False  # its job has caught its error, and its effect would need no report (`caught_errors`)
+    later_writers: tuple[tuple[str, bool], ...] = ()  # (workflow id, whether it is below the parent); `later_writes`
 
     @property
     def awaits_review(self) -> bool:

@@ -17,6 +17,7 @@ from amends.processors.aggregate import (
 )
 from amends.processors.aggregate.safeguards import relative_undos
 from amends.processors.aggregate.safeguards.last_copies import find_outdated
+from amends.processors.aggregate.safeguards.later_writes import report_race
 from amends.processors.aggregate.safeguards.manual_reverts import guard_reverted
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
 from amends.processors.aggregate.safeguards.reliance import list_kept_with
@@ -233,6 +234,9 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
             workflow.put(step)
         if step.replaced_offset != NOWHERE and workflow.header.rules >= RULES_OF_1_0:
             step = _report_replaced_result(step, offset, at_ms)
+            workflow.put(step)
+        if step.later_writers:
+            step = report_race(workflow, step, offset, at_ms)
             workflow.put(step)
         if step.image_digest:
             step = _report_masked_write(workflow, step, offset, at_ms)

@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import Final
 
 from amends.processors.aggregate import abandoned_steps, caught_errors, own_tables, status_shards
-from amends.processors.aggregate.safeguards import relative_undos
+from amends.processors.aggregate.safeguards import later_writes, relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state import (
@@ -57,7 +57,7 @@ from amends.schemas.attributes.chats import (
     KEEPS_FINISHED,
     UNSURE_CHILD,
 )
-from amends.schemas.attributes.children import SHARED
+from amends.schemas.attributes.children import LATER_WRITE, LATER_WRITE_JSON, SHARED
 from amends.schemas.attributes.decisions import EARLIER_WRITERS
 from amends.schemas.attributes.jobs import (
     CHOICE,
@@ -246,6 +246,10 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             own_tables.report_late_commit(workflow, event.attributes[COMMITTED], offset, at_ms)
         if UNSURE_CHILD in event.attributes:
             workflow.put_header(replace(workflow.header, unsure_child=truncate_text(event.attributes[UNSURE_CHILD])))
+        if LATER_WRITE in event.attributes:
+            write = LATER_WRITE_JSON.decode(event.attributes[LATER_WRITE])
+            if (step := workflow.find(write.step_id)) is not None:
+                put(workflow, later_writes.with_later_write(step, write), offset, at_ms)
         if BUILT_ON in event.attributes:
             unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
     if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
@@ -275,6 +279,9 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         relative_undos.hear(workflow, event.relative_calls, offset)
         review_relative_calls(workflow, offset, at_ms)
         review_deleting_undos(workflow, offset, at_ms)
+        for step in workflow.steps:
+            if step.later_writers:
+                put(workflow, step, offset, at_ms)
         if shared_children.holds_request(workflow, offset, at_ms):
             return
     if event.writer is Party.PERSON and EARLIER_WRITERS in event.attributes:

@@ -21,6 +21,15 @@ class UndoableChild(msgspec.Struct, array_like=True):
     deciding: list[str]  # the arguments that say which step a call of that tool undoes
 
 
+class LaterWrite(msgspec.Struct, array_like=True):
+    """The value of `LATER_WRITE`. A later release may add fields."""
+
+    step_id: str
+    workflow_id: str
+    is_below_parent: bool
+    stands: bool
+
+
 CHILD_STARTED_OFFSET = declare("child_started_offset", "WorkflowEvent", NUMBER, "0.2.0")
 """On a child's STARTED, its parent's requests and its answers, the offset of the CHILD_STARTED that identifies it."""
 
@@ -59,6 +68,13 @@ names]`.
 Its codec is `UNDOABLE_CHILD_JSON`.
 """
 
+LATER_WRITE = declare("later_write", "WorkflowEvent", JSON, "1.0.0")
+"""On a child's HEARTBEAT, another workflow of its tree is about to write a step's record, or that no longer counts:
+`[step id, workflow id, whether that is the child's parent or below it, whether it counts]`.
+
+Its codec is `LATER_WRITE_JSON`.
+"""
+
 SHARED = declare("shared", "WorkflowEvent WorkflowEcho", TEXT, "0.4.0")
 """On a child's STARTED, callers other than its parent can join it, and in its status record what is to become of it."""
 
@@ -78,4 +94,5 @@ CALLERS_CONSIDERED = declare("callers", "WorkflowEvent", NUMBER, "0.4.0")
 """Beside `verdict`, how many of the child's callers it considers."""
 
 UNDOABLE_CHILD_JSON = Json(UndoableChild)
+LATER_WRITE_JSON = Json(LaterWrite)
 CALLERS_JSON = Json(list[str])

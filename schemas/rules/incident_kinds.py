@@ -161,12 +161,14 @@ _KINDS = {
     ),
     "undo_withheld": IncidentKind(
         title="An undo was withheld because it could do harm",
-        happened="amends did not run an undo, for one of three reasons. It could delete the last copy of data, because "
-        "another call destroyed the original. The call may have found its effect already there. Or the call was "
-        "refused after its client's first try had landed, and a retry may rely on that effect.",
+        happened="amends did not run an undo, for one of four reasons. It could delete the last copy of data, because "
+        "another call destroyed the original. The call may have found its effect already there. The call was "
+        "refused after its client's first try had landed, and a retry may rely on that effect. Or a sub-agent has "
+        "failed, and another agent of its task has written the same record since.",
         at_stake="The call may still be in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
-        "made the effect." + _MAY_STILL_LAND,
+        "made the effect. If another agent has written the record, open its workflow: its value should stay unless "
+        "it was rolled back too." + _MAY_STILL_LAND,
         press="Use `undo-anyway` if the undo is safe. Use `mark-undone` if the effect is not this call's, or you "
         "have reverted it yourself. Use `accept-loss` to leave it in place. An undo that was withheld for another "
         "step runs by itself once that step is undone. If that step destroyed nothing, as with an email, decide "
@@ -279,6 +281,7 @@ _KINDS = {
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "
         "error, or after its undo. A refused call opens it if its probe finds that an earlier try has landed. "
         "So does an undo that finds nothing, if the undo of a later call may have given its record a new id. "
+        "Or a sub-agent's undo ran while another agent wrote the same record. "
         "Or a workflow was undone, and its own tables may still call its work done. "
         "Or an agent has undone a call itself, after an undo that got no answer, so it may be undone twice.",
         at_stake="If that is wrong, an effect remains. A refund that bounced is an example.",

@@ -93,7 +93,8 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
         overwrote = number in overwrites
         if number in workflow.abandoned:
             blocking |= overwrote << number
-            changed |= (overwrote and find_open_incident(step.incidents, "changed_since") is not None) << number
+            is_changed = bool(step.later_writers or find_open_incident(step.incidents, "changed_since"))
+            changed |= (overwrote and is_changed) << number
         elif number in waiting:
             blocking |= overwrote << number
         elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:

@@ -7,6 +7,7 @@ that has already started is not cancelled.
 from __future__ import annotations
 
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
+from amends.processors.aggregate.safeguards.later_writes import find_later_writer
 from amends.processors.aggregate.safeguards.same_undo import Sharing, find_sharing
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state import (
@@ -89,6 +90,11 @@ def _find_danger(
         return Danger.SAME_UNDO, (
             f"{step.tool_name} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
             "undo of that step. It is needed only if both calls had an effect"
+        )
+    if step.later_writers and (writer := find_later_writer(workflow, step)):
+        return Danger.OVERWRITTEN, (
+            f"workflow {writer!r} of the same task has written the record of {step.tool_name} since, so this undo "
+            "would revert that write too. If its value is to stay, accept the loss"
         )
     number = step.number
     if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.overruled:

@@ -13,6 +13,7 @@ from typing import Any
 
 from amends.common.monitoring.tracing import Span
 from amends.producers.execution import clock
+from amends.producers.execution.captures import TreeCaptures
 from amends.producers.execution.drivers import LATER, in_own_thread, start_thread, unwrap_result
 from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.scope.events import EventTracker, Process
@@ -93,6 +94,7 @@ class Scope:
     is_closed = False  # the block has ended, or could not be entered
     has_succeeded = False  # the block has ended with a report of success, and no rollback was known then
     guard: CallGuard | None = None
+    captures: TreeCaptures | None = None  # set once this block or one inside it makes a call with a capture
     has_referred = False  # a child may have started
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
@@ -334,6 +336,17 @@ class Scope:
             self.events.adopt(child.events)
             self.status.adopt(child.status)
             self.heartbeats.adopt(child.heartbeats)
+
+    def list_lineage(self) -> list[Scope]:
+        """Return this scope, followed by those around it."""
+        return [self] if self._parent is None else [self, *self._parent.list_lineage()]
+
+    def share_captures(self) -> TreeCaptures:
+        """Return the calls with a capture of this scope's tree."""
+        above = self._parent and self._parent.share_captures()
+        with self._lock:
+            self.captures = self.captures or above or TreeCaptures()
+            return self.captures
 
     def is_finished(self) -> bool:
         """Return whether this block and all those around it have succeeded, so that none awaits any further work."""
