@@ -117,7 +117,11 @@ class Notice:
             stays = step in report.undone and inner._stays(step.step_id)
             took_effect = None if step.is_open else stays
             failure = CallRecord(name_step(step), False, took_effect, "its sub-agent failed", _step_id=step.step_id)
-            self.failed.append(failure)
+            started = inner.starts.get(step.step_id)
+            if step.is_open and started and started.captured is not None:  # another agent may have set the value too
+                self.unsettled.append(failure)
+            else:
+                self.failed.append(failure)
             if not step.is_open:
                 self.undone_alone.add(step.step_id)
         self.refused += inner.refused
