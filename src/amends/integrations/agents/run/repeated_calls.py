@@ -128,9 +128,10 @@ def answer_lost(
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
     root.notice.done_instead[label] = instead if is_other_item else label
-    if write.maker and invocation is not None:  # the step's result is not one that the model would have seen
-        returned = write.started.attributes.get(MAKER_RESULT)
-        result = _decode_result(returned) if returned else MISSING
+    if returned := write.started.attributes.get(MAKER_RESULT):
+        result = _decode_result(returned)
+    elif is_run_again(call.contract.tool_name):  # a count of rows means nothing to a model
+        result = MISSING
     _question(new, found, result, invocation, doubt)
 
 
