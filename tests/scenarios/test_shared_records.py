@@ -8,10 +8,12 @@ from contextvars import copy_context
 
 import pytest
 
+from amends.integrations import answering
+from amends.integrations.tool_loop import protect
 from amends.producers import workflow
 from amends.producers.execution import captures
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import compensable, reversible
+from amends.tools import compensable, contract, reversible
 
 PATIENCE_S = 30
 
@@ -37,7 +39,13 @@ class Settings:
         self.is_read_only = False
         self.before_restore = lambda: None
 
-        @reversible("settings.set", resources=list(resources), idempotency="natural", refused_by=(PermissionError,))
+        @reversible(
+            "settings.set",
+            resources=list(resources),
+            idempotency="natural",
+            refused_by=(PermissionError,),
+            label="the {name} {value}",
+        )
         def put(name: str, value: str) -> None:
             if self.is_read_only:
                 raise PermissionError
@@ -379,3 +387,30 @@ def test_an_undo_that_is_already_commanded_when_the_later_write_begins_is_report
         for command in commands:
             deliver(*command)
     assert (incidents(sandbox), settings.values["host"]) == (["contradiction"], "old")
+
+
+@pytest.mark.parametrize(("value", "has_notice"), [("new", False), ("newer", True)])
+def test_the_notice_does_not_call_a_withheld_write_unfinished(sandbox, value, has_notice):
+    settings = Settings()
+
+    def run(value, before_failing=None):
+        with protect([settings.put]).task() as task:
+            task.call_tools([("put", {"name": "host", "value": value}, "call_1")])
+            if before_failing:
+                before_failing()
+                raise BrokenError
+            task.finish("Done.")
+
+    def delegate() -> str:
+        beside = copy_context()
+        with suppress(BrokenError):
+            run("new", lambda: beside.run(run, value))
+        return "Done."
+
+    planner = protect([delegate], contracts=[contract("delegate", effect="none")], chat="keep")
+    with answering("m1") as turn, planner.task(thread="ada") as task:
+        task.call_tools([("delegate", {}, "call_1")])
+        task.finish("Done.")
+    assert (incidents(sandbox), settings.values["host"]) == (["undo_withheld"], value)
+    assert (turn.notice or "").endswith("may be undone where that is possible: the host new.") == has_notice
+    assert bool(turn.notice) == has_notice
