@@ -199,3 +199,17 @@ def test_a_transfer_whose_worker_was_killed_is_not_paid_again_in_other_words(san
         resumed.call_tools([("pay", REWORDED, "retry")])
         resumed.finish("Done.")
     assert list(paid.values()) == ["March rent"]
+
+
+def test_a_chats_lost_request_stays_once_another_tool_has_acted(shop, sandbox):
+    def order() -> dict:
+        return requests.post(f"{shop.url}/orders", json={"state": "open"}, timeout=30).json()
+
+    ship = compensable("post.ship", resources=["input.parcel"])(lambda parcel: None)
+    ship.undo(idempotency="natural", commutes=True)(lambda: None)
+    shop.faults = [Fault(DROP, applies=True)]
+    with protect({"order": order, "ship": ship}, unclassified="allow", chat="keep").task(thread="ada") as task:
+        task.call_tools([("order", {}, "call_1")])
+        task.call_tools([("ship", {"parcel": "books"}, "call_2")])
+        task.finish("Done.")
+    assert (incidents(sandbox), len(shop.orders)) == (["abandoned_call"], 1)
