@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from amends.tools.definition.handlers import is_one_of
+from amends.integrations.agents.ending import FILTERED, is_objection
 
 # The finish reasons of OpenAI, Anthropic, Gemini, Bedrock, Mistral, Cohere and Ollama, in lower case.
 _TRUNCATED = frozenset({"length", "model_length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"})
@@ -22,38 +22,6 @@ _FAILED = frozenset(
         *("malformed_model_output", "malformed_tool_use"),
     }
 )
-
-FILTERED = "the model's response was refused or filtered"
-"""Begins the reason of a run whose answer was rejected without an exception."""
-
-REJECTIONS = (
-    "agent_framework.exceptions.AgentContentFilterException",
-    "agent_framework.exceptions.ChatClientContentFilterException",
-    "agent_framework.exceptions.IntegrationContentFilterException",
-    "agents.exceptions.InputGuardrailTripwireTriggered",
-    "agents.exceptions.ModelRefusalError",
-    "agents.exceptions.OutputGuardrailTripwireTriggered",
-    "agents.exceptions.ToolInputGuardrailTripwireTriggered",
-    "agents.exceptions.ToolOutputGuardrailTripwireTriggered",
-    "langchain.agents.middleware._redaction.PIIDetectionError",
-    "langchain_core.exceptions.ModelRefusalError",
-    "langchain_openai.middleware.openai_moderation.OpenAIModerationError",
-    "openai.ContentFilterFinishReasonError",
-    "pydantic_ai.exceptions.ContentFilterError",
-)
-"""The classes with which the frameworks reject an answer. One framework's agent can run inside another's."""
-
-
-def is_objection(cause: BaseException | str | None, known: tuple[str, ...] = ()) -> bool:
-    """Return whether a framework has rejected a run's answer, which is no interruption.
-
-    `cause` is the run's exception, or the reason that its adapter has given. `known` is `Adapter.objections`.
-    """
-    if not isinstance(cause, BaseException):
-        return isinstance(cause, str) and FILTERED in cause
-    if is_one_of(cause, REJECTIONS + known) or str(cause).startswith(known):
-        return True
-    return any(is_objection(each, known) for each in (cause.__cause__, *getattr(cause, "exceptions", ())))
 
 
 def explain_finish_reason(reason: object) -> str:

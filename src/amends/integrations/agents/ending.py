@@ -28,6 +28,7 @@ from typing import Any
 
 from amends.schemas.contract import Effect
 from amends.schemas.payload.codec import decode_payload
+from amends.tools.definition.handlers import is_one_of
 
 INSTEAD = "/instead/"
 """Separates the id of a failed call from the name of the alternative that amends called in its place."""
@@ -228,3 +229,36 @@ def in_brackets(error: str) -> str:
     if len(text) > 200:
         text = re.sub(r"\w{0,30}$", "…", text[:200], count=1)
     return f" ({text})" if text else ""
+
+
+FILTERED = "the model's response was refused or filtered"
+"""Begins the reason of a run whose answer was rejected without an exception."""
+
+REJECTIONS = (
+    "agent_framework.exceptions.AgentContentFilterException",
+    "agent_framework.exceptions.ChatClientContentFilterException",
+    "agent_framework.exceptions.IntegrationContentFilterException",
+    "agents.exceptions.InputGuardrailTripwireTriggered",
+    "agents.exceptions.ModelRefusalError",
+    "agents.exceptions.OutputGuardrailTripwireTriggered",
+    "agents.exceptions.ToolInputGuardrailTripwireTriggered",
+    "agents.exceptions.ToolOutputGuardrailTripwireTriggered",
+    "langchain.agents.middleware._redaction.PIIDetectionError",
+    "langchain_core.exceptions.ModelRefusalError",
+    "langchain_openai.middleware.openai_moderation.OpenAIModerationError",
+    "openai.ContentFilterFinishReasonError",
+    "pydantic_ai.exceptions.ContentFilterError",
+)
+"""The classes with which the frameworks reject an answer. One framework's agent can run inside another's."""
+
+
+def is_objection(cause: BaseException | str | None, known: tuple[str, ...] = ()) -> bool:
+    """Return whether a framework has rejected a run's answer, which is no interruption.
+
+    `cause` is the run's exception, or the reason that its adapter has given. `known` is `Adapter.objections`.
+    """
+    if not isinstance(cause, BaseException):
+        return isinstance(cause, str) and FILTERED in cause
+    if is_one_of(cause, REJECTIONS + known) or str(cause).startswith(known):
+        return True
+    return any(is_objection(each, known) for each in (cause.__cause__, *getattr(cause, "exceptions", ())))
