@@ -23,7 +23,7 @@ from amends.integrations.agents.conversation.differences import (
     quote_arguments,
 )
 from amends.integrations.agents.conversation.models_calls import group_by_call, name_tool, quote_call, shorten_list
-from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
+from amends.integrations.agents.conversation.task_calls import read_maker_result
 from amends.integrations.agents.task_writes import LostWrite, RunWrite, TaskWrites
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import decoded_contract
@@ -191,12 +191,9 @@ def _describe_state(steps: list[LostWrite], toolbox: Toolbox) -> str:
     if not all(each.stays for each in steps):
         return questions.BEING_UNDONE if all(each.is_being_undone for each in steps) else questions.UNKNOWN
     event = steps[-1].started
-    if MAKER_RESULT in event.attributes:
-        result = event.attributes[MAKER_RESULT].partition(" ")[2]
-    elif MADE_BY in event.attributes:
+    result = read_maker_result(event)
+    if MADE_BY in event.attributes and not result:
         return questions.PARTLY_DONE
-    elif event.output_payload and quote_arguments(event, toolbox.list_parameters):  # or else code may have made it
+    if not result and event.output_payload and quote_arguments(event, toolbox.list_parameters):
         result = event.output_payload.decode()
-    else:
-        return questions.DONE
-    return questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX])
+    return questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX]) if result else questions.DONE

@@ -10,22 +10,14 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from amends.common.wording import questions
-from amends.integrations.agents.conversation.differences import CALLS_MAX, quote_arguments, read_models_id
-from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
+from amends.integrations.agents.conversation.differences import CALLS_MAX, quote_arguments
+from amends.integrations.agents.conversation.task_calls import is_of_same_call
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import Write
-
-
-def is_of_same_call(one: StepEvent, other: StepEvent) -> bool:
-    """Return whether one call of a tool has made two steps with the same `MADE_BY`."""
-    if one.attributes.get(MAKER_RESULT) == other.attributes.get(MAKER_RESULT):
-        return True
-    id = read_models_id(one.call_id)  # a tool's result names only the steps since its last pause
-    return one.workflow_id == other.workflow_id and id != "" and id == read_models_id(other.call_id)
 
 
 def group_by_call[Step: Write](writes: Iterable[Step]) -> list[list[Step]]:

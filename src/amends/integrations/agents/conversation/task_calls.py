@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from amends.integrations.agents.conversation.differences import read_models_id
 from amends.integrations.agents.conversation.notes import read_note
 from amends.producers.extension.model import NEWEST, TURNED_PHASES, History, HistoryGone, Ledger, filter_by_run
 from amends.schemas._record import replace
@@ -28,6 +29,19 @@ MAKER_RESULT = "maker_result"
 
 It has the id of the tool's first step, a space, and the tool's result.
 """
+
+
+def read_maker_result(step: StepEvent) -> str:
+    """Return the encoded result of the tool whose code has made a step, or ""."""
+    return step.attributes.get(MAKER_RESULT, "").partition(" ")[2]
+
+
+def is_of_same_call(one: StepEvent, other: StepEvent) -> bool:
+    """Return whether one call of a tool has made two steps with the same `MADE_BY`."""
+    if one.attributes.get(MAKER_RESULT) == other.attributes.get(MAKER_RESULT):
+        return True
+    id = read_models_id(one.call_id)  # a tool's result names only the steps since its last pause
+    return one.workflow_id == other.workflow_id and id != "" and id == read_models_id(other.call_id)
 
 
 def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False) -> list[StepEvent]:

@@ -15,11 +15,10 @@ from amends.common.wording import questions
 from amends.integrations._changed_rows import find_changed
 from amends.integrations.agents.conversation.models_calls import (
     group_by_call,
-    is_of_same_call,
     quote_call,
     shorten_list,
 )
-from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
+from amends.integrations.agents.conversation.task_calls import is_of_same_call, read_maker_result
 from amends.integrations.agents.declarations import called_as
 from amends.integrations.agents.invocation import RESULT_NOT_KEPT, ToolInvocation
 from amends.integrations.agents.repeats.own_calls import check_value, read_written
@@ -128,8 +127,8 @@ def answer_lost(
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
     root.notice.done_instead[label] = instead if is_other_item else label
-    if returned := write.started.attributes.get(MAKER_RESULT):
-        result = _decode_result(returned)
+    if returned := read_maker_result(write.started):
+        result = decode_payload(returned.encode())
     elif is_run_again(call.contract.tool_name):  # a count of rows means nothing to a model
         result = MISSING
     _question(new, found, result, invocation, doubt)
@@ -164,7 +163,7 @@ def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
     first = next((each for each in lost if not index.writes.is_met(each)), None)
     if first is None or not (steps := _take_steps(index.writes, first, index.member)):
         return
-    returned = first.started.attributes.get(MAKER_RESULT)
+    returned = read_maker_result(first.started)
     has_rows = any(is_run_again(each.started.tool_name) for each in steps)
     for each in steps:
         each.may_be_incomplete |= has_rows or not returned
@@ -174,14 +173,10 @@ def answer_failed_repeat(root: RunContext, invocation: ToolInvocation) -> None:
     if returned:
         _note_replay(root, first, invocation)
         invocation.doubt = error
-        invocation.replace_error(_decode_result(returned))
+        invocation.replace_error(decode_payload(returned.encode()))
     else:  # the tool was cut off, perhaps between two transactions
         root.note_continued(first.task_id)
         invocation.refusal = EarlierCallUnknown(questions.CUT_OFF.format(tool=invocation.call.name, doubt=error))
-
-
-def _decode_result(maker_result: str) -> object:
-    return decode_payload(maker_result.partition(" ")[2].encode())
 
 
 def _take_steps(writes: TaskWrites, write: LostWrite, run: Member) -> list[LostWrite]:
@@ -255,14 +250,14 @@ def _answer_whole_tool(
     root: RunContext, new: NewCall, write: LostWrite, invocation: ToolInvocation, doubt: str
 ) -> None:
     """Stop a tool whose code has finished in the interrupted turn, and give the model what it returned then."""
-    returned = write.started.attributes.get(MAKER_RESULT)
+    returned = read_maker_result(write.started)
     is_unseen = write.is_news or write.is_overtaking
     if not (returned and is_unseen and write.maker == new.maker):
         return
     if _take_steps(root.open_calls().index.writes, write, new.run):
         _note_replay(root, write, invocation)
         invocation.doubt_if_repeat = doubt
-        invocation.answer_from_record(_decode_result(returned))
+        invocation.answer_from_record(decode_payload(returned.encode()))
         invocation.require_going_on(new.identity)
 
 
