@@ -67,7 +67,7 @@ def killed(kafka, redis_url, tmp_path_factory):
         ):
             command = [sys.executable, "-m", "tests.console.traced_shop", "trip-1"]
             assert subprocess.run(command, cwd=ROOT, env=env, check=False).returncode == -signal.SIGKILL
-            eventually(lambda: len(spans("undo ")) == 4, DEADLINE_S)
+            eventually(lambda: len(spans("undo ")) == 4 and (logs / "console").read_text(), DEADLINE_S)
     events = [
         decode_ledger_entry(record).fact for record in read_partition(settings, settings.topics.ledger, b"trip-1")
     ]
