@@ -223,7 +223,7 @@ def test_a_declared_tool_is_recorded_once_wherever_it_lies(world, box, invoke):
     invoke(agent, *(ask(name, id=name + again) for again in ("", "2") for name in ("flight", "car", "ride")))
     assert started(box) == [("travel.flight", "flight"), ("travel.car", "car"), ("travel.taxi", "ride")]
     assert world.booked == ["flight Rome", "car Rome", "taxi Rome"]
-    repeats = [each.content.partition("Its earlier result:\n")[2] for each in agent.messages[3:]]
+    repeats = [each.content.partition("The earlier result:\n")[2] for each in agent.messages[3:]]
     assert repeats == [each.content for each in agent.messages[:3]]
 
 
@@ -307,7 +307,7 @@ def test_a_contract_by_name_gets_its_key_and_its_undo(world, invoke):
     agent = world.agent(hotel, contracts=[declared])
     with pytest.raises(RolledBack):
         invoke(agent, ask("hotel"), ask("hotel"), ask("car", "full"))
-    assert agent.messages[1].content.endswith('Its earlier result:\n{"id": "hotel Rome"}')
+    assert agent.messages[1].content.endswith('The earlier result:\n{"id": "hotel Rome"}')
     assert [bool(key) for key in keys] == [True]
     assert world.booked == []
 
