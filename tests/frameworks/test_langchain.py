@@ -968,7 +968,7 @@ def test_an_undo_finds_an_id_in_an_artifact_or_a_state_update(world, result, exp
         protect(agent, contracts=[seat], succeeded=lambda _: False).invoke(ASK)
     assert (world.booked(), world.cancelled()) == ([], ["seat Rome"])
     first, repeat = (each.text for each in raised.value.result["messages"] if isinstance(each, ToolMessage))
-    assert repeat.partition("Its earlier result:\n")[2] == first, "the model sees only the content"
+    assert repeat.partition("The earlier result:\n")[2] == first, "the model sees only the content"
     assert "X123" not in str(sandbox.events())
 
 

@@ -150,7 +150,7 @@ def test_an_undo_finds_its_id_in_a_result_that_is_json_text(world):
     tools = protect({"book_flight": lambda city: json.dumps(travel.book_flight(city))}, contracts=travel.CONTRACTS)
     with pytest.raises(RolledBack), tools.task() as task:
         first, again = task.call_tools([FLIGHT]) + task.call_tools([FLIGHT])
-    assert again.text.endswith(f"Its earlier result:\n{first.text}")
+    assert again.text.endswith(f"The earlier result:\n{first.text}")
     assert (world.booked(), world.cancelled()) == ([], ["flight Rome"])
 
 

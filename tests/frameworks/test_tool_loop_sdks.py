@@ -161,7 +161,7 @@ def test_a_task_with_parallel_repeated_and_wrong_calls_keeps_each_booking_once(b
     backend.settle()
     assert world.booked() == world.requests() == ["car Avis", "flight Rome", "tour Rome"]
     assert json.loads(model.results[first[0].id]) == {"id": world.find("flight Rome")}
-    assert model.results[again[0].id].endswith(f"Its earlier result:\n{model.results[first[0].id]}")
+    assert model.results[again[0].id].endswith(f"The earlier result:\n{model.results[first[0].id]}")
     unknown, misnamed, mistyped = (model.results[each.id] for each in wrong)
     assert "no such tool" in unknown
     assert "company is missing; firm is not one of its parameters" in misnamed
