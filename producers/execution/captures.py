@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from amends.producers.execution.scope import Scope
 
 WAIT_MS = 30_000
-"""How long a call waits for one earlier call. It then runs beside it, as it would without amends."""
+"""How long a running call makes others wait. They then run beside it, as they would without amends."""
 
 
 @dataclass(eq=False)
@@ -40,11 +41,15 @@ class CapturingCall:
 
     Attributes:
         lineage: Its scope, followed by those around it.
+        restores: Its undo writes the before-image back, unlike a refund that only subtracts.
+        began_at_s: When its turn came, by the monotonic clock.
         may_have_written: It has started, and is not known to have had no effect.
     """
 
     lineage: list[Scope]
     records: set[str]
+    restores: bool
+    began_at_s: float | None = None
     started: StepEvent | None = None
     may_have_written: bool = False
 
@@ -74,19 +79,20 @@ class TreeCaptures:
 
     def await_turn(self, call: CapturingCall) -> None:
         """Block until the earlier calls on a call's records have ended, and announce its write."""
-        for has_ended in self._list_ahead(call):
+        for has_ended, within_ms in self._list_ahead(call):
             if asyncio._get_running_loop() is None:  # blocking an event loop would stop the calls ahead
-                self._changed.wait(has_ended, WAIT_MS)
+                self._changed.wait(has_ended, within_ms)
         self.announce(call)
 
     async def await_turn_async(self, call: CapturingCall) -> None:
         """Async version of `await_turn`."""
-        for has_ended in self._list_ahead(call):
-            await self._changed.wait_async(has_ended, WAIT_MS)
+        for has_ended, within_ms in self._list_ahead(call):
+            await self._changed.wait_async(has_ended, within_ms)
         self.announce(call)
 
     def announce(self, call: CapturingCall) -> None:
         """Queue a report of a call for each child whose own rollback would revert it."""
+        call.began_at_s = time.monotonic()
         with self._lock:
             earlier = []
             for scope, calls in list(self._of_children.items()):
@@ -96,7 +102,7 @@ class TreeCaptures:
                 elif holder not in call.lineage:
                     earlier += [each for each in calls if each.records & call.records and not _is_gone(each)]
             self.review(*((each, call) for each in earlier))
-            if len(call.lineage) > 1:
+            if call.restores and len(call.lineage) > 1:
                 self._of_children.setdefault(call.lineage[0], []).append(call)
 
     def leave(self, call: CapturingCall) -> None:
@@ -116,8 +122,8 @@ class TreeCaptures:
             for first, writer in before ^ after:
                 _tell(first, writer, stands=(first, writer) in after)
 
-    def _list_ahead(self, call: CapturingCall) -> Iterator[Callable[[], bool | None]]:
-        """Yield a condition for the end of each call to wait for."""
+    def _list_ahead(self, call: CapturingCall) -> Iterator[tuple[Callable[[], bool | None], int]]:
+        """Yield a condition for the end of each call to wait for, and the milliseconds that this call has left."""
         with self._lock:
             queued = self._queue[: self._queue.index(call)]
         callers = {step.attempt for step in list_running_steps()}
@@ -125,7 +131,8 @@ class TreeCaptures:
             return  # a call that holds its records must not wait for others, which may be waiting for it
         for each in queued:
             if each.records & call.records:
-                yield partial(self._has_ended, each)
+                running_s = time.monotonic() - each.began_at_s if each.began_at_s else 0
+                yield partial(self._has_ended, each), WAIT_MS - int(running_s * 1000)
 
     def _has_ended(self, call: CapturingCall) -> bool | None:
         with self._lock:

@@ -2,9 +2,11 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from types import SimpleNamespace
 
 import pytest
 
@@ -167,6 +169,32 @@ def test_a_call_runs_beside_a_running_capture(sandbox, monkeypatch, other):
             await running
 
     asyncio.run(main())
+
+
+def test_nobody_waits_for_a_call_that_has_hung_for_the_whole_limit(sandbox, monkeypatch):
+    monkeypatch.setattr(captures, "WAIT_MS", 2_000 * PATIENCE_S)
+    labels = []
+
+    async def main():
+        is_running, go_on = asyncio.Event(), asyncio.Event()
+
+        @with_labels(labels)
+        async def add(issue: int, label: str) -> None:
+            if label == "hangs":
+                is_running.set()
+                await go_on.wait()
+            labels.append(label)
+
+        async with workflow("test"), asyncio.timeout(PATIENCE_S):
+            running = asyncio.create_task(add(7, "hangs"))
+            await is_running.wait()
+            monkeypatch.setattr(captures, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 2 * PATIENCE_S))
+            await add(7, "replaces it")
+            go_on.set()
+            await running
+
+    asyncio.run(main())
+    assert labels == ["replaces it", "hangs"]
 
 
 def test_a_cancelled_waiter_makes_no_call_and_holds_nothing_up(sandbox, monkeypatch):
@@ -414,3 +442,23 @@ def test_the_notice_does_not_call_a_withheld_write_unfinished(sandbox, value, ha
     assert (incidents(sandbox), settings.values["host"]) == (["undo_withheld"], value)
     assert (turn.notice or "").endswith("may be undone where that is possible: the host new.") == has_notice
     assert bool(turn.notice) == has_notice
+
+
+def test_an_undo_that_restores_nothing_is_not_withheld(sandbox):
+    balances = {"ada": 100}
+
+    @compensable("bank.debit", resources=["input.account"])
+    def debit(account: str, cents: int) -> None:
+        balances[account] -= cents
+
+    @debit.undo(arguments={"account": "input.account", "cents": "input.cents"}, commutes=True)
+    def credit(account: str, cents: int) -> None:
+        balances[account] += cents
+
+    debit.capture(lambda account: balances[account])
+    with workflow("test"):
+        child = Child("child")
+        child.run(debit, "ada", 10)
+        debit("ada", 5)
+        child.fail()
+    assert (incidents(sandbox), balances) == ([], {"ada": 95})
