@@ -37,6 +37,7 @@ class Desk:
                 raise ConnectionRefusedError
             return Present(key, evidence=key) if self.is_visible and key in self.booked else Absent()
 
+        self.book = book
         self.tools = protect([book], chat="keep", undo_for="24h")
 
     def say(self, id, *, before=lambda: None, error=None):
@@ -208,6 +209,26 @@ def test_an_interrupted_turns_card_leaves_a_later_messages_call_to_that_message(
     assert ([each.arguments["day"] for each in first.receipt.changes], first.receipt.refusal) == (["Mon"], "later")
     assert (undo("m2", thread="ada").text(), desk.booked) == ("Undone: a visit, a visit.", {})
     assert read("m1").text() == "Undone: a visit."
+
+
+@pytest.mark.parametrize("days", [["Mon", "Mon"], ["Tue", "Mon", "Mon"], ["Mon", "Mon", "Tue"]])
+def test_the_undo_of_a_further_call_leaves_the_interrupted_turn_to_its_own_undo(desk, days):
+    send(desk.tools, "m1", ("book", {"day": "Mon"}), ("book", {"day": "Tue"}), is_interrupted=True)
+    first = dict(desk.booked)
+    send(desk.tools, "m2", *(("book", {"day": day}) for day in days))
+    assert sorted(desk.booked.values()) == ["Mon", "Mon", "Tue"]
+    assert (undo("m2", thread="ada").text(), desk.booked) == ("Undone: a visit.", first)
+    assert (undo("m1", thread="ada").text(), desk.booked) == ("Undone: a visit, a visit.", {})
+
+
+def test_the_undo_of_a_retry_takes_back_a_call_on_which_its_model_has_insisted_too(desk):
+    def book_any() -> None:
+        desk.book(uuid.uuid4().hex)
+
+    tools = protect([desk.book, book_any], contracts=[contract("book_any", effect="none")], chat="keep", undo_for="1h")
+    send(tools, "m1", ("book_any", {}), is_interrupted=True)
+    send(tools, "m1", ("book_any", {}), ("book_any", {}))
+    assert (undo("m1", thread="ada").text(), desk.booked) == ("Undone: a visit, a visit.", {})
 
 
 @pytest.fixture

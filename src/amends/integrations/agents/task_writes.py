@@ -308,6 +308,11 @@ class TaskWrites:
         """Return whether a model has tried to repeat a lost call, so that the conversation now shows it."""
         return any((write.started.step_id, "", is_repeat) in self._seen for is_repeat in (True, False))
 
+    def list_insisted(self, new: NewCall) -> list[LostWrite]:
+        """Return the lost calls that a call which runs repeats, although its model has heard of them."""
+        met = (it for it in self.list_of(LostWrite) if self.is_met(it) and it.maker == new.maker)
+        return [it for it in met if it.compare(new) > Likeness.SIMILAR]
+
     def note_repeated(self, write: LostWrite) -> None:
         self._seen.add((write.started.step_id, "", True))
 
