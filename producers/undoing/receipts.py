@@ -110,8 +110,7 @@ class Receipt:
         is_explained = self.refusal and is_news
         is_stuck = self.needs_operator and self.refusal == "unfinished"
         listed = _merge_repeats(self.changes)
-        is_in_list = self.refusal == CallState.CHANGED and any(each.state == CallState.CHANGED for each in listed)
-        sentences = [notices.REFUSALS[self.refusal]] if is_explained and not (is_stuck or is_in_list) else []
+        sentences = [self._explain()] if is_explained and not is_stuck else []
         total = sum(each.label == notices.TRANSACTION for each in self.changes)
         for state, heading in (notices.AFTER_REFUSAL if is_explained else notices.HEADINGS).items():
             changes = [each for each in listed if _choose_heading(each) == state]
@@ -122,9 +121,14 @@ class Receipt:
                 sentences.append(notices.list_labels(heading, named))
         if self.needs_operator:
             sentences.append(notices.OPERATOR)
-        return " ".join(sentences) or notices.NO_CHANGE
+        return " ".join(filter(None, sentences)) or notices.NO_CHANGE
 
     __str__ = text
+
+    def _explain(self) -> str:
+        """Return the reason for the refusal, unless a change's heading has it."""
+        headings = map(_choose_heading, _merge_repeats(self.changes))
+        return "" if self.refusal in headings else notices.REFUSALS[self.refusal]
 
     def as_json(self, *, causes: bool = False) -> dict[str, Any]:
         """Return the receipt for a browser. It has the `text`, but neither the `reason` nor any call's arguments.

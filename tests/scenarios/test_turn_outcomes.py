@@ -11,7 +11,7 @@ from amends.integrations import answering, read_outcome
 from amends.integrations.tool_loop import protect
 from amends.producers import undo
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, compensable, contract
+from amends.tools import KEY, Absent, Present, compensable, contract, irreversible
 
 
 class Desk:
@@ -77,18 +77,47 @@ def test_a_stored_notice_does_not_say_for_ever_that_a_call_is_being_checked(desk
     desk.is_down = True
     turn = desk.say("m1")
     assert turn.notice == "A visit did not finish, and is being checked."
-    assert read("m1", turn).text() == "Not confirmed yet: a visit. A visit was not confirmed at the time."
+    assert read("m1", turn).text() == "Not confirmed yet: a visit."
     desk.is_down = False
     desk.sandbox.advance("30m")
-    told = "Undone after an error: a visit. A visit was not confirmed at the time."
-    assert (read("m1", turn).text(), desk.booked) == (told, {})
+    assert (read("m1", turn).text(), desk.booked) == ("An unconfirmed attempt was undone: a visit.", {})
+
+
+def test_the_notice_of_a_call_that_was_undone_does_not_deny_that_it_was_made(desk):
+    desk.errors.append(TimeoutError())
+    turn = desk.say("m1")
+    assert (turn.notice, desk.booked) == ("A visit was attempted, and any effect of it was then undone.", {})
+    assert [each.kind for each in turn.notice_items] == ["not_done"]
+
+
+def test_an_undone_attempt_is_not_named_beside_the_same_call_of_the_retry(desk):
+    desk.errors.append(TimeoutError())
+    desk.say("m1", error=ConnectionError)
+    desk.sandbox.advance("1m")
+    assert read("m1").text() == "This request was interrupted. An unconfirmed attempt was undone: a visit."
+    turn = desk.say("m1")
+    assert (read("m1", turn).text(), list(desk.booked.values())) == ("Done: a visit.", ["Mon"])
+
+
+def test_a_card_gives_its_reason_once_and_does_not_call_a_cancelled_visit_booked(desk):
+    @irreversible("visits.cancel", label="the cancellation")
+    def cancel() -> None:
+        desk.booked.clear()
+
+    tools = protect([desk.book, cancel], chat="keep", undo_for="1h")
+    send(tools, "m1", ("book", {"day": "Mon"}), is_interrupted=True)
+    turn = send(tools, "m2", ("cancel", {}))
+    final = "Done permanently, so this request cannot be undone: the cancellation."
+    earlier = "An earlier request had taken these steps before it was interrupted: a visit."
+    assert (turn.notice, read("m2", turn).text()) == (earlier, f"{final} {earlier}")
+    assert undo("m2", thread="ada").text() == final
 
 
 @pytest.mark.parametrize(
     ("residue", "told", "kind"),
     [
-        ("", "Undone after an error: a text.", "not_done"),
-        ("she has it", "Possibly done despite an error: a text.", "stays"),
+        ("", "An unconfirmed attempt was undone: a text.", "not_done"),
+        ("she has it", "An unconfirmed attempt may have gone through: a text.", "stays"),
     ],
 )
 def test_a_call_that_has_landed_without_an_answer_is_named_once(desk, residue, told, kind):
@@ -192,12 +221,13 @@ def test_a_chats_records_have_only_declared_attributes(desk):
 
 
 def send(tools, id, *calls, is_interrupted=False):
-    with suppress(ConnectionError), answering(id), tools.task(thread="ada") as task:
+    with suppress(ConnectionError), answering(id) as turn, tools.task(thread="ada") as task:
         for tool, arguments in calls:
             task.call_tools([(tool, arguments, uuid.uuid4().hex)])
         if is_interrupted:
             raise ConnectionError
         task.finish("Done.")
+    return turn
 
 
 @pytest.mark.parametrize("keep_later", [False, True])

@@ -108,7 +108,7 @@ def read_outcome(message_id: object, *, thread: object, turn: Turn | None = None
     is_latest = list(work.listed)[-1:] == [work.own.workflow_id]
     is_rolled_back = state == "failed" and judge_attempt(work.own) is Attempt.UNDONE
     may_run_again = state == "interrupted" or is_rolled_back
-    return Outcome(state, receipt, turn, is_latest and may_run_again, _describe_given_up(work.given_up))
+    return Outcome(state, receipt, turn, is_latest and may_run_again, _describe_given_up(work.given_up, receipt))
 
 
 async def read_outcome_async(message_id: object, **options: Any) -> Outcome:
@@ -147,17 +147,18 @@ def _describe(receipt: Receipt) -> str:
         return ""
     has_work = any(each.state not in (CallState.UNDONE, CallState.STAYS) for each in receipt.changes)
     if has_work and receipt.refusal not in ("", "busy"):  # "Try again" would read as if this turn had failed.
-        reason = Receipt(receipt.id, refusal=receipt.refusal).text()
-        return f"{receipt.text()} {reason}"
+        return f"{receipt.text()} {receipt._explain()}".rstrip()
     return receipt.text()
 
 
-def _describe_given_up(calls: list[StepEvent]) -> str:
-    """Say what has become of the calls that were undone after an error. An email's undo leaves it in place."""
+def _describe_given_up(calls: list[StepEvent], receipt: Receipt) -> str:
+    """Name the calls that got no result and were undone, unless the receipt has the same call. An email stays."""
+    listed = {each._started.call_digest for each in receipt.changes}
     labels = defaultdict[str, list[str]](list)
     for call in calls:
         contract = decoded_contract(call.contract)
         stays = contract is not None and stays_after_undo(contract)
         heading = notices.GIVEN_UP_STAYS if stays else notices.GIVEN_UP
-        labels[heading].append(read_label(call))
+        if stays or call.call_digest not in listed:
+            labels[heading].append(read_label(call))
     return " ".join(notices.list_labels(heading, named) for heading, named in labels.items())

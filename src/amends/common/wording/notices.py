@@ -18,6 +18,7 @@ ITEMS = {
     "kept": "This request was interrupted. These steps were done by then: {}.",
     "done": "{} was done.",
     "not_done": "{} was not done.",
+    "taken_back": "{} was attempted, and any effect of it was then undone.",
     "unknown": "{} did not finish, and is being checked.",
     "not_repeated": "{} was asked for again, and was not repeated.",
     "failed": "This request did not finish.",
@@ -28,7 +29,7 @@ ITEMS = {
     "undoing": "What was done for it is being undone, and some of it may remain.",
     "unconfirmed": "This request could not be confirmed, so it may be undone. If so, the next reply will say it.",
     "unfinished": "This request has not finished, so what was done for it may be undone.",
-    "earlier_kept": "These steps of an interrupted request were already done: {}.",
+    "earlier_kept": "An earlier request had taken these steps before it was interrupted: {}.",
     "earlier_undone": "These steps of an earlier request were undone: {}.",
     "earlier_stays": "These steps of an earlier request could not be taken back: {}.",
     "earlier_may_remain": "These steps of an earlier request may remain, and are being checked: {}.",
@@ -43,11 +44,10 @@ ITEMS = {
     "expired": "This request belongs to an earlier one that has failed, expired or been undone. Please ask again.",
     "not_started": "This request could not be started, so nothing more was done for it.",
 }
-"""By the kind of a `NoticeItem`. A sentence that begins with a label is repeated for each label."""
+"""By the kind of a `NoticeItem`, or its `_wording`. A sentence that begins with a label is repeated for each label."""
 LASTING_ITEMS = {
     **ITEMS,
     "unknown": "{} was not confirmed at the time.",
-    "earlier_kept": "These steps of an interrupted request had already been done at the time: {}.",
     "earlier_may_remain": "These steps of an earlier request were still being checked at the time: {}.",
     "earlier_undoing": "What was done for an earlier request was still being undone at the time.",
 }
@@ -66,7 +66,7 @@ HEADINGS = {
     "undoable": "Done",
     "unconfirmed": "Not confirmed yet",
     "stays": "Cannot be taken back",
-    "final": "Final",
+    "final": "Done permanently, so this request cannot be undone",
 }
 """By the state of a `Change`, in the order in which a receipt lists them."""
 AFTER_REFUSAL = {**HEADINGS, "undoable": "Not undone"}  # someone may have overwritten it
@@ -85,7 +85,7 @@ REFUSALS = {
     "missed": "A part of this could not be found, and may still be in place. Please check it.",
     "cancelled": "This had already been cancelled, and will not be run again.",
 }
-"""By a receipt's `refusal`. That for `changed` is needed only if amends cannot tell which change is in the way."""
+"""By a receipt's `refusal`. Those for `changed` and `final` are needed only if no listed change has that heading."""
 OPERATOR = "A part cannot be undone automatically, and has been passed on to our staff."
 NO_CHANGE = "Nothing was changed."
 
@@ -96,8 +96,8 @@ STATES = {
     "failed": "This request did not succeed.",
     "unavailable": "The status of this request is not available right now.",
 }
-GIVEN_UP = "Undone after an error"
-GIVEN_UP_STAYS = "Possibly done despite an error"
+GIVEN_UP = "An unconfirmed attempt was undone"
+GIVEN_UP_STAYS = "An unconfirmed attempt may have gone through"
 
 
 def list_labels(heading: str, labels: Sequence[str]) -> str:

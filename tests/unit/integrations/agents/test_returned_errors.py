@@ -101,10 +101,10 @@ def test_a_write_that_lands_before_the_reply_is_reported(crm):
     assert crm.incidents() == ["changed_since"]
 
 
-def test_a_failed_write_that_is_restored_is_reported_as_not_done(crm):
+def test_a_failed_write_that_is_restored_is_reported_as_undone(crm):
     crm.error = {"success": False}
     crm.capture_options = {"writes": "input.city"}
-    assert crm.turn(("move", "ada", "halfway")).notice == "move was not done."
+    assert crm.turn(("move", "ada", "halfway")).notice == "move was attempted, and any effect of it was then undone."
     assert (crm.cities["ada"], crm.incidents()) == ("Rome", [])
 
 

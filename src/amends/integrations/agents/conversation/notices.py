@@ -47,6 +47,7 @@ class NoticeItem:
     kind: str
     tool: str = ""
     label: str = ""
+    _wording: str = field(default="", repr=False, compare=False)
 
 
 @dataclass(slots=True)
@@ -58,6 +59,7 @@ class Notice:
     all_failed: list[CallRecord] = field(default_factory=list)  # also those that a later success may have replaced
     labels: dict[str, str] = field(default_factory=dict)  # by tool, for the calls whose values are unknown
     undone_alone: set[str] = field(default_factory=set)  # the steps of failed calls of which nothing remains
+    taken_back: set[str] = field(default_factory=set)  # the steps that the rollbacks of sub-agents have undone
     succeeded: set[str] = field(default_factory=set)  # tools
     done: list[CallRecord] = field(default_factory=list)  # their successful calls
     unsettled: list[CallRecord] = field(default_factory=list)  # those of sub-agents whose rollback is not over
@@ -130,12 +132,13 @@ class Notice:
         self.labels |= inner.labels
         self.starts |= inner.starts
         self.undone_alone |= inner.undone_alone
+        self.taken_back |= inner.taken_back | {step.step_id for step in report.undone}
         self.not_repeated += inner.not_repeated
         self.reworded += inner.reworded
         self.may_be_undone |= inner.may_be_undone
 
     def omit_receipt(self) -> Notice:
-        """Return a copy without what the request's receipt keeps current: its earlier tries, and its given-up calls.
+        """Return a copy without what the request's receipt keeps current: its earlier tries, and its unanswered calls.
 
         It also has each failed call whose label no success has. If seat 3C fails and seat 4D is booked, the model may
         have corrected itself, or the user may have wanted both.
@@ -147,7 +150,7 @@ class Notice:
 
         failed = self.failed + self._list_unmatched()
         failed = [each for each in failed if each.took_effect is False or not self.is_cut_off]
-        failed = [each for each in failed if not self._is_taken_back(each)]
+        failed = [each for each in failed if not self._is_in_outcome(each)]
         return replace(self, kept=of_others(self.kept), unsure=of_others(self.unsure), failed=failed, all_failed=[])
 
     def _list_unmatched(self) -> list[CallRecord]:
@@ -189,7 +192,9 @@ class Notice:
             is_stopped = call.took_effect is None and not call._step_id
             if is_stopped and self._label(call) in doubted:
                 continue  # it has only repeated a doubted call, and nothing is being checked
-            items.append(self._name(self._classify_failure(call), call.tool, call._step_id, call._label))
+            item = self._name(self._classify_failure(call), call.tool, call._step_id, call._label)
+            has_acted = call.took_effect is not False or call._step_id in self.taken_back
+            items.append(replace(item, _wording="taken_back") if item.kind == "not_done" and has_acted else item)
         unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))
         items += [self._name("unsettled", call.tool, call._step_id) for call in unsettled]
         items += self._list_not_repeated()
@@ -219,11 +224,12 @@ class Notice:
             return "not_done"
         return "stays" if call.took_effect else "unknown"  # an email's undo has taken nothing back
 
-    def _is_taken_back(self, call: CallRecord) -> bool:
-        """Return whether an outcome reads from the ledger that this call has taken effect, and was then given up."""
+    def _is_in_outcome(self, call: CallRecord) -> bool:
+        """Return whether an outcome reads a failed call from the ledger. It lacks a sub-agent's undone calls."""
         started = self.starts.get(call._step_id)
-        is_own = started is not None and started.workflow_id == self.workflow_id
-        return is_own and bool(call.took_effect) and call._step_id in self.undone_alone
+        if started is None or call.took_effect is False:
+            return False
+        return started.workflow_id == self.workflow_id or call._step_id not in self.undone_alone
 
     def _label(self, call: CallRecord) -> str:
         return self._name("", call.tool, call._step_id, call._label).label
@@ -262,7 +268,7 @@ def list_items(notices: Iterable[Notice]) -> tuple[NoticeItem, ...]:
 def write_notice(items: Iterable[NoticeItem], wording: Mapping[str, str] = ITEMS) -> str:
     """Return the English text of these items."""
     sentences: list[str] = []
-    for kind, group in groupby(items, lambda item: item.kind):
+    for kind, group in groupby(items, lambda item: item._wording or item.kind):
         sentence = wording[kind]
         if sentence.startswith("{}"):
             labels = [it.label if it.label == it.tool else it.label[:1].upper() + it.label[1:] for it in group]
