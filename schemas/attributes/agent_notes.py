@@ -47,6 +47,9 @@ PAUSED_AT = declare("paused_at", "WorkflowEvent", JSON, "0.8.0")
 QUESTIONED = declare("questioned", "WorkflowEvent", JSON, "0.9.0")
 """The earlier turns' steps whose repeats were questioned before a pause. Only release 0.9.0 writes and reads it."""
 
+TOOL_RETURNED = declare("tool_returned", "WorkflowEvent", JSON, "1.0.0")
+"""The steps that a tool's code has made, if the tool has returned a result that is too large or may have a secret."""
+
 TOOL_RESULT = declare("tool_result", "WorkflowEvent", JSON, "0.9.0")
 """The steps that a tool's code has made, and the payload that the tool has returned.
 

@@ -29,6 +29,7 @@ UNDOING = " Its actions are being undone, which may fail."
 NO_CHANGE = " It had changed nothing."
 BEING_UNDONE = "being undone"
 NOT_UNDONE = "not undone"
+LASTING = "cannot be undone, so it stays if it took effect"
 CALL_ID = " (call {})"
 OPERATOR = "An operator will decide on what is not undone. Do not assume that it is present or gone."
 RETRY_NOTE = f"{NOTE_MARK} An earlier try at this request has failed, and what it had changed was undone."
@@ -60,6 +61,13 @@ PAUSED = (
     "repeat them. They are undone only if that task fails or is not resumed in time."
 )
 REFUSED = "An earlier call of {} was accepted, but was never carried out. No other call was undone because of that."
+UNDONE_AFTER_ERROR = (
+    "An earlier call of {} gave an error or no result, so whatever it did was undone afterwards. Its effect is gone, "
+    "even if a lookup has shown it."
+)
+DONE_DESPITE_ERROR = (
+    "An earlier call of {} seemed to fail, but it has succeeded. Do not repeat it, unless the user wants it once more."
+)
 UNRESOLVED = (
     "An earlier call of {} got no result. If it has taken effect, it may yet be undone, so do not build on it even if "
     "a lookup shows it."

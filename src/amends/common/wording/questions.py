@@ -12,11 +12,11 @@ INTERRUPTED_AFTER = (
 )
 LEFT_OUT = "{} earlier calls are left out"
 DONE = "done"
-RETURNED = "done; it returned {}"
 PARTLY_DONE = "made changes, but its result is not on record, so it may not have finished"
 UNCOMMITTED = "half done, because its transaction was not committed; make the same call now to finish it"
 BEING_UNDONE = "got no result, and is being undone"
 UNKNOWN = "may have taken effect"
+RETURNED = "; it returned {}"
 TRANSACTION = "a change in the database"
 
 # --- Questions. `who` is one of the next three, and `earlier` names its calls. ---
@@ -84,6 +84,7 @@ SUB_AGENT_FAILED = "{} did not finish its task: {}"
 
 # --- After amends has retried a call or tried its alternatives. Each begins with what has failed. ---
 
+MAY_BE_UNDONE = "\nIf this call has taken effect all the same, amends may undo it later, even if a lookup shows it now."
 MAY_STILL_HAVE_ACTED = "{}, and it may still have taken effect."
 ALTERNATIVE_MAY_HAVE_ACTED = "{}, and {}, which was called instead, failed but may still have taken effect."
 ALTERNATIVE_SUCCEEDED = "{}, so {} was called instead and succeeded."

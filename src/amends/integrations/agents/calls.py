@@ -399,11 +399,11 @@ def _note_result(handle: WorkflowHandle, tool: KnownTool, passing: ToolInvocatio
     """Return the note from which a chat's Retry answers a tool whose code has made the steps, and label them."""
     shapes = [each.shape for each in (tool.entry.tool, *tool.tools)]
     has_secrets = any(each.involves_secrets for each in shapes)
-    if has_secrets or not all(each.succeeded for each in passing.records):
+    if not all(each.succeeded for each in passing.records):
         return []
-    payload = handle.encode_result(to_json_value(passing.output()))
+    payload = "" if has_secrets else handle.encode_result(to_json_value(passing.output()))
     if not 0 < len(payload) <= _RESULT_CHARACTERS_MAX:
-        return []
+        return [Note(tool_returned=passing.made_steps)]
     complete_labels(passing.journal.starts, passing.made_steps, payload)
     return [Note(tool_result=(passing.made_steps, payload))]
 

@@ -197,6 +197,10 @@ class Toolbox:
         """Return the name by which the model calls a tool, given its name in the ledger."""
         return next((name for name, it in self._tools.items() if it.entry.tool.name == recorded_name), recorded_name)
 
+    def has(self, name: str) -> bool:
+        """Return whether the model has a tool of this name."""
+        return name in self._tools
+
     def list_labels(self) -> dict[str, str]:
         """Return the tools' labels, by their names for the model and in the ledger."""
         contracts = {name: known.entry.contract for name, known in self._tools.items()}

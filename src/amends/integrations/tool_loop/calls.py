@@ -124,7 +124,7 @@ async def _make(mode: Mode, run: Run, valid: _ValidCall | ToolResult) -> ToolRes
         if isinstance(error, ApprovalPending) and valid.call.id in run.waiting_calls:
             raise
         logger.info("%s raised %s, which the model is told", valid.call.name, type(error).__name__)
-        return build_error(valid.id, error)
+        return build_error(valid.id, error, run.warn_of_undo(valid.call.id))
     return build_result(valid.id, reply)
 
 

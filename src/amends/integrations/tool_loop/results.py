@@ -47,9 +47,9 @@ def build_result(id: str, reply: Any) -> ToolResult:
     return ToolResult(id, Answer(_to_json(answer.value), answer.note, answer.is_error).text, is_error, answer.value)
 
 
-def build_error(id: str, error: Exception) -> ToolResult:
+def build_error(id: str, error: Exception, remark: str = "") -> ToolResult:
     """Return the result for a tool's exception."""
-    return ToolResult(id, f"Error: {type(error).__name__}: {error}".removesuffix(": "), is_error=True)
+    return ToolResult(id, f"Error: {type(error).__name__}: {error}".removesuffix(": ") + remark, is_error=True)
 
 
 def build_refusal(id: str, name: object, reason: object) -> ToolResult:

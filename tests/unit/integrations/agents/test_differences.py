@@ -157,8 +157,10 @@ def test_a_retry_hears_of_an_earlier_turns_rollback_and_of_a_later_success(chat)
 
 def test_a_note_has_only_the_arguments_that_a_model_gives():
     call = StepEvent("w", "s", "a", 0, StepStatus.STARTED, "book", input_payload=b'{"item":"car","config":"hunter2"}')
-    assert describe_standing([call], lambda tool, recorded: ["item"]).endswith('- book {"item": "car"}')
-    assert describe_standing([call], lambda tool, recorded: []).endswith("- book")
+    with_item = protect({"book": lambda item: None}, unclassified="allow").protection._toolbox
+    without = protect({"book": lambda: None}, unclassified="allow").protection._toolbox
+    assert describe_standing([call], with_item).endswith('- book {"item": "car"}')
+    assert describe_standing([call], without).endswith("- book")
 
 
 def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_looked_up(chat):

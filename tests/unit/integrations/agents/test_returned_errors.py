@@ -114,6 +114,23 @@ def test_a_write_whose_result_merely_reads_like_an_error_is_not_restored(crm):
     assert (crm.incidents(), crm.cities["ada"]) == (["abandoned_call"], "halfway")
 
 
+@pytest.mark.parametrize("later", [[], [MOVE], [ERASE]])
+def test_such_a_write_is_reported_whatever_follows_it(crm, later):
+    crm.turn(("move", "ada", "halfway"), *later)
+    cities = dict(crm.cities)
+    assert (crm.incidents(), crm.cities) == (["abandoned_call"], cities)
+
+
+def test_so_it_is_if_it_lands_before_the_reply(crm):
+    crm.turn(REFUSED, then=lambda: crm.cities.update(ada="nowhere"))
+    assert (crm.incidents(), crm.cities["ada"]) == (["abandoned_call"], "nowhere")
+
+
+def test_so_it_is_if_its_capture_fails(crm):
+    crm.turn(REFUSED, then=crm.cities.clear)
+    assert crm.incidents() == ["abandoned_call"]
+
+
 def test_a_call_without_a_capture_does_not_hide_a_late_write(crm):
     crm.turn(REFUSED)
     crm.turn(("note", "ada", ""))

@@ -11,27 +11,25 @@ Elsewhere, all calls of an interrupted turn count as lost. A provider that reuse
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from amends.common.wording import notes
-from amends.producers.extension.model import TURNED_PHASES, is_rollback_over, read_label
+from amends.common.wording import notes, questions
+from amends.integrations.agents.toolbox import Toolbox
+from amends.producers.extension.model import TURNED_PHASES, decoded_contract, is_rollback_over, read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
-from amends.schemas.contract import POSTGRES_TRANSACTION, TRANSACTION_RESIDUE, Effect
+from amends.schemas.contract import TRANSACTION_RESIDUE, Effect, stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
-from amends.schemas.rules.jobs import Attempt, judge_attempt
+from amends.schemas.rules.jobs import Attempt, is_run_again, judge_attempt
 
 ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
-
-ListParameters = Callable[[str, Collection[str]], Collection[str]]
-"""Returns those of a tool's arguments that a model gives. Any others come from a run's context, and may be secret."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +83,7 @@ def is_clean_failure(task: WorkflowEcho) -> bool:
 
 
 def describe_rollback(
-    task: WorkflowEcho, calls: Mapping[str, StepEvent], list_parameters: ListParameters, *, is_previous: bool
+    task: WorkflowEcho, calls: Mapping[str, StepEvent], toolbox: Toolbox, *, is_previous: bool
 ) -> str:
     """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
     lines = [notes.introduce_rollback(task.attributes.get(OBJECTION), is_previous, UNDONE_BY in task.attributes)]
@@ -93,51 +91,63 @@ def describe_rollback(
         lines[0] += notes.UNDOING
         for call in calls.values():
             if call.side_effect_classification is not Effect.NONE:
-                arguments = quote_arguments(call, list_parameters)
-                lines.append(notes.list_call(name_maker(call) or call.tool_name, notes.BEING_UNDONE, arguments))
+                fate = notes.LASTING if is_lasting(call) else notes.BEING_UNDONE
+                lines.append(notes.list_call(_name_call(call, toolbox), fate, quote_arguments(call, toolbox)))
     elif not task.steps:
         lines[0] += notes.NO_CHANGE
     else:
-        lines += [_describe_step(it, calls.get(it.step_id), list_parameters) for it in reversed(task.steps)]
+        lines += [_describe_step(it, calls.get(it.step_id), toolbox) for it in reversed(task.steps)]
         if any(step.is_open for step in task.steps):
             lines.append(notes.OPERATOR)
     return "\n".join(dict.fromkeys(lines))  # a tool's code may have made several steps
 
 
-def _describe_step(step: ToldStep, call: StepEvent | None, list_parameters: ListParameters) -> str:
+def _describe_step(step: ToldStep, call: StepEvent | None, toolbox: Toolbox) -> str:
     """Leave out what is written for an operator: what an open step waits for, and the caveat of every transaction."""
     fate = notes.NOT_UNDONE if step.is_open else step.fate
+    if call and is_lasting(call) and fate.startswith("undone"):
+        fate = notes.LASTING
     residue = step.residue.replace(TRANSACTION_RESIDUE, "").strip("; ")
-    arguments = quote_arguments(call, list_parameters)
-    return notes.list_call(name_maker(call) or step.tool_name, fate, arguments, residue, read_models_id(step.call_id))
+    name = _name_call(call, toolbox) if call else name_tool(step.tool_name, toolbox)
+    return notes.list_call(name, fate, quote_arguments(call, toolbox), residue, read_models_id(step.call_id))
 
 
-def describe_foreign_rollbacks(tasks: list[WorkflowEcho]) -> str:
+def is_lasting(call: StepEvent) -> bool:
+    """Return whether a call's undo leaves its effect in place, as that of an email does."""
+    contract = decoded_contract(call.contract)
+    return contract is not None and stays_after_undo(contract)
+
+
+def describe_foreign_rollbacks(tasks: list[WorkflowEcho], toolbox: Toolbox) -> str:
     """Name only the tools of another agent's tasks. It may use the same thread id for other people."""
-    tools = dict.fromkeys(step.tool_name for task in tasks for step in reversed(task.steps))
+    tools = dict.fromkeys(name_tool(step.tool_name, toolbox) for task in tasks for step in reversed(task.steps))
     return notes.describe_other_agent(tools, all(task.phase is Phase.COMPENSATED for task in tasks))
 
 
-def describe_standing(calls: list[StepEvent], list_parameters: ListParameters) -> str:
+def describe_standing(calls: list[StepEvent], toolbox: Toolbox) -> str:
     """List the calls that were not undone although the conversation does not show them."""
-    lines = [f"- {name_maker(it) or it.tool_name + quote_arguments(it, list_parameters)}" for it in calls[-CALLS_MAX:]]
+    lines = [f"- {_name_call(it, toolbox)}{quote_arguments(it, toolbox)}" for it in calls[-CALLS_MAX:]]
     return "\n".join([notes.OTHER_VERSION, *lines]) if calls else ""
 
 
-def name_maker(call: StepEvent | None) -> str:
-    """Name the model's call whose code has made a request or a transaction, or return ""."""
-    if call is None:
-        return ""
+def _name_call(call: StepEvent, toolbox: Toolbox) -> str:
+    """Name the model's tool that has made a step. If the model has no such tool, return the step's label."""
     if MADE_BY in call.attributes:
         return f"{call.attributes[MADE_BY].split()[0]} ({read_label(call)})"
-    return read_label(call) if call.tool_name == POSTGRES_TRANSACTION else ""  # only a chat records the model's tool
+    name = toolbox.name_for_model(call.tool_name)
+    return name if toolbox.has(name) else read_label(call)
 
 
-def quote_arguments(call: StepEvent | None, list_parameters: ListParameters) -> str:
-    """Return a space and a call's arguments, or "". Many models never see the ids of calls."""
+def name_tool(recorded_name: str, toolbox: Toolbox) -> str:
+    """Return the name by which the model knows the tool of a step."""
+    return questions.TRANSACTION if is_run_again(recorded_name) else toolbox.name_for_model(recorded_name)
+
+
+def quote_arguments(call: StepEvent | None, toolbox: Toolbox) -> str:
+    """Return a space and the arguments that a model has given, or "". Those from a run's context may be secret."""
     given = {}
     if call is not None:
         with suppress(UnreadablePayload):
             recorded = decode_payload(call.input_payload or b"{}")
-            given = {name: recorded[name] for name in list_parameters(call.tool_name, recorded)}
+            given = {name: recorded[name] for name in toolbox.list_parameters(call.tool_name, recorded)}
     return f" {json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX]}" if given else ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from amends.integrations.agents.conversation.differences import is_lasting
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BUILT_ON
@@ -69,8 +70,7 @@ def replaces(later: StepEvent, call: StepEvent) -> bool:
 
 def may_rely_on(later: StepEvent, call: StepEvent) -> bool:
     """Return whether a call may rely on an earlier one. Only the declared resources of both can rule that out."""
-    contract = decoded_contract(later.contract)
-    if contract is not None and stays_after_undo(contract):  # such as the email that reports the failure
+    if is_lasting(later):  # such as the email that reports the failure
         return False
     # The resources of intercepted SQL and requests name a database or a service, and not the order.
     is_intercepted = any(each.is_request or is_run_again(each.tool_name) for each in (later, call))

@@ -9,21 +9,28 @@ answered turn has had an effect or has met it. If the conversation shows a call,
 back. A model that has seen the first call and has a new message decides for itself.
 
 A user may also type her message again, get her answer, and then press Retry on the first. The turns that have come
-between have *overtaken* that Retry, and their calls are questioned in the same way.
+between have *overtaken* that Retry, and their calls are questioned in the same way. So is a call of the last answered
+turn that has succeeded although its model has read an error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from amends.common.wording import questions
+from amends.common.wording import notes, questions
 from amends.integrations.agents.conversation.differences import (
     ARGUMENTS_CHARACTERS_MAX,
     Shown,
-    quote_arguments,
+    is_lasting,
+    name_tool,
 )
-from amends.integrations.agents.conversation.models_calls import group_by_call, name_tool, quote_call, shorten_list
-from amends.integrations.agents.conversation.task_calls import read_maker_result
+from amends.integrations.agents.conversation.models_calls import (
+    group_by_call,
+    may_quote_result,
+    quote_call,
+    shorten_list,
+)
+from amends.integrations.agents.conversation.task_calls import MAKER_RESULT, read_doubtful_result, read_maker_result
 from amends.integrations.agents.task_writes import LostWrite, RunWrite, TaskWrites
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import decoded_contract
@@ -48,7 +55,7 @@ class LostCalls:
         self._retried = retried
         self._own: list[LostWrite] = []
         self._listed: list[LostWrite] = []  # also those that the conversation shows, which may have reverted the others
-        self._undone: list[str] = []  # the tools of unfinished calls that the conversation shows as finished
+        self._mistaken: list[LostWrite] = []  # the last answered turn's successes that its model took for failures
 
     @property
     def calls(self) -> list[LostWrite]:
@@ -84,21 +91,22 @@ class LostCalls:
         tasks: list[WorkflowEcho],
         overtaking: list[WorkflowEcho],
         untold: list[WorkflowEcho],
+        answered: WorkflowEcho | None,
         read: Callable[[WorkflowEcho], list[StepEvent]],
         shown: Shown,
     ) -> None:
         """Replace what is known of the interrupted tasks."""
         found: dict[str, LostWrite] = {}
-        self._undone = []
         for task in tasks:
-            is_untold = task in untold
-            undone = (it for it in task.steps if it.step_id in _list_given_up(task) and is_untold)
-            self._undone += [it.tool_name for it in undone if shown.has_call(it.call_id)]
-            writes = self._describe(task, read(task), shown, is_untold=is_untold)
+            writes = self._describe(task, read(task), shown, is_untold=task in untold)
             found |= {each.started.step_id: each for each in writes}
         for task in overtaking:
             later = self._describe(task, read(task), shown, is_untold=False, is_overtaking=True)
             found |= {each.started.step_id: each for each in later}
+        if answered:
+            writes = self._describe(answered, read(answered), Shown(), is_untold=False, is_overtaking=True)
+            self._mistaken = [each for each in writes if each.stays and each.started.error]
+            found |= {each.started.step_id: each for each in self._mistaken}
         self._list([*sorted(found.values(), key=lambda each: each.started.timestamp_ms), *self._own])
 
     def _describe(
@@ -106,18 +114,20 @@ class LostCalls:
     ) -> Iterator[LostWrite]:
         abandoned = steps_in(task.attributes, ABANDONED)
         for event in events:
-            is_abandoned = event.step_id in abandoned
+            is_abandoned = event.step_id in abandoned and not is_lasting(event)
+            is_given_up = is_abandoned and event.step_id in _list_given_up(task)
             write = self._build(
                 event, task.workflow_id, stays=event.status is StepStatus.SUCCEEDED and not is_abandoned
             )
             if is_overtaking:  # it is another request's work, which this one neither repeats nor finishes
                 write.is_overtaking = True
                 write.is_retried = write.is_doubted = False
-            write.is_shown = shown.has_step(event, task.workflow_id)
+            is_misleading = is_given_up or read_doubtful_result(event)
+            write.is_shown = shown.has_step(event, task.workflow_id) and not is_misleading
             if write.is_shown and not write.is_doubted and task.workflow_id not in self._retried:
                 write.is_retried = False  # the run may retry a later message, which asks for a further one
             write.is_news = is_untold and not write.is_shown
-            write.is_being_undone = event.step_id in _list_given_up(task) and task.open_undos > 0
+            write.is_being_undone = is_given_up and task.open_undos > 0
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
@@ -149,18 +159,18 @@ class LostCalls:
         self._own = [self._build(each, each.workflow_id, stays=True) for each in finished]
         self._list([*self._listed, *self._own])
 
-    def describe(self, toolbox: Toolbox) -> str:
-        """Return their part of the model's note."""
-        lines = [f"{name_tool(tool, toolbox)}: undone" for tool in dict.fromkeys(self._undone)]
-        lines += _describe_calls(self.news, toolbox)
-        return questions.INTERRUPTED_AFTER.format("\n".join(f"- {each}" for each in lines)) if lines else ""
+    def describe(self, toolbox: Toolbox) -> list[str]:
+        """Return their parts of the model's note."""
+        parts = [notes.DONE_DESPITE_ERROR.format(quote_call(each.started, toolbox)) for each in self._mistaken]
+        lines = "\n".join(f"- {each}" for each in _describe_calls(self.news, toolbox))
+        return [*parts, lines and questions.INTERRUPTED_AFTER.format(lines)]
 
     def describe_call(self, id: str, task: WorkflowEcho, events: list[StepEvent], toolbox: Toolbox) -> list[str]:
         """Return what the tool call `id` has done in a task. `events` may be in effect."""
         call = Shown(frozenset([id]))
         steps = {it.step_id: it for it in task.steps if call.has_call(it.call_id)}
         writes = self._describe(task, events, call, is_untold=False)
-        made = [each for each in writes if each.is_shown and not each.started.optional]
+        made = [each for each in writes if call.has_step(each.started, task.workflow_id) and not each.started.optional]
         for each in made:
             steps.pop(each.started.step_id, None)
         undone = dict.fromkeys(f"{name_tool(it.tool_name, toolbox)}: {it.fate}" for it in steps.values())
@@ -188,12 +198,17 @@ def _describe_state(steps: list[LostWrite], toolbox: Toolbox) -> str:
     """Say what has become of one of the model's calls. Quote only a result that the model would have seen."""
     if any(each.is_doubted for each in steps):
         return questions.UNCOMMITTED
-    if not all(each.stays for each in steps):
-        return questions.BEING_UNDONE if all(each.is_being_undone for each in steps) else questions.UNKNOWN
+    if all(each.is_being_undone for each in steps):
+        return questions.BEING_UNDONE
     event = steps[-1].started
-    result = read_maker_result(event)
-    if MADE_BY in event.attributes and not result:
-        return questions.PARTLY_DONE
-    if not result and event.output_payload and quote_arguments(event, toolbox.list_parameters):
-        result = event.output_payload.decode()
-    return questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX]) if result else questions.DONE
+    stays = all(each.stays for each in steps)
+    if MADE_BY in event.attributes:
+        if stays and MAKER_RESULT not in event.attributes:
+            return questions.PARTLY_DONE
+        result = read_maker_result(event)
+    else:
+        result = (event.output_payload or b"").decode() if stays else read_doubtful_result(event)
+    state = questions.DONE if stays else questions.UNKNOWN
+    if result and may_quote_result(event, toolbox):
+        state += questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX])
+    return state

@@ -10,13 +10,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from amends.common.wording import questions
-from amends.integrations.agents.conversation.differences import CALLS_MAX, quote_arguments
+from amends.integrations.agents.conversation.differences import CALLS_MAX, name_tool, quote_arguments
 from amends.integrations.agents.conversation.task_calls import is_of_same_call
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.facts import StepEvent
-from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import Write
 
 
@@ -36,16 +35,20 @@ def group_by_call[Step: Write](writes: Iterable[Step]) -> list[list[Step]]:
 
 def quote_call(step: StepEvent, toolbox: Toolbox) -> str:
     """Return the model's tool, with the arguments of the call that has made a step, or else with its label."""
-    tool = step.attributes.get(MADE_BY, "").partition(" ")[0] or name_tool(step.tool_name, toolbox)
-    if MADE_BY not in step.attributes and (arguments := quote_arguments(step, toolbox.list_parameters)):
+    tool = _name_models_tool(step, toolbox)
+    if MADE_BY not in step.attributes and (arguments := quote_arguments(step, toolbox)):
         return tool + arguments
     label = read_label(step)
     return tool if label in (tool, step.tool_name) else f"{tool} ({label})"
 
 
-def name_tool(recorded_name: str, toolbox: Toolbox) -> str:
-    """Return the name by which the model knows the tool of a step."""
-    return questions.TRANSACTION if is_run_again(recorded_name) else toolbox.name_for_model(recorded_name)
+def may_quote_result(step: StepEvent, toolbox: Toolbox) -> bool:
+    """Return whether the model has the tool that has made a step. What a sub-agent's tool returns may be private."""
+    return toolbox.has(_name_models_tool(step, toolbox))
+
+
+def _name_models_tool(step: StepEvent, toolbox: Toolbox) -> str:
+    return step.attributes.get(MADE_BY, "").partition(" ")[0] or name_tool(step.tool_name, toolbox)
 
 
 def shorten_list(calls: Sequence[str]) -> list[str]:

@@ -94,6 +94,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     objection: str = ""
     paused_at: dict[str, str] = {}
     tool_result: tuple[list[str], str] | None = None
+    tool_returned: list[str] = []
     built_on: str = ""
     unsure_child: str = ""
 

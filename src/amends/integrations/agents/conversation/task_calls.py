@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
-from amends.integrations.agents.conversation.differences import read_models_id
+from amends.integrations.agents.conversation.differences import is_lasting, read_models_id
 from amends.integrations.agents.conversation.notes import read_note
-from amends.producers.extension.model import NEWEST, TURNED_PHASES, History, HistoryGone, Ledger, filter_by_run
+from amends.integrations.agents.errors import ErrorWording
+from amends.producers.extension.model import (
+    NEWEST,
+    TURNED_PHASES,
+    History,
+    HistoryGone,
+    Ledger,
+    filter_by_run,
+    qualified_name,
+)
 from amends.schemas._record import replace
+from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import Effect
@@ -20,20 +30,27 @@ from amends.schemas.facts import (
     UndoEvent,
     UndoStatus,
     WorkflowEvent,
+    WorkflowStatus,
 )
+from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.call_results import complete_labels
 from amends.schemas.rules.jobs import follow_commits
 
 MAKER_RESULT = "maker_result"
 """An attribute that `read_calls` adds to the calls that a tool's code has made, if the tool has returned.
 
-It has the id of the tool's first step, a space, and the tool's result.
+It has the id of the tool's first step, a space, and the tool's result if that is on record.
 """
 
 
 def read_maker_result(step: StepEvent) -> str:
     """Return the encoded result of the tool whose code has made a step, or ""."""
     return step.attributes.get(MAKER_RESULT, "").partition(" ")[2]
+
+
+def read_doubtful_result(step: StepEvent) -> str:
+    """Return a call's result if it merely reads like an error, or else ""."""
+    return step.error.message if step.error and step.error.type == qualified_name(ErrorWording) else ""
 
 
 def is_of_same_call(one: StepEvent, other: StepEvent) -> bool:
@@ -48,15 +65,18 @@ def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False
     """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks.
 
     If the call has given a result, or was found to have taken effect, the event has the status SUCCEEDED and that
-    output. It has the attribute `UNCOMMITTED` if the call's transaction is not known to have been committed.
+    output. It has the attribute `UNCOMMITTED` if the call's transaction is not known to have been committed. It has
+    an `error` if that is all that its caller has got.
 
     Args:
-        all_children: Include the calls that have yet to be undone in a child that is being rolled back.
+        all_children: Return what has yet to be undone, also in a child that is being rolled back. Without it, a call
+            whose undo leaves it in place is returned after that undo too.
     """
     statuses = [task]
     seen = {task.workflow_id}
     started: dict[str, StepEvent] = {}  # by attempt
     undone: set[str] = set()
+    given_up: set[str] = set()
     uncommitted: set[str] = set()
     maker_results: dict[str, str] = {}  # by step id
     for status in statuses:  # The list grows.
@@ -86,17 +106,21 @@ def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False
                 child = ledger.last_status(id)
                 if child is not None and (all_children or child.phase not in TURNED_PHASES):
                     statuses.append(child)
-            elif isinstance(event, WorkflowEvent) and (returned := read_note(event).tool_result):
-                step_ids, payload = returned
-                complete_labels(started, step_ids, payload)
+            elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SUCCEEDED:
+                given_up.update(steps_in(event.attributes, ABANDONED))
+            elif (note := read_note(event)).tool_result or note.tool_returned:
+                step_ids, payload = note.tool_result or (note.tool_returned, "")
+                if payload:
+                    complete_labels(started, step_ids, payload)
                 maker_results |= dict.fromkeys(step_ids, f"{step_ids[0]} {payload}")
     calls = []
     for step in started.values():
         found = {UNCOMMITTED: "true"} if step.step_id in uncommitted else {}
         if step.step_id in maker_results:
             found[MAKER_RESULT] = maker_results[step.step_id]
-        calls.append(replace(step, attributes={**step.attributes, **found}))
-    return [step for step in calls if step.step_id not in undone]
+        error = step.error if step.step_id in given_up or read_doubtful_result(step) else None
+        calls.append(replace(step, error=error, attributes={**step.attributes, **found}))
+    return [step for step in calls if step.step_id not in undone or (is_lasting(step) and not all_children)]
 
 
 def _read_history(ledger: Ledger, status: WorkflowEcho) -> History:
@@ -130,4 +154,6 @@ def _with_outcome(started: StepEvent, event: StepEvent) -> StepEvent:
     started = replace(started, undo_arguments=event.undo_arguments or started.undo_arguments)
     if event.status is StepStatus.SUCCEEDED or error == ACCEPTED:
         return _as_success(started, event, None if event.payload_digest else event.output_payload)
-    return replace(started, optional=True) if error == INTERRUPTED else started  # it has only paused its run
+    if error == INTERRUPTED:  # it has only paused its run
+        return replace(started, optional=True)
+    return replace(started, error=started.error or event.error)

@@ -122,8 +122,12 @@ class ThreadView:
 
     def find_bookmark(self) -> str:
         """Return the bookmark of the conversation's last successful task, or ""."""
-        last = _find_newest(each for each in self.tasks if is_answered(each) and self.is_of_conversation(each))
+        last = self.find_last_answered()
         return "" if last is None else last.attributes.get(BOOKMARK, "")
+
+    def find_last_answered(self) -> WorkflowEcho | None:
+        """Return the conversation's last successful task."""
+        return _find_newest(each for each in self.tasks if is_answered(each) and self.is_of_conversation(each))
 
     def _find_latest_end(self) -> WorkflowEcho | None:
         """A task that has failed without a call says nothing, and a sub-agent gets no note."""

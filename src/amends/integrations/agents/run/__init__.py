@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from amends.common.wording.notes import join_note
+from amends.common.wording.questions import MAY_BE_UNDONE
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents import streams
@@ -38,6 +39,7 @@ from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run import approvals
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.end import end as end_run
+from amends.integrations.agents.run.needed_calls import may_be_undone
 from amends.integrations.agents.run.retries import UndoneTask, find_state, find_undone
 from amends.integrations.agents.run.side_effects import await_own_undo
 from amends.integrations.agents.run.start import start as start_run
@@ -214,6 +216,11 @@ class Run:
         """
         self._reports.results = Shown(frozenset(ids))
 
+    def warn_of_undo(self, call_id: str | None) -> str:
+        """Return what to add to the model's text for a call's exception, or ""."""
+        calls = self._context.open_calls()
+        return MAY_BE_UNDONE if calls.is_enforced and may_be_undone(calls.journal, call_id) else ""
+
     def forbid_continuing(self) -> None:
         """Report, before the start, that this resume must not become a new task, because it has calls in progress."""
         self._reports.may_continue = False
@@ -243,7 +250,7 @@ class Run:
         run = self._context
         assert run.earlier is not None
         branch = Shown(frozenset(shown))
-        undone = run.earlier.work.describe_shown_rollbacks(branch, told, run.toolbox.list_parameters)
+        undone = run.earlier.work.describe_shown_rollbacks(branch, told, run.toolbox)
         note = join_note(part for part in (*undone, run.find_standing(branch, None)) if part not in told)
         run.note = f"{run.note}\n{note}".strip()
         return note

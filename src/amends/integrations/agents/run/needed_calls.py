@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -33,6 +34,12 @@ def list_made(journal: Journal) -> list[Made]:
 def list_guessed(journal: Journal) -> list[StepEvent]:
     """Return the calls whose results merely read like errors. The model may have taken them for successes."""
     return [each.started for each in list_made(journal) if each.record._is_guess]
+
+
+def may_be_undone(journal: Journal, call_id: str | None) -> bool:
+    """Return whether a model's call has failed in a way that has it undone if it has taken effect."""
+    made = (each for each in list_made(journal) if re.split("[#~]", each.record._call_id)[0] == call_id)
+    return any(not each.record.succeeded and can_be_undone(each.started) for each in made)
 
 
 def list_needed(calls: Sequence[Made], alternatives: Mapping[str, set[str]]) -> list[StepEvent]:

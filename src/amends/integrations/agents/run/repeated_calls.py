@@ -15,6 +15,7 @@ from amends.common.wording import questions
 from amends.integrations._changed_rows import find_changed
 from amends.integrations.agents.conversation.models_calls import (
     group_by_call,
+    may_quote_result,
     quote_call,
     shorten_list,
 )
@@ -109,7 +110,7 @@ def answer_lost(
             return (yield from fetch_flow(call, handle.config, write.started, payload))
         return Returned(call.result(payload, is_for_caller=True))
     if found.verdict is Verdict.WAIT:
-        _question(new, found, result, invocation)
+        _question(new, found, MISSING, invocation)
     doubt = ""
     if found.likeness is not Likeness.SIMILAR:
         doubt = questions.GONE if is_gone else (yield from _check_rows(root, write))
@@ -127,9 +128,11 @@ def answer_lost(
     is_other_item = label and label not in done and found.likeness is Likeness.SIMILAR
     instead = "" if write.is_overtaking else read_label(write.started)  # the user has seen that turn's answer
     root.notice.done_instead[label] = instead if is_other_item else label
-    if returned := read_maker_result(write.started):
+    if invocation is not None and not may_quote_result(write.started, invocation.toolbox):
+        result = MISSING
+    elif returned := read_maker_result(write.started):
         result = decode_payload(returned.encode())
-    elif is_run_again(call.contract.tool_name):  # a count of rows means nothing to a model
+    elif write.maker or is_run_again(call.contract.tool_name):  # a model never sees what a tool's code has got
         result = MISSING
     _question(new, found, result, invocation, doubt)
 
