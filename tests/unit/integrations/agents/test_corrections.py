@@ -9,7 +9,7 @@ from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import undo
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, Present, Step, compensable, irreversible
+from amends.tools import KEY, Absent, Present, Step, compensable, irreversible, read_only
 
 PAY = "pay", {"who": "bob"}
 MAIL = "mail", {"to": "bob"}
@@ -166,24 +166,19 @@ def test_the_result_of_a_sub_agents_tool_is_not_quoted_to_its_parent(desk):
         desk.pay(who)
         return "The salary is 98000."
 
+    @read_only("payroll")
     def payroll(who: str) -> str:
-        with protect([pay_salary], unclassified="allow", name="payroll").task() as task:
+        with protect([pay_salary], unclassified="allow").task() as task:
             task.call_tools([("pay_salary", {"who": who}, "inner")])
             task.finish("Paid.")
         return "Paid."
 
     desk.use(payroll, desk.pay, unclassified="allow")
     desk.say("m1", ("payroll", {"who": "bob"}), fails=True)
-    desk.use(payroll, unclassified="allow")
-    assert "pay_salary" in (note := desk.say("m1", fails=True)[0])
-    assert "98000" not in note
-
-    def bonus(who: str) -> str:
-        return desk.pay(who)
-
-    desk.use(bonus, desk.pay, unclassified="allow")
-    texts = desk.say("m1", ("pay", {"who": "bob"}), ("bonus", {"who": "bob"}))
-    assert ("98000" in str(texts), len(desk.payments)) == (False, 1)
+    [note] = desk.say("m2")
+    assert ("- pay_salary" in note, "98000" in note) == (True, False)
+    _, question = desk.say("m3", PAY)
+    assert (question.startswith("pay was not run"), "98000" in question, len(desk.payments)) == (True, False, 1)
 
 
 @pytest.mark.parametrize("result", [{"api_key": "sk-live-SECRET123"}, "x" * 20_000], ids=["credential", "large"])

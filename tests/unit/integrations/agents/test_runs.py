@@ -532,7 +532,7 @@ def test_an_expired_pause_rolls_back_and_the_next_task_is_told(world, box, later
     with pytest.raises(RolledBack, match="cannot be resumed"):
         invoke(agent, ask("car"), thread="t", task="1", resuming=True)
     invoke(agent, ask("taxi"), thread="t", task="2", previous="1")
-    assert "travel.flight" in agent.protection.last_run.note
+    assert "- flight: undone" in agent.protection.last_run.note
     invoke(agent, thread="t", task="3", previous="2")
     assert (agent.protection.last_run.note, world.booked) == ("", ["taxi Rome"])
 
@@ -543,7 +543,7 @@ def test_the_task_after_a_killed_one_is_told(world, box):
     with pytest.raises(AgentKilled):
         agent.invoke(ask("car"), thread="t", task="1")
     agent.invoke(thread="t", task="2", previous="1")
-    assert "travel.car: undone" in agent.protection.last_run.note
+    assert "- car: undone" in agent.protection.last_run.note
     assert world.booked == []
 
 

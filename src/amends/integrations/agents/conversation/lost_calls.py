@@ -30,7 +30,7 @@ from amends.integrations.agents.conversation.models_calls import (
     quote_call,
     shorten_list,
 )
-from amends.integrations.agents.conversation.task_calls import MAKER_RESULT, read_doubtful_result, read_maker_result
+from amends.integrations.agents.conversation.task_calls import is_cut_short, read_doubtful_result, read_maker_result
 from amends.integrations.agents.task_writes import LostWrite, RunWrite, TaskWrites
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import decoded_contract
@@ -202,9 +202,9 @@ def _describe_state(steps: list[LostWrite], toolbox: Toolbox) -> str:
         return questions.BEING_UNDONE
     event = steps[-1].started
     stays = all(each.stays for each in steps)
+    if stays and is_cut_short(event):
+        return questions.PARTLY_DONE
     if MADE_BY in event.attributes:
-        if stays and MAKER_RESULT not in event.attributes:
-            return questions.PARTLY_DONE
         result = read_maker_result(event)
     else:
         result = (event.output_payload or b"").decode() if stays else read_doubtful_result(event)

@@ -15,7 +15,7 @@ from amends.producers.extension.model import (
     qualified_name,
 )
 from amends.schemas._record import replace
-from amends.schemas.attributes.calls import ABANDONED
+from amends.schemas.attributes.calls import ABANDONED, MADE_BY
 from amends.schemas.attributes.jobs import UNCOMMITTED
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.contract import Effect
@@ -46,6 +46,11 @@ It has the id of the tool's first step, a space, and the tool's result if that i
 def read_maker_result(step: StepEvent) -> str:
     """Return the encoded result of the tool whose code has made a step, or ""."""
     return step.attributes.get(MAKER_RESULT, "").partition(" ")[2]
+
+
+def is_cut_short(step: StepEvent) -> bool:
+    """Return whether a tool's code has made a step, and that tool is not known to have returned."""
+    return MADE_BY in step.attributes and MAKER_RESULT not in step.attributes
 
 
 def read_doubtful_result(step: StepEvent) -> str:
