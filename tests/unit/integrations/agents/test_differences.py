@@ -7,11 +7,11 @@ import pytest
 
 from amends.integrations import answering
 from amends.integrations.agents import ToolCall
-from amends.integrations.agents.conversation.differences import describe_standing, is_untold
+from amends.integrations.agents.conversation.differences import describe_foreign_rollbacks, describe_standing, is_untold
 from amends.integrations.tool_loop import protect
 from amends.producers import Succeeded
 from amends.schemas._record import replace
-from amends.schemas.commands import Phase
+from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.testing import Sandbox
 from amends.tools import contract
@@ -161,6 +161,13 @@ def test_a_note_has_only_the_arguments_that_a_model_gives():
     without = protect({"book": lambda: None}, unclassified="allow").protection._toolbox
     assert describe_standing([call], with_item).endswith('- book {"item": "car"}')
     assert describe_standing([call], without).endswith("- book")
+
+
+def test_another_agents_rollback_names_no_transaction():
+    step = ToldStep("s", "postgres.transaction", "c", "undone", is_open=False)
+    task = WorkflowEcho("w", 0, 0, Phase.COMPENSATED, 0, steps=(step,))
+    toolbox = protect({"book": lambda: None}, unclassified="allow").protection._toolbox
+    assert "It had called a change in the database." in describe_foreign_rollbacks([task], toolbox)
 
 
 def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_looked_up(chat):
