@@ -107,7 +107,7 @@ async def end(client, sandbox, outcome):
 
 async def run_agent(client, *statements, together=False, **options):
     """Send the statements as a protected agent's calls, and return what the model gets."""
-    declared = {"contracts": [contract("execute_sql", effect="none")], **options}
+    declared = {"contracts": [contract("execute_sql", effect="none", error_text="Error")], **options}
     async with Protection(Adapter(), {"execute_sql": None}, declared).run(task="task") as run:
         calls = [ToolCall("execute_sql", {"sql": sql}, f"call-{n}") for n, sql in enumerate(statements)]
         if together:
@@ -354,6 +354,13 @@ async def test_an_agents_half_done_call_fails_its_run_and_is_undone(client, sand
     with pytest.raises(RolledBack, match="execute_sql failed"):
         await run_agent(client, HALF_DONE)
     assert (database.contents(), sandbox.incidents()) == (before, [])
+
+
+async def test_an_undeclared_error_text_undoes_no_committed_statement(client, sandbox, database):
+    [answer] = await run_agent(client, HALF_DONE, contracts=[contract("execute_sql", effect="none")])
+    sandbox.settle()
+    assert "division by zero" in answer
+    assert (database.run("select id, total from orders"), sandbox.incidents()) == ([(1, 0), (2, 0)], [])
 
 
 async def test_the_tag_reaches_a_server_over_http(gateway, server, sandbox, database):

@@ -7,10 +7,11 @@ postgres-mcp 0.3.0. For another server, name the tool and its argument in a cont
 - The proxy runs SQL calls one at a time, and sends a query of its own before and after each. It rejects the call if the
   role is not guarded or has a session from before its guard, or if any table is neither covered nor excluded.
 - A read or a failed statement is recorded as a step without effect, and does not fail the workflow. If a call fails
-  after a COMMIT, a rollback undoes its committed part, and a protected agent counts it as a failed call.
+  after a COMMIT, a rollback undoes its committed part.
 - The other tools are not recorded or checked. The guard refuses their writes, such as `explain_query` with `analyze`.
 - The proxy records neither SQL nor rows. In a protected agent, pass `contracts=[contract("execute_sql",
-  effect="none")]`, or else the agent itself records the SQL as the call's argument.
+  effect="none", error_text="Error")]`. Without that effect, the agent itself records the SQL as the call's argument.
+  With `error_text`, it counts a call that has failed after a COMMIT as a failed call.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ def parse_agent_rules(
     changes: dict[str, Any] = {}
     for option in (name for name in AGENT_RULES if name in given):
         value: object = given[option]
-        if effect is Effect.NONE:
+        if effect is Effect.NONE and option != "error_text":  # its code may commit SQL, or call other tools
             raise ContractError(f"{where}: {option} does not apply to a tool that changes nothing. Remove it.")
         if given.get("request") is not None:
             raise ContractError(f"{where}: {option} applies to an agent's tools, not to a request. Remove it.")
