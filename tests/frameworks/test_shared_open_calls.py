@@ -37,7 +37,7 @@ def test_captured_messages_can_be_continued(driver, backend, world):
 
 
 @with_conversations
-def test_a_call_that_has_finished_beside_the_stopped_one_is_not_repeated_unawares(driver, backend, world):
+def test_a_call_that_has_finished_beside_the_stopped_one_is_not_repeated_unawares(framework, driver, backend, world):
     has_flight = asyncio.Event()
 
     async def book_flight(city: str) -> dict:
@@ -54,5 +54,5 @@ def test_a_call_that_has_finished_beside_the_stopped_one_is_not_repeated_unaware
 
     asyncio.run(converse())
     backend.advance("1h")
-    is_shown = driver.name == "strands"  # It stores the flight's result, so its model has asked for a further one.
+    is_shown = framework == "strands"  # It stores the flight's result, so its model has asked for a further one.
     assert world.booked() == ["flight Rome"] * (2 if is_shown else 1)
