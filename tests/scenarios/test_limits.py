@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from tests.scenarios.test_continued_jobs import Bank, DeclinedError, assert_statement, job, stumble
+from tests.support.job_bank import Bank, DeclinedError, assert_statement, job, stumble
 
 from amends.producers import workflow
 from amends.producers.deduplication import call_log

@@ -283,8 +283,9 @@ def test_a_chat_hears_of_the_refund_of_a_payment_that_a_later_call_has_named(san
     assert "cannot be found any more" in shop.run_turn()
 
 
-@pytest.mark.parametrize(("error", "expected"), [(TimeoutError, 1), (ValueError, 3)])
+@pytest.mark.parametrize(("error", "expected"), [(TimeoutError, 1), (ValueError, 6)])
 def test_a_batch_asks_a_service_that_is_down_only_once(sandbox, open_shop, error, expected):
+    """Any other error may come from the check's thread, so each order is asked about again in the job's own."""
     reads = []
 
     def raise_error():
