@@ -87,7 +87,7 @@ def test_the_notice_of_a_call_that_was_undone_does_not_deny_that_it_was_made(des
     desk.errors.append(TimeoutError())
     turn = desk.say("m1")
     assert (turn.notice, desk.booked) == ("A visit was attempted, and any effect of it was then undone.", {})
-    assert [each.kind for each in turn.notice_items] == ["not_done"]
+    assert [each.kind for each in turn.notice_items] == ["taken_back"]
 
 
 def test_an_undone_attempt_is_not_named_beside_the_same_call_of_the_retry(desk):
@@ -116,7 +116,7 @@ def test_a_card_gives_its_reason_once_and_does_not_call_a_cancelled_visit_booked
 @pytest.mark.parametrize(
     ("residue", "told", "kind"),
     [
-        ("", "An unconfirmed attempt was undone: a text.", "not_done"),
+        ("", "An unconfirmed attempt was undone: a text.", "taken_back"),
         ("she has it", "An unconfirmed attempt may have gone through: a text.", "stays"),
     ],
 )

@@ -1,5 +1,6 @@
 // A bundler may load this module twice, and `instanceof` would then fail.
 const REFUSED = Symbol.for('amends.Refused')
+const OBJECTION = Symbol.for('amends.Objection')
 
 /** Throw this from a tool or an undo that has certainly done nothing. Any other error leaves the outcome unknown. */
 export class Refused extends Error {
@@ -11,6 +12,7 @@ Object.assign(Refused.prototype, { [REFUSED]: true })
 export class Objection extends Error {
   override name = 'Objection'
 }
+Object.assign(Objection.prototype, { [OBJECTION]: true })
 
 /** A task was not started, or has not succeeded, whatever its model said. */
 export class TaskError extends Error {
@@ -35,6 +37,8 @@ export class TaskError extends Error {
     Object.assign(this, details)
   }
 }
+
+export const isObjection = (error: unknown): boolean => error instanceof Error && OBJECTION in error
 
 export const isRefusal = (error: unknown): boolean =>
   error instanceof Error && (REFUSED in error || error.name === 'Refused')

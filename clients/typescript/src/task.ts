@@ -1,6 +1,6 @@
 import { type Contracts, type Duration, declare } from './contracts.ts'
 import { reportsError } from './error-results.ts'
-import { describe, isRefusal, Objection, Refused, TaskError } from './errors.ts'
+import { describe, isObjection, isRefusal, Refused, TaskError } from './errors.ts'
 import { copyOutput, isRecord, REPEAT, toJson, toSortedJson } from './json.ts'
 import { GatewayError, type Instruction, Link, type Opened, type Verdict } from './link.ts'
 import { findGateway, type Gateway } from './settings.ts'
@@ -319,7 +319,7 @@ export class OpenTask implements Task {
     if (this.#running.size) await this.#awaitCalls()
     const { aborted: wasStopped, reason: cause } = this.signal
     const code = cause instanceof TaskError && cause.code
-    const failure = cause instanceof Objection ? 'rejected' : 'failed'
+    const failure = isObjection(cause) ? 'rejected' : 'failed'
     const [how, reason] = wasStopped
       ? [code === 'approval_pending' ? 'paused' : failure, describe(cause)]
       : [this.#pauseReason === undefined ? 'finished' : 'paused', this.#pauseReason]

@@ -44,7 +44,7 @@ ITEMS = {
     "expired": "This request belongs to an earlier one that has failed, expired or been undone. Please ask again.",
     "not_started": "This request could not be started, so nothing more was done for it.",
 }
-"""By the kind of a `NoticeItem`, or its `_wording`. A sentence that begins with a label is repeated for each label."""
+"""By the kind of a `NoticeItem`. A sentence that begins with a label is repeated for each label."""
 LASTING_ITEMS = {
     **ITEMS,
     "unknown": "{} was not confirmed at the time.",

@@ -36,7 +36,8 @@ class NoticeItem:
             `not_repeated`, or in a rollback `undone`, `stays` or `may_remain`. The call of a failed or stopped
             sub-agent is `unsettled` until its rollback is over. For an earlier request, the kinds are `earlier_kept`,
             `earlier_undone`, `earlier_stays`, `earlier_may_remain`, `earlier_incomplete`, `refused_later` and
-            `other_version`. A call is `done` if its result reads like an error, but its probe has found it.
+            `other_version`. A call is `done` if its result reads like an error, but its probe has found it. It is
+            `taken_back` if it has failed, and any effect of it was then undone.
             These name no call: `failed`, `undoing`, `earlier_undoing`, `unconfirmed`, `unfinished`,
             `approval_withdrawn`, and for a refused request `busy`, `duplicate`, `expired` and `not_started`. The label
             of a `receipt` is the text of what `undo_last_request` has done.
@@ -47,7 +48,6 @@ class NoticeItem:
     kind: str
     tool: str = ""
     label: str = ""
-    _wording: str = field(default="", repr=False, compare=False)
 
 
 @dataclass(slots=True)
@@ -194,7 +194,7 @@ class Notice:
                 continue  # it has only repeated a doubted call, and nothing is being checked
             item = self._name(self._classify_failure(call), call.tool, call._step_id, call._label)
             has_acted = call.took_effect is not False or call._step_id in self.taken_back
-            items.append(replace(item, _wording="taken_back") if item.kind == "not_done" and has_acted else item)
+            items.append(replace(item, kind="taken_back") if item.kind == "not_done" and has_acted else item)
         unsettled = (call for call in self.unsettled if not self._is_done(self._label(call)))
         items += [self._name("unsettled", call.tool, call._step_id) for call in unsettled]
         items += self._list_not_repeated()
@@ -268,7 +268,7 @@ def list_items(notices: Iterable[Notice]) -> tuple[NoticeItem, ...]:
 def write_notice(items: Iterable[NoticeItem], wording: Mapping[str, str] = ITEMS) -> str:
     """Return the English text of these items."""
     sentences: list[str] = []
-    for kind, group in groupby(items, lambda item: item._wording or item.kind):
+    for kind, group in groupby(items, lambda item: item.kind):
         sentence = wording[kind]
         if sentence.startswith("{}"):
             labels = [it.label if it.label == it.tool else it.label[:1].upper() + it.label[1:] for it in group]
