@@ -132,7 +132,7 @@ def answer_lost(
         result = MISSING
     elif returned := read_maker_result(write.started):
         result = decode_payload(returned.encode())
-    elif write.maker or is_run_again(call.contract.tool_name):  # a model never sees what a tool's code has got
+    elif is_run_again(call.contract.tool_name):  # a count of rows means nothing to a model
         result = MISSING
     _question(new, found, result, invocation, doubt)
 
