@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import codecs
 import shlex
 import unicodedata
 from collections.abc import Iterable
 from itertools import groupby
 
 _JOINERS = "\u200c\u200d"  # needed to spell Persian, Indic scripts and many emoji
+
+REPLACE_SURROGATES = "amends.replace_surrogates"
+"""The `errors` of `str.encode` that turn lone surrogates, such as half an emoji, into U+FFFD. UTF-8 has none."""
+codecs.register_error(REPLACE_SURROGATES, lambda error: ("\ufffd".encode(), error.start + 1))  # type: ignore[attr-defined]
+
+
+def valid_text(text: str) -> str:
+    """Return text as the ledger stores it, with U+FFFD for each lone surrogate. Never apply it to an id or a value."""
+    return text.encode("utf-8", REPLACE_SURROGATES).decode()
 
 
 def is_displayable(character: str) -> bool:

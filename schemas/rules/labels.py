@@ -16,6 +16,7 @@ from numbers import Number
 from typing import Any
 
 from amends.schemas.attributes.calls import LABEL, OPEN_LABEL
+from amends.schemas.text import valid_text
 
 FIELD = re.compile(
     r"\{(?P<path>[\w.]+)(?:![rs])?(?::(?P<format>\|?[^{}|]*))?(?:\|(?P<fallback>(?:[^{}]|\{[^{}]*\})*))?\}"
@@ -33,7 +34,7 @@ def fill_label(label: str, arguments: Mapping[str, Any], output: object = None, 
         if value is None:  # as in an undo's `arguments`
             value = _look_up({"input": arguments}, field["path"])
         if isinstance(value, str | Number | date | time):
-            return " ".join(_format(value, field["format"] or "").split())[:VALUE_CHARACTERS_MAX]
+            return valid_text(" ".join(_format(value, field["format"] or "").split())[:VALUE_CHARACTERS_MAX])
         return "…" if field["fallback"] is None else FIELD.sub(fill, field["fallback"])
 
     return FIELD.sub(fill, label)

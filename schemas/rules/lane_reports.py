@@ -58,7 +58,7 @@ def build_unreadable_report(lane: str, key: bytes | None, reason: str, *, by: st
         Decision.UNKNOWN,
         Party.COMPENSATOR,
         by,
-        reason=reason[:_TEXT_MAX].encode(errors="replace").decode(),
+        reason=reason[:_TEXT_MAX],
         timestamp_ms=now_ms,
         attributes={REPORT: UNREADABLE, REPORTED_LANE: lane, COMMAND_KEY: named},
     )

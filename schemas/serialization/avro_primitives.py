@@ -11,6 +11,8 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any
 
+from amends.schemas.text import REPLACE_SURROGATES
+
 Writer = Callable[[Any], bytes]
 Reader = Callable[[bytes, int], tuple[Any, int]]
 """Takes bytes and a start position, and returns the value and its end position."""
@@ -70,7 +72,7 @@ SMALL = [*(write_long(value) for value in range(SMALL_END)), write_long(-1)]
 
 
 def text(value: str) -> bytes:
-    raw = value.encode()
+    raw = value.encode("utf-8", REPLACE_SURROGATES)
     size = len(raw)
     return (SMALL[size] if size < SMALL_END else write_long(size)) + raw
 

@@ -99,7 +99,7 @@ def _written(source: _Source, hint: Any, value: str) -> str:
     sized = "(SMALL[n] if (n := len(e := {})) < SMALL_END else write_long(n)) + e"
     return {
         int: f"SMALL[v] if -1 <= {value} < SMALL_END else write_long(v)",
-        str: f"b'\\x00' if {value} == '' else {sized.format('v.encode()')}",
+        str: f"b'\\x00' if {value} == '' else {sized.format('v.encode("utf-8", REPLACE_SURROGATES)')}",
         bytes: sized.format(value),
         bool: f"b'\\x01' if {value} else b'\\x00'",
     }[hint]
