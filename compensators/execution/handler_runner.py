@@ -71,7 +71,7 @@ from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Resolution, S
 from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import SecretDigest, UnreadablePayload, encode_payload
 from amends.schemas.payload.encrypted import EncryptionContext, encrypted_among, encrypted_parameters
-from amends.schemas.payload.placeholders import Reference
+from amends.schemas.payload.placeholders import EDITED_AT, Reference
 from amends.schemas.rules.undo_requests import CHANGED, CLEAR, FINAL, UNCHECKED, DryCheck
 from amends.schemas.serialization.codec import decode_as
 from amends.tools.arguments.expressions import follow_references
@@ -105,12 +105,14 @@ class PastStep(Struct, frozen=True):
     step: Step
     contract: bytes | None
     encrypted: Mapping[str, str] = field(default_factory=dict)
+    undo_arguments: bytes | None = None  # of the event that was read as its outcome
 
 
 def build_past_step(started: StepEvent, outcome: StepEvent | Resolution | None, key: str) -> PastStep:
     """Build a `PastStep` from a step's STARTED and outcome events. Raises UnreadablePayload."""
     attributes = {**started.attributes, **(outcome.attributes if outcome is not None else {})}
-    return PastStep(step_from_facts(started, outcome, key=key), started.contract, encrypted_among(attributes))
+    step = step_from_facts(started, outcome, key=key)
+    return PastStep(step, started.contract, encrypted_among(attributes), (outcome or started).undo_arguments)
 
 
 class StepSource(Protocol):
@@ -352,11 +354,7 @@ class Handlers:
         if asked.role in _OF_THE_INPUT and past is not None:
             arguments: dict[str, Any] = dict(past.step.input)
         else:
-            arguments = decode_undo_arguments(asked.arguments) if asked.arguments else {}
-            if any(isinstance(value, Reference) for value in arguments.values()):
-                whole = past or await source.past_step(*asked.offsets, asked.step_key())
-                contract = None if whole.contract is None else decode_as(Contract, whole.contract)
-                arguments = follow_references(contract, arguments, whole.step.input, whole.step.captured)
+            arguments = await _read_arguments(asked, source)
         invocation = Invocation(
             role=asked.role,
             name=asked.name,
@@ -396,6 +394,19 @@ class Handlers:
             if isinstance(answer, Uncertain | Refused):  # another attempt may follow
                 await wait_for_threads(threads)
             return answer
+
+
+async def _read_arguments(asked: _HandlerRequest, source: StepSource) -> dict[str, Any]:
+    """Return the undo's arguments, with those that are too large for a command read from the ledger."""
+    arguments = decode_undo_arguments(asked.arguments) if asked.arguments else {}
+    if type(offset := arguments.get(EDITED_AT)) is int:
+        edited = await source.past_step(asked.offsets[0], offset, asked.step_key())
+        arguments = decode_undo_arguments(edited.undo_arguments or b"")
+    if not any(isinstance(value, Reference) for value in arguments.values()):
+        return arguments
+    past = await source.past_step(*asked.offsets, asked.step_key())
+    contract = None if past.contract is None else decode_as(Contract, past.contract)
+    return follow_references(contract, arguments, past.step)
 
 
 def _list_guards(asked: _HandlerRequest, invocation: Invocation) -> list[tuple[str, bytes | None]]:

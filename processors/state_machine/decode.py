@@ -8,6 +8,7 @@ from amends.processors.store.snapshots import has_valid_parts
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
 from amends.schemas.facts import Carry, Decision, Fact, Party, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.keys import breaker_reset_key
+from amends.schemas.payload.codec import RESULT_BYTES_MAX
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
 _EVENT_TYPES = (StepEvent, UndoEvent, WorkflowEvent, Resolution, Timeout, Carry)
@@ -41,7 +42,8 @@ def read_event(record: LedgerRecord) -> Fact:
     if type(found) is Carry and not has_valid_parts(found):
         raise UnreadableRecord("the snapshot's part numbers are not numbers")
     if (type(found) is StepEvent or type(found) is Resolution) and found.undo_arguments is not None:
-        _check_arguments(found.undo_arguments)
+        is_edit = type(found) is Resolution and found.decision is Decision.EDIT_ARGS
+        _check_arguments(found.undo_arguments, RESULT_BYTES_MAX if is_edit else ARGUMENTS_BYTES_MAX)
     return found
 
 
@@ -83,13 +85,14 @@ def _check_names(event: Fact) -> None:
             raise UnreadableRecord(f"{name} has {len(text)} characters; the limit is {NAME_CHARACTERS_MAX}")
 
 
-def _check_arguments(data: bytes) -> None:
+def _check_arguments(data: bytes, bytes_max: int) -> None:
     """Reject undo arguments that cannot be stored as text. The compensator parses the JSON and reports errors in it.
 
-    The size limit keeps a batch of undos within one record. Producers use at most a quarter of it.
+    The size limit keeps a batch of undos within one record. Producers use at most a quarter of it. A large edit stays
+    in the ledger.
     """
-    if len(data) > ARGUMENTS_BYTES_MAX:
-        raise UnreadableRecord(f"the undo arguments have {len(data)} bytes; the limit is {ARGUMENTS_BYTES_MAX}")
+    if len(data) > bytes_max:
+        raise UnreadableRecord(f"the undo arguments have {len(data)} bytes; the limit is {bytes_max}")
     try:
         text = data.decode()
     except ValueError as error:

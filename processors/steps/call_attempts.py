@@ -51,9 +51,10 @@ from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES, WAS_GONE
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
-from amends.schemas.payload.codec import holds_lost_value
+from amends.schemas.payload.placeholders import RESULT_REFERENCE
 from amends.schemas.rules.data_flow import IDS_MAX, RULES, bounded
 from amends.schemas.rules.retries import requested_delay_ms
+from amends.schemas.rules.truncation import lacks_undo_value
 
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
@@ -151,9 +152,10 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
     if event.decision is Decision.PRESENT:
         if not _is_known_better(step, event):
             arguments = event.undo_arguments
-            if not arguments or holds_lost_value(arguments) or _is_commanded(step):
-                arguments = step.undo_arguments
             holds_output = event.output_payload is not None or event.written is not None
+            if not arguments or lacks_undo_value(arguments, event.output_payload) or _is_commanded(step):
+                arguments = step.undo_arguments
+                holds_output &= RESULT_REFERENCE not in (arguments or b"")  # they refer to the earlier outcome
             step = replace(
                 step,
                 outcome_offset=offset if holds_output else step.outcome_offset,
@@ -280,7 +282,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     changes: dict[str, Any] = {}
     output = event.output_payload
     undo_arguments = event.undo_arguments
-    if undo_arguments is not None and holds_lost_value(undo_arguments):  # another producer's can hold a placeholder
+    if undo_arguments is not None and lacks_undo_value(undo_arguments, output):
         undo_arguments = None
     succeeded = event.status is _SUCCEEDED
     if event.status is _STARTED:
@@ -339,15 +341,24 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         changes["has_lasting_error"] = True
     if succeeded or event.status in (StepStatus.UNKNOWN, _STARTED):  # a new attempt may commit, and leave no outcome
         changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
-    if undo_arguments is None:
-        return changes
-    reads = contract is not None and contract.captures
-    if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
+    if undo_arguments is not None and _takes_arguments(step, event, contract):
         changes["undo_arguments"] = undo_arguments
         changes["generated_id"] = event.generated_id
+    elif RESULT_REFERENCE in (step.undo_arguments or b""):  # they refer to the earlier outcome
+        changes.pop("outcome_offset", None)
+    if undo_arguments is None:
+        return changes
     if succeeded and step.outcome_offset != NOWHERE and _names_second_effect(step, event, contract):
         changes["replaced_offset"] = step.outcome_offset
     return changes
+
+
+def _takes_arguments(step: Step, event: StepEvent, contract: Contract | None) -> bool:
+    """Whether an event's undo arguments become the step's. A repeat may have captured the first attempt's write."""
+    if step.undo_arguments is None:
+        return True
+    reads = contract is not None and contract.captures
+    return event.status is _SUCCEEDED and not (reads and _has_sent_before(step, event))
 
 
 def _names_second_effect(step: Step, success: StepEvent, contract: Contract | None) -> bool:

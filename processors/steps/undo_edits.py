@@ -5,6 +5,7 @@
   the old result. The ledger must therefore show that no attempt of the old generation can have taken effect.
 - The undo stores the new arguments, the operator and the decision's offset, separately from the call's own undo
   arguments. The edit does not apply to an effect that is discovered after the undo has closed.
+- Large arguments stay in the decision's event, from which the compensator reads them.
 - A rejected edit changes only the incident, which tells the operator why it was rejected.
 """
 
@@ -17,8 +18,11 @@ from amends.processors.model.undo_window import CLOSED
 from amends.processors.steps.operator_decisions import matches_version, regrant_undo
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Party, Resolution
+from amends.schemas.payload.codec import encode_payload
+from amends.schemas.payload.placeholders import EDITED_AT
 from amends.schemas.rules.incident_decisions import decisions_for, why_invalid_arguments
 
+_COPIED_BYTES_MAX: Final = 4_096
 _REFUSED: Final = "; the other arguments that "
 
 
@@ -30,8 +34,10 @@ def apply_edit(step: Step, event: Resolution, contract: Contract | None, offset:
     why = _obstacle(step, undo, event, contract)
     if why is not None:
         return _refused(step, event, why)
-    given = (event.undo_arguments or b"").decode()
-    edited = replace(undo, edited_by=truncate_text(event.by), edited_offset=offset, edited_arguments=given)
+    given = event.undo_arguments or b""
+    if len(given) > _COPIED_BYTES_MAX:
+        given = encode_payload({EDITED_AT: offset})
+    edited = replace(undo, edited_by=truncate_text(event.by), edited_offset=offset, edited_arguments=given.decode())
     return regrant_undo(step, edited, event.by, contract, at_ms, fresh=True)
 
 

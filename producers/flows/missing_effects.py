@@ -28,19 +28,21 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.outcome import Call, Limits, build_outcome
 from amends.schemas._record import replace
+from amends.schemas.contract import Contract
 from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import contains_not_kept, decode_payload
 from amends.schemas.rules.repeats import Write
+from amends.schemas.serialization.codec import decode_as
 from amends.tools.answers import AlreadyUndone, InUse, NothingToUndo, Present, StillThere, Undone
-from amends.tools.arguments.expressions import MISSING
+from amends.tools.arguments.expressions import MISSING, follow_references
 from amends.tools.definition.handlers import Handler
 from amends.tools.http_errors import is_unavailable
 from amends.tools.step import step_from_facts
 
 logger = logging.getLogger(__name__)
 
-SETTLING_MS_MAX = 10_000
-"""The longest that a retry waits for the rest of a call's `settles_in`. If more is left, the call is replayed."""
+ASK_AGAIN_MS = 5_000
+"""How often a retry asks for an effect that is missing while its call's `settles_in` lasts."""
 
 _GONE = Undone | AlreadyUndone | NothingToUndo
 
@@ -51,14 +53,14 @@ def is_gone_flow(call: Call, made: Write) -> Generator[Effect, Any, bool]:
     if verify is None or made.outcome is None or not made.has_succeeded:
         return False
     ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made))
-    now: Instant = yield ReadClock()
-    settling_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms - now.wall_ms
-    if settling_ms > SETTLING_MS_MAX or not isinstance((yield from ask()), _GONE):
-        return False
-    if settling_ms <= 0:
-        return True
-    yield AwaitReport(0, lambda _: False, settling_ms)
-    return isinstance((yield from ask()), _GONE)
+    settled_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms
+    while True:
+        now: Instant = yield ReadClock()
+        if not isinstance((yield from ask()), _GONE):
+            return False
+        if now.wall_ms >= settled_ms:
+            return True
+        yield AwaitReport(0, lambda _: False, min(settled_ms - now.wall_ms, ASK_AGAIN_MS))
 
 
 def is_cancelled_flow(call: Call, sent: Write, limits: Limits) -> Generator[Effect, Any, bool]:
@@ -130,4 +132,5 @@ def _run_verify(verify: Handler, made: Write) -> object:
     arguments = decode_payload(made.outcome.undo_arguments or started.undo_arguments or b"{}")
     if contains_not_kept(arguments):
         return None
-    return verify.call(arguments, key="", step=step_from_facts(started, made.outcome, key=forward_key(started.step_id)))
+    step = step_from_facts(started, made.outcome, key=forward_key(started.step_id))
+    return verify.call(follow_references(decode_as(Contract, started.contract), arguments, step), key="", step=step)

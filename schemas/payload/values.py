@@ -38,6 +38,7 @@ from amends.schemas.payload.placeholders import (
     NotKept,
     Opaque,
     Reference,
+    ResultReference,
     SecretDigest,
     UnreadablePayload,
 )
@@ -243,6 +244,7 @@ _SCALARS: dict[type, Callable[[Any], Any]] = {
     Cut: _of_not_kept,
     SecretDigest: _of_not_kept,
     Reference: lambda value: {FORM: "reference", **dataclasses.asdict(value)},
+    ResultReference: lambda value: {FORM: "result", **dataclasses.asdict(value)},
 }
 
 _SUBCLASSES: tuple[tuple[Any, Callable[[Any], Any]], ...] = (
@@ -279,7 +281,13 @@ _READERS: dict[str, Callable[[Any], Any]] = {
     "int": lambda value: int(value, 16),
     "text": lambda value: base64.b64decode(value, validate=True).decode("utf-8", "surrogatepass"),
 }
-_MARKS: dict[str, type] = {"opaque": Opaque, "cut": Cut, "secret": SecretDigest, "reference": Reference}
+_MARKS: dict[str, type] = {
+    "opaque": Opaque,
+    "cut": Cut,
+    "secret": SecretDigest,
+    "reference": Reference,
+    "result": ResultReference,
+}
 
 
 def from_json_value(value: Any) -> Any:

@@ -7,6 +7,9 @@ from dataclasses import replace
 
 from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import digest
+from amends.schemas.payload.codec import holds_lost_value, is_cut
+from amends.schemas.payload.placeholders import RESULT_REFERENCE
+from amends.schemas.text import valid_text
 
 RESOURCE_IDS_MAX = 100
 
@@ -22,9 +25,14 @@ def without_output[Event: Fact](event: Event) -> Event:
             return event
 
 
+def lacks_undo_value(arguments: bytes, output: bytes | None) -> bool:
+    """Return whether an event's undo arguments have a placeholder, or refer to a result that it does not hold whole."""
+    return holds_lost_value(arguments) or (RESULT_REFERENCE in arguments and (output is None or is_cut(output)))
+
+
 def text_of(value: object, characters_max: int) -> str:
     """Return `str(value)` as valid UTF-8, truncated to `characters_max`."""
-    return str(value).encode("utf-8", "backslashreplace").decode()[:characters_max]
+    return valid_text(str(value)[:characters_max])
 
 
 def whole_ids(
@@ -32,8 +40,8 @@ def whole_ids(
 ) -> dict[str, str]:
     """Return up to `RESOURCE_IDS_MAX` external resource ids, converted to strings.
 
-    An id that is too long is dropped, because a truncated id would be a different id.
+    An id that is too long or is not valid Unicode is dropped, because a repaired id would be a different id.
     """
     given = list(ids.items())[:RESOURCE_IDS_MAX]
     texts = {to_text(name, characters_max): to_text(value, characters_max + 1) for name, value in given}
-    return {name: text for name, text in texts.items() if len(text) <= characters_max}
+    return {name: text for name, text in texts.items() if len(text) <= characters_max and "\ufffd" not in text}

@@ -6,7 +6,7 @@ import pytest
 from tests.support.pipeline import memory_pipeline
 
 from amends.schemas.payload import decode_payload
-from amends.tools import StillThere, Undone, reversible
+from amends.tools import Step, StillThere, Undone, reversible
 from amends.tools.arguments.expressions import follow_references
 
 
@@ -72,7 +72,7 @@ def test_another_image_is_never_passed_for_the_one_referred_to(pipeline):
         write("a", "new")
     arguments = decode_payload(pipeline.steps("w")[0].undo_arguments)
     with pytest.raises(ValueError, match="does not hold"):
-        follow_references(write.tool.contract, arguments, {"path": "a"}, "y" * 5_000)
+        follow_references(write.tool.contract, arguments, Step("w", "s", "t", "", "", {}, captured="y" * 5_000))
 
 
 @pytest.mark.parametrize("writes", ["", "input.text"], ids=["read", "declared"])

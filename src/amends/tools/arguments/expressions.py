@@ -8,10 +8,10 @@ serializable), all the arguments stay unresolved, with a reason. Expressions tha
 `output.id || input.id` would otherwise pick the wrong value. An encrypted secret resolves to its digest, which the
 compensator replaces with the decrypted value.
 
-State and commands hold at most `ARGUMENTS_BYTES_MAX` of arguments. A large one that comes from the input or the
-before-image is recorded as a `Reference`, and the compensator evaluates its expression again on the recorded step.
+State and commands hold at most `ARGUMENTS_BYTES_MAX` of arguments. A large one is recorded as a `Reference`, and the
+compensator evaluates its expression again on the recorded step. It then needs a result that was recorded whole.
 
-That limit is 4 KiB. Expressions are checked at import. For unresolved arguments, the agent logs a warning when the call
+Expressions are checked at import. For unresolved arguments, the agent logs a warning when the call
 returns, and a rollback opens an incident that quotes it. A parameter with a default may stay without a value. A
 parameter annotated `Step` receives the whole step, and such an undo waits for the call's outcome. The probe is also
 asked if a successful call's result lacks an argument of the undo.
@@ -47,12 +47,14 @@ from amends.schemas.payload.codec import (
     opaque_in,
 )
 from amends.schemas.payload.encrypted import encrypted_parameters
-from amends.schemas.payload.placeholders import Reference
+from amends.schemas.payload.placeholders import Reference, ResultReference
 from amends.tools.arguments.live_objects import LiveObject, id_class_in, leaves, searchable
+from amends.tools.step import Step
 
 ROOTS = ("input", "output", "captured", "external_resource_ids")
 OUTCOME_ROOTS = frozenset({"output", "external_resource_ids"})
 ARGUMENTS_BYTES_MAX = 4_096
+_REFERENCE_BYTES = 128  # a reference to a smaller value would save nothing
 SEARCH_ERRORS = (JMESPathError, ArithmeticError, TypeError, ValueError, RecursionError)
 """The exceptions that an expression can raise on unexpected data."""
 # A name has at most one short number, at the end of a word: "s3_key", but not "sk_4eC39H".
@@ -253,12 +255,13 @@ def resolve(
                 text = contract.undo.arguments[name]
                 return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {_type_name(lost)}")
     if len(data) > ARGUMENTS_BYTES_MAX:
-        data = _with_references(contract.undo.arguments, arguments, input, captured)
+        recorded = {**root, "input": decoded_form(input), "output": None if output is MISSING else decoded_form(output)}
+        data = _with_references(contract.undo.arguments, arguments, recorded)
     if len(data) > ARGUMENTS_BYTES_MAX:
         largest = max(arguments, key=lambda name: len(encode_payload(arguments[name])))
         return Unresolved(
-            f"the arguments are {len(data)} bytes, over {ARGUMENTS_BYTES_MAX}: pass ids, not contents; the largest is "
-            f"{largest} = {contract.undo.arguments[largest]}"
+            f"{largest} = {contract.undo.arguments[largest]} is too large to copy, and is not in the recorded data: "
+            "pass and return plain data"
         )
     return Resolved(arguments, data, id_classes)
 
@@ -319,41 +322,41 @@ def _reference_to(value: object) -> Reference:
     return Reference(len(encode_payload(value)), sha256(canonical(value, exact_text=True)).hexdigest())
 
 
-def _from_started(text: str, input: object, captured: object) -> object:
-    """Evaluate an expression on what the step's STARTED event holds, or return None if that is not enough."""
+def _find_recorded(text: str, root: Mapping[str, Any]) -> object:
     try:
-        return None if needs_outcome_for(text) else search(text, {"input": input, "captured": captured})
+        return search(text, root)
     except SEARCH_ERRORS:
         return None
 
 
-def _with_references(texts: Mapping[str, str], arguments: Mapping[str, Any], input: object, captured: object) -> bytes:
-    """Encode the arguments, replacing the largest ones that STARTED holds with references until the rest fits."""
+def _with_references(texts: Mapping[str, str], arguments: Mapping[str, Any], root: Mapping[str, Any]) -> bytes:
+    """Encode the arguments, replacing the largest ones that the step's events hold with references until they fit.
+
+    The result comes last, because only it can turn out to be too large for the ledger.
+    """
     kept = dict(arguments)
-    input = decoded_form(input)
-    captured = decoded_form(captured)
     references = {name: _reference_to(value) for name, value in arguments.items() if not contains_not_kept(value)}
-    for name in sorted(references, key=lambda name: -references[name].payload_bytes):
-        if _reference_to(_from_started(texts[name], input, captured)) == references[name]:
-            kept[name] = references[name]
+    for name in sorted(references, key=lambda name: (needs_outcome_for(texts[name]), -references[name].payload_bytes)):
+        found = _reference_to(_find_recorded(texts[name], root))
+        if found == references[name] and found.payload_bytes > _REFERENCE_BYTES:
+            kept[name] = ResultReference(found.payload_bytes, found.digest) if needs_outcome_for(texts[name]) else found
             if len(encode_payload(kept)) <= ARGUMENTS_BYTES_MAX:
                 break
     return encode_payload(kept)
 
 
-def follow_references(
-    contract: Contract | None, arguments: Mapping[str, Any], input: object, captured: object
-) -> dict[str, Any]:
+def follow_references(contract: Contract | None, arguments: Mapping[str, Any], step: Step) -> dict[str, Any]:
     """Return an undo's decoded arguments with each `Reference` replaced by the value from the recorded step.
 
     Raises:
         ValueError: The step does not hold the value that was referred to.
     """
     texts = {} if contract is None or contract.undo is None else contract.undo.arguments
+    root = {name: getattr(step, name) for name in ROOTS}
     whole = dict(arguments)
     for name, value in arguments.items():
         if isinstance(value, Reference):
-            whole[name] = _from_started(texts[name], input, captured) if name in texts else None
+            whole[name] = _find_recorded(texts[name], root) if name in texts else None
             if _reference_to(whole[name]).digest != value.digest:
                 raise ValueError(f"the recorded step does not hold the undo's argument {name!r}")
     return whole

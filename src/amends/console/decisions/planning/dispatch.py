@@ -13,16 +13,17 @@ from amends.console.decisions.planning.plan import Plan
 from amends.console.decisions.planning.second_person import require_person
 from amends.schemas.attributes.decisions import ACCEPTED_RISK, ACCEPTED_RISK_KINDS
 from amends.schemas.commands import Incident
+from amends.schemas.payload.codec import RESULT_BYTES_MAX
 
 TEXT_CHARACTERS_MAX = 10_000
 RISK_CHARACTERS_MAX = 1_000
 
 
-def require_text(**texts: str | None) -> None:
+def require_text(characters_max: int = TEXT_CHARACTERS_MAX, /, **texts: str | None) -> None:
     """Raise Refused for a text that is too long for the ledger, or is not valid Unicode."""
     for name, text in texts.items():
-        if text is not None and len(text) > TEXT_CHARACTERS_MAX:
-            raise Refused(f"the {name} has {len(text)} characters, more than {TEXT_CHARACTERS_MAX}")
+        if text is not None and len(text) > characters_max:
+            raise Refused(f"the {name} has {len(text)} characters, more than {characters_max}")
         try:
             (text or "").encode()
         except UnicodeEncodeError:
@@ -40,7 +41,8 @@ def require_author(action: Action, by: str, reason: str) -> None:
 
 def plan_request(request: ActionRequest, context: Context) -> Plan:
     """Return the plan for a request. Raises Refused."""
-    require_text(id=request.id, evidence=request.evidence, arguments=request.arguments, savepoint=request.savepoint)
+    require_text(id=request.id, evidence=request.evidence, savepoint=request.savepoint)
+    require_text(RESULT_BYTES_MAX, arguments=request.arguments)
     if request.target is Target.INCIDENT:
         return plan_on_incident(request, context.find_incident(request.id.partition(".")[0]), context)
     planner = ACTIONS[request.action].on.get(request.target)
