@@ -100,7 +100,9 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
     if current == _as_stored(step.captured):
         if_reverted = describe(REVERTED) if is_known and not is_as_written else None
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
-    return MatchesAfterImage() if is_as_written else describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
+    if is_as_written:
+        return MatchesAfterImage(is_missing=seen is None)
+    return describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
 
 
 def _holds_any_change(current: object, written: object, captured: object) -> bool:

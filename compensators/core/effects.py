@@ -135,6 +135,8 @@ VerifyAnswer = IsUndone | IsStillThere | Inconclusive
 class MatchesAfterImage(Struct, frozen=True):
     """The resource holds the value that the call wrote."""
 
+    is_missing: bool = False  # that value is null, as after a deletion
+
 
 class MatchesBeforeImage(Struct, frozen=True):
     """The resource holds the value that it had before the call, so there is nothing to restore."""

@@ -20,7 +20,7 @@ The attempt is **released** if it belongs to this compensator but the plan may b
 - an operator has decided on this undo, or has retried or marked as undone another that may cover it;
 - an earlier generation turned out to be undone;
 - an earlier attempt turned out to have failed, which may have used up the retries;
-- the service turned out to have accepted an earlier attempt for later;
+- an earlier attempt turned out to have reported success, or to have been accepted for later;
 - another compensator has started an undo that may cover this one, or that this one may cover; or
 - the batch has stopped at an earlier undo.
 
@@ -39,7 +39,7 @@ from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.children import VERDICT
 from amends.schemas.attributes.lanes import WITHDRAWN
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
-from amends.schemas.attributes.undos import COVERED_BY
+from amends.schemas.attributes.undos import COVERED_BY, REPORTED_DONE
 from amends.schemas.commands import ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import (
     ACCEPTED,
@@ -146,6 +146,8 @@ def _stale_plan_reason(event: Fact | None, command: UndoCommand, entry: UndoEntr
             return f"generation {event.generation} turned out to be undone after the undo was planned"
         case UndoEvent(step_id=entry.step_id, status=UndoStatus.UNKNOWN) if not entry.polls and _is_accepted(event):
             return f"the service's acceptance of attempt {event.attempt} was recorded after the undo was planned"
+        case UndoEvent(step_id=entry.step_id) if REPORTED_DONE in event.attributes:
+            return f"the success of attempt {event.attempt} was recorded after the undo was planned"
         case UndoEvent(step_id=entry.step_id, generation=entry.generation, status=UndoStatus.FAILED):
             return f"attempt {event.attempt} turned out to have failed after the undo was planned"
         case _:

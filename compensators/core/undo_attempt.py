@@ -4,6 +4,9 @@ If an earlier attempt had an unknown outcome, `verify` runs first, and the handl
 there. `verify` also runs after the handler: if the service can be queried, the handler's report alone does not close
 the undo. Only a declared failure is FAILED. An undeclared exception, a timeout and "not yet" are UNKNOWN.
 
+A handler's success is written to the ledger before it is checked, because checks lag and compensators die. From then
+on the entry has `polls` set, so the undo is only checked again, unless the service still remembers its key.
+
 A `verify` that can tell whether others use the effect also runs before the first attempt (`guarded`). If they do, the
 attempt fails permanently, unless an operator has forced it.
 
@@ -28,6 +31,10 @@ A compare-and-restore undo reads the resource before it runs the handler:
 If the tool has no `verify`, the resource is read again after the handler. The comparison is not a lock: a write between
 the read and the handler is overwritten, unless the handler's own request is conditional. Values are compared as
 canonical JSON, because comparing timestamps would mean trusting the service's clock.
+
+A deleted record may come back under a new id, so a capture that still finds nothing says nothing about its restore.
+The handler's success then closes the undo (`NEW_ID`). After an unknown outcome, the restore runs again only if it has
+a key or a `verify`, or is declared to be naturally idempotent.
 """
 
 from __future__ import annotations
@@ -64,6 +71,7 @@ from amends.compensators.core.effects import (
     half_lease_elapsed,
     is_key_expired,
     wait_attributes,
+    write_until_acked,
 )
 from amends.compensators.core.handler_results import in_use_failure
 from amends.compensators.core.ownership import CLOSING
@@ -71,10 +79,12 @@ from amends.schemas.attributes.undos import (
     COVERED_BY,
     LATER_UPDATE,
     MAY_HAVE_MISSED,
+    NEW_ID,
     NO_EFFECT,
     PROVISIONAL,
     RECOUNT,
     REPORTED_DONE,
+    REPORTED_STEPS,
 )
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
@@ -91,6 +101,7 @@ _OVERWRITTEN = Failure(
     "the resource holds the value it had before the call, but that value may have been written by a later call of this "
     "workflow, whose undo is waiting for an operator. Resolve that undo first, then retry this one",
 )
+_RECREATED = IsUndone("the record is not under its old id, so it may have a new one", {NEW_ID: "true"})
 
 
 class ClaimedAttempt(Struct, frozen=True):
@@ -152,10 +163,11 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
     now_ms: int = yield ReadClock()
     if half_lease_elapsed(started_at_ms, now_ms, entry.lease_ms):
         return _late(member)
+    reported_done = entry.step_id in member.command.attributes.get(REPORTED_STEPS, "").split()
     must_check_first = entry.verify_first or entry.polls or entry.guarded
     if entry.verify is not None and must_check_first:
         within_ms = started_at_ms + entry.lease_ms - now_ms
-        answer: VerifyAnswer = yield AskVerify(member.command, entry, within_ms)
+        answer: VerifyAnswer = yield AskVerify(member.command, entry, within_ms, reported_done)
         outcome = _outcome_before_handler(member, answer)
         if outcome is not None:
             return outcome
@@ -168,6 +180,11 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
         is_overruled = isinstance(shows, MatchesNeitherImage) and entry.overwrites == shows.current_digest != ""
         if not isinstance(shows, MatchesAfterImage) and not is_overruled:
             return _outcome_without_restore(member, shows)
+        is_blind = shows == MatchesAfterImage(is_missing=True) and entry.verify is None
+        if is_blind and reported_done:
+            return _verified(member.event(UndoStatus.UNDONE), _RECREATED)
+        if is_blind and entry.verify_first and entry.idempotency is Idempotency.NEITHER:
+            return _not_yet(member, "the record is missing, but it may have been created again under a new id")
         if entry.polls:
             return _not_yet(member, "the resource still holds the value that the call wrote")
         now_ms = yield ReadClock()
@@ -242,7 +259,7 @@ def _outcome_without_restore(
 
 
 def _not_yet(member: ClaimedAttempt, evidence: str, cause: IsStillThere | None = None) -> UndoEvent:
-    message = "the undo was sent earlier, and the service has not finished it yet"
+    message = "the undo may have been sent earlier, but the service does not show it yet"
     if evidence:
         message += f": {evidence}"
     return member.event(UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), cause=cause)
@@ -280,7 +297,10 @@ def _as_event(member: ClaimedAttempt, result: CallAnswer) -> UndoEvent:
 
 
 def _verify_after(member: ClaimedAttempt, outcome: UndoEvent) -> Steps[UndoEvent]:
-    """Confirm the handler's success with the service."""
+    """Record the handler's success, and then confirm it with the service."""
+    if outcome.status is UndoStatus.UNDONE:
+        report = member.event(UndoStatus.STARTED, evidence="it has reported success", warnings={REPORTED_DONE: "true"})
+        yield from write_until_acked((report,))
     checked = _verified(outcome, (yield from _check_settled(member, reported_done=True)))
     if checked.status is UndoStatus.UNKNOWN:
         return replace(checked, attributes={**checked.attributes, REPORTED_DONE: "true"})
@@ -311,6 +331,8 @@ def _check_undone(member: ClaimedAttempt, reported_done: bool) -> Steps[VerifyAn
     match shows:
         case MatchesBeforeImage():
             return IsUndone(shows.evidence)
+        case MatchesAfterImage(is_missing=True) if reported_done:
+            return _RECREATED
         case MatchesAfterImage():
             return IsStillThere("the resource still holds the value that the call wrote")
         case MatchesNeitherImage():
@@ -328,7 +350,8 @@ def _verified(claimed: UndoEvent, answer: VerifyAnswer) -> UndoEvent:
         return replace(claimed, verified=True)
     if isinstance(answer, IsUndone):  # warnings refer to the evidence, so they are replaced with it
         kept = {name: text for name, text in claimed.attributes.items() if name not in (LATER_UPDATE, RECOUNT)}
-        return replace(claimed, verified=True, evidence=answer.evidence, attributes={**kept, **answer.attributes})
+        attributes = {**kept, **answer.attributes}
+        return replace(claimed, verified=answer is not _RECREATED, evidence=answer.evidence, attributes=attributes)
     finding = "still there" if isinstance(answer, IsStillThere) else "unknown"
     error = None if isinstance(answer, IsStillThere) else answer.error
     evidence = f"verify says {finding}" + (f": {answer.evidence}" if answer.evidence else "")

@@ -2,6 +2,9 @@
 
 A job creates a meeting, deletes it and fails. The deletion's undo creates the meeting again, under a new id, so the
 first call's undo finds nothing. If the application has asked for the rollback, its receipt says so instead.
+
+If the deletion's capture has shown that the old id is gone (`NEW_ID`), no answer of the first call's undo is believed,
+because a deletion by id also reports success when it finds nothing.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.same_record import works_on_record_of
 from amends.processors.model.state import PRESENT, UNDONE, Step
+from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import with_incident
 from amends.schemas.contract import may_change_id
@@ -29,6 +33,24 @@ def after_nothing_found(workflow: WorkflowView, step: Step, offset: int, at_ms: 
             )
             return with_incident(step, "contradiction", reason, offset, at_ms)
     return step
+
+
+def note_new_id(workflow: WorkflowView, deletion: Step) -> None:
+    """Note on the earlier calls on a deleted record that it has come back under a new id."""
+    for step in workflow.steps[: deletion.number]:
+        if works_on_record_of(deletion, step, workflow.contract_of(step)):
+            workflow.put(with_notes(step, recreated_by=deletion.tool_name))
+
+
+def after_old_id(step: Step, offset: int, at_ms: int) -> Step:
+    """Return the step, with an incident if the event at `offset` has closed an undo that used an outdated id."""
+    if step.undo is None or step.undo.over_offset != offset:
+        return step
+    reason = (
+        f"the undo of {step.notes.recreated_by} has re-created the record, and the old id no longer finds it. If the "
+        f"undo of {step.tool_name} has used that id, the effect remains under the new one"
+    )
+    return with_incident(step, "contradiction", reason, offset, at_ms)
 
 
 def _may_have_changed_id(workflow: WorkflowView, later: Step, step: Step) -> bool:

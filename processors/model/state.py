@@ -175,6 +175,7 @@ class Undo(Record, array_like=True, gc=False):
     partial_warnings: UndoWarnings = NO_WARNINGS  # those in `partial`
     yields_to_repeat: bool = False  # `last_error` is the report about `made_again_by`
     excused: int = 0  # how many of the `spent` attempts have failed because of an outage (`steps.outages`)
+    reported_done: bool = False  # its handler has reported success, so only a key makes another request safe
 
 
 class StoredIncident(Record, array_like=True, gc=False):
@@ -208,6 +209,7 @@ class Notes(NamedTuple):
     resend_refusal: str | None = None  # why a compensator last refused to send it again
     unresolved: str | None = None  # why the agent could not resolve its undo's arguments, until an incident quotes that
     maybe_reverted_by: str | None = None  # an operator who may have reverted it by hand (`manual_reverts`)
+    recreated_by: str | None = None  # the later tool whose undo has given its record a new id (`missed_records`)
 
 
 NO_NOTES: Final = Notes()
@@ -294,6 +296,7 @@ class Step(Record, array_like=True, gc=False):
     replaced_offset: int = NOWHERE  # an output for another effect than the last one, until that is reported
     is_harmless: bool = False  # its job has caught its error, and its effect would need no report (`caught_errors`)
     later_writers: tuple[tuple[str, bool], ...] = ()  # (workflow id, whether it is below the parent); `later_writes`
+    is_unclaimed: bool = False  # an agent has begun it after it was replaced (`replaced_agents`)
 
     @property
     def awaits_review(self) -> bool:

@@ -34,6 +34,7 @@ from amends.processors.model.step_queries import (
     outstanding_status,
     stays_on_request,
 )
+from amends.processors.steps.undo_attempts import shows_whether_undone
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
@@ -50,6 +51,10 @@ _RETRY_KEEPS_KEY = (
     "retry with --no-effect to take a new key."
 )
 _SAFE_TO_REPEAT = "An attempt may have taken effect, but repeating this undo does not undo the call twice."
+_RETRY_ONLY_CHECKS = (
+    "An attempt may have taken effect. A retry checks first, and never repeats an undo that has reported success or "
+    "may have re-created a record. If the service shows that none did or still can, retry with --no-effect to send it."
+)
 _NO_KEY_TO_FIND = (
     "An attempt may have taken effect. Look for it at the service by the undo's arguments and time, because there is "
     "no key to look up. A retry that could undo the call twice needs --accept-risk."
@@ -299,6 +304,8 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
             if incident.closed_at_ms is None and Decision.RETRY in decisions_for(incident.kind):
                 if key:
                     parts.append(_RETRY_KEEPS_KEY if step.undo.doubt else _RETRY_CHANGES_KEY)
+                elif step.undo.doubt and contract is not None and shows_whether_undone(contract):
+                    parts.append(_RETRY_ONLY_CHECKS)
                 elif step.undo.doubt:
                     terms = None if contract is None else contract.undo
                     is_natural = terms is not None and terms.idempotency is Idempotency.NATURAL

@@ -52,7 +52,15 @@ from amends.processors.steps.reconciliation import (
 from amends.processors.steps.undo_attempts import safe_retry_ends_ms, shows_whether_undone
 from amends.schemas.attributes.chats import PROBE_FIRST
 from amends.schemas.attributes.undo_requests import RESEND_UNDO_FOR
-from amends.schemas.attributes.undos import AFTER_UNDO, DOUBTED, PROVISIONAL, UNCHANGED, VERIFY_ARGUMENTS
+from amends.schemas.attributes.undos import (
+    AFTER_UNDO,
+    ASSUMES_NATURAL,
+    DOUBTED,
+    PROVISIONAL,
+    REPORTED_STEPS,
+    UNCHANGED,
+    VERIFY_ARGUMENTS,
+)
 from amends.schemas.attributes.workflows import TENANT
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import COMPARE, PYTHON, Contract, Idempotency, ProbeTerms, UndoTerms, lane_of
@@ -264,6 +272,9 @@ def _run(workflow: Workflow, run: UndoBatch, as_of: int, now_ms: int) -> UndoCom
     # idempotent, and for one that another undo covers.
     safe = all(e.idempotency is not Idempotency.NEITHER and not e.covered_by for e in entries)
     has_lost_answer = ATTEMPT_UNKNOWN in [attempt.state for step, _ in run for attempt in step.attempts]
+    attributes = {PROVISIONAL: "true"} if has_lost_answer else {}
+    if reported := [step.step_id for step, _ in run if step.undo and step.undo.reported_done]:
+        attributes[REPORTED_STEPS] = " ".join(reported)
     return UndoCommand(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
@@ -274,7 +285,7 @@ def _run(workflow: Workflow, run: UndoBatch, as_of: int, now_ms: int) -> UndoCom
         at_once=safe and len(entries) > 1,
         timestamp_ms=now_ms,
         traceparent=header.traceparent,
-        attributes={PROVISIONAL: "true"} if has_lost_answer else {},
+        attributes=attributes,
         whole=any(rollback.is_whole for rollback in header.rollbacks),
     )
 
@@ -283,11 +294,12 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     """Build the command entry for the granted attempt of a step's undo."""
     undo = step.undo or Undo()
     terms = contract.undo or UndoTerms(handler=step.tool_name, lane="default")
-    idempotency = terms.idempotency
+    idempotency = Idempotency.NEITHER if ASSUMES_NATURAL in contract.attributes else terms.idempotency
     compares = contract.restores == COMPARE
     is_used = idempotency is Idempotency.KEY and undo.first_opened_at_ms > 0
     if is_used and not is_key_remembered(terms, undo.first_opened_at_ms, now_ms):
         idempotency = Idempotency.NEITHER  # a key that the service has forgotten prevents no second effect
+    is_sent = now_ms < undo.accepted_until_ms or (undo.reported_done and idempotency is not Idempotency.KEY)
     guarded = contract.verify is not None and contract.verify.guards
     covered_by = tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else ()
     # The before-image shows that another writer has reverted the call only if no attempt of this undo may have done so.
@@ -317,7 +329,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         compares=compares,
         unsettled=unsettled,
         overwritten=compares and _is_overwritten(workflow, step),
-        polls=now_ms < undo.accepted_until_ms and shows_whether_undone(contract),
+        polls=is_sent and shows_whether_undone(contract),
         not_after_ms=safe_retry_ends_ms(undo, contract),
         covered_by=covered_by,
         guarded=guarded,

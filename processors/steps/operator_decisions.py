@@ -5,6 +5,8 @@
 - `retry` makes an abandoned undo due again and resets its retry limits. It starts a new generation, and so uses a new
   idempotency key, if the old key was used and is known to have had no effect, or the operator confirms that it had
   none (`ALLOWS_NEW_KEY`).
+- An undo that has reported success is only checked again, unless the operator confirms that it had no effect, or forces
+  it over the value that its check has found.
 - A forced `retry` overrules the danger for which an undo was withheld, which no other retry can, or another writer's
   change. The second holds until the next decision, and only for the value that the operator saw.
 - `mark_undone` and `accept_loss` close the undo. While an attempt is open they wait for it to end, and UNDONE takes
@@ -59,6 +61,8 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
         forced = event.forced and find_open_incident(step.incidents, "changed_since") is not None
         if ALLOWS_NEW_KEY in event.attributes:
             undo = replace(undo, doubt=False, done_from_attempt=NOWHERE)
+        if forced or ALLOWS_NEW_KEY in event.attributes:
+            undo = replace(undo, reported_done=False)
         fresh = not undo.doubt and bool(undo.started)
         return regrant_undo(step, undo, event.by, contract, at_ms, fresh=fresh, forced=forced) if possible else step
     if event.decision not in (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS) or undo.state in CLOSED_UNDO:

@@ -21,6 +21,8 @@ Retries:
 - RELEASED and DEFERRED sent nothing and do not count. Nor do the attempts that an outage excuses (see `outages`).
 - An UNKNOWN attempt may have taken effect, so the next attempt checks first (`doubt`). If the service can neither be
   queried nor safely receive the request again, the undo is abandoned at once.
+- Once the handler has reported success (`reported_done`), further attempts only check, unless the service remembers
+  the key. If no check confirms it within the same limits, the undo is abandoned.
 - A permanent failure because the value has changed since the call opens a `changed_since` incident rather than
   `undo_failed`, because nothing is wrong with the service.
 - The generation, and with it the idempotency key, changes only when the service has permanently rejected the key, when
@@ -252,6 +254,8 @@ def abandoned_at_ms(undo: Undo, contract: Contract | None) -> int | None:
 def _apply_started(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms: int) -> Step:
     if event.generation != undo.generation:
         return step
+    if REPORTED_DONE in event.attributes:
+        return replace(step, undo=replace(undo, reported_done=True))
     changes: dict[str, Any] = {}
     if not undo.started or all(attempt != event.attempt for attempt, _ in undo.started):
         changes["started"] = (*undo.started, (event.attempt, offset))[-_STARTED_KEPT_MAX:]
@@ -508,6 +512,8 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
 def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind: str = UNDO_FAILED) -> Step:
     if undo.pending:  # an operator has already decided, while the attempt was running
         return close_by_operator(step, undo, offset, at_ms)
+    if undo.reported_done:
+        reason = f"the undo has run and reported success, but no check has confirmed that ({undo.last_error})"
     dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, owner="", is_held_back=False)
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms)
 
@@ -539,7 +545,9 @@ def _schedule_retry(
 
 def _with_new_key(undo: Undo) -> Undo:
     """Start the next generation. Any doubt remains, so that `verify` runs once more before the new key is sent."""
-    undo = replace(undo, generation=undo.generation + 1, attempt=0, started=(), first_opened_at_ms=0)
+    undo = replace(
+        undo, generation=undo.generation + 1, attempt=0, started=(), first_opened_at_ms=0, reported_done=False
+    )
     if not undo.doubt:
         return undo
     return replace(undo, done_from_attempt=NOWHERE, accepted_attempt=NOWHERE, accepted_until_ms=0)

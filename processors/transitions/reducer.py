@@ -17,7 +17,14 @@ from __future__ import annotations
 import dataclasses
 from typing import Final
 
-from amends.processors.aggregate import doubted_refusals, late_findings, missed_records, retried_calls, undo_rechecks
+from amends.processors.aggregate import (
+    doubted_refusals,
+    late_findings,
+    missed_records,
+    replaced_agents,
+    retried_calls,
+    undo_rechecks,
+)
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state import (
@@ -53,7 +60,7 @@ from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.attributes.decisions import IF_OPEN, IF_UNKNOWN, IN_ADVANCE, KIND
 from amends.schemas.attributes.lookups import PART, PARTS
 from amends.schemas.attributes.undo_requests import FINDING
-from amends.schemas.attributes.undos import AFTER_UNDO, DOUBTED, MAY_HAVE_MISSED, PROVISIONAL, UNCHANGED
+from amends.schemas.attributes.undos import AFTER_UNDO, DOUBTED, MAY_HAVE_MISSED, NEW_ID, PROVISIONAL, UNCHANGED
 from amends.schemas.attributes.workflows import IF_BEGUN_BY
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
@@ -265,6 +272,8 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         step = replace(step, contract=contract)
     declared = workflow.contract_of(step)
     after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
+    if workflow.header.resumptions:
+        after = replaced_agents.note_sender(workflow, step, after, event)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
     may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.is_doubted)
@@ -337,7 +346,11 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
         return
     contract = workflow.contract_of(step)
     after = undo_attempts.apply_undo_event(step, event, contract, offset, at_ms)
-    if MAY_HAVE_MISSED in event.attributes:
+    if NEW_ID in event.attributes:
+        missed_records.note_new_id(workflow, step)
+    if step.notes.recreated_by:
+        after = missed_records.after_old_id(after, offset, at_ms)
+    elif MAY_HAVE_MISSED in event.attributes:
         after = missed_records.after_nothing_found(workflow, after, offset, at_ms)
     if PROVISIONAL in event.attributes:
         after = undo_rechecks.after_undo(after, contract, offset, at_ms)

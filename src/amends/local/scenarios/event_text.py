@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.facts import (
     Decision,
@@ -49,7 +50,7 @@ class Narrator:
                 return _of_step(record)
             case WorkflowEvent():
                 return _of_workflow(record)
-            case UndoEvent():
+            case UndoEvent() if REPORTED_DONE not in record.attributes or record.status is not UndoStatus.STARTED:
                 begun = record.status is UndoStatus.STARTED
                 again = begun and self._again((record.step_id, record.generation, record.attempt))
                 return _of_undo(record, self.step_tools.get(record.step_id, record.tool_name), again)

@@ -153,7 +153,7 @@ def _check_when_the_handler_runs(
     elif before == "released" or not asks:
         assert harness.undo_facts() == ["s1 STARTED", "s1 RELEASED"]
     else:
-        assert len(harness.undo_facts()) == 2, "an owned attempt has one end"
+        assert sum(fact != "s1 STARTED" for fact in harness.undo_facts()) == 1, "an owned attempt has one end"
     for call in (effect for effect in harness.effects if isinstance(effect, CallUndo)):
         assert 0 < call.begin_within_ms <= LEASE_MS // 2
         assert call.end_within_ms - call.begin_within_ms == LEASE_MS // 2

@@ -24,6 +24,7 @@ from amends.console.decisions.retry import find_retryable_incidents
 from amends.processors.model.state import Step
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output.summaries import find_sent_key
+from amends.processors.steps.undo_attempts import shows_whether_undone
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
 from amends.schemas.rules import operator_actions
@@ -33,7 +34,7 @@ STEPS_MAX = 20
 
 _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the undo must run", "checkbox", True)
 _NO_EFFECT = ActionInput(
-    "no_effect", "The service shows that no earlier attempt took effect or still can: use a new key", "checkbox"
+    "no_effect", "The service shows that no earlier attempt took effect or still can: send it anew", "checkbox"
 )
 _OTHER_NAMES = ActionInput("other_names", "The undo now takes other argument names", "checkbox")
 
@@ -152,9 +153,11 @@ def _label_arguments(step: Step | None, history: RunHistory) -> str:
 
 
 def _may_need_new_key(step: Step, history: RunHistory) -> bool:
-    """Whether a retry would keep a key that an attempt of unknown outcome has sent."""
+    """Whether a retry would keep a key that an attempt of unknown outcome has sent, or might only check."""
     contract = None if history.workflow is None else history.workflow.contract_of(step)
-    return step.undo is not None and step.undo.doubt and bool(find_sent_key(step, contract))
+    if step.undo is None or not step.undo.doubt or contract is None:
+        return False
+    return shows_whether_undone(contract) or bool(find_sent_key(step, contract))
 
 
 def _describe_second_person(plan: Plan, context: Context) -> str:
