@@ -122,6 +122,7 @@ _MAY_BE_RENEWED = (
     "the same call was made before the resume with another secret, and it is unknown whether this one repeats it. "
     "Give the two calls one call_id if it does, and otherwise one each"
 )
+REPLAYED_MAX = 1_000
 UNRECORDED_TRIES_MAX = 100_000
 """How many tries that left no event, as in an outage of the ledger, a resumed agent can count past."""
 _MAY_BE_LATER_TRY = (
@@ -154,6 +155,7 @@ class CallLog:
         # step id -> why it is unclear whether a counted call that matches is the same
         self._doubts: dict[str, str] = {}
         self._renewed: set[str] = set()  # steps asked for with another secret, which are not met until they succeed
+        self._replayed: set[str] = set()  # the steps that have answered a call in place of a new attempt
         self._reported: set[str] = set()  # the tools for which this scope has caused a `duplicate_effect`
         # canonical call -> count and step of a later try that was matched early
         self._matched_early: dict[str, tuple[int, KnownStep]] = {}
@@ -245,6 +247,7 @@ class CallLog:
             identity += f"/{attempt}"  # its before-image needs a new step
             step = None
         if step is not None and known is not None:
+            self._replayed.add(step.step_id)
             self._own_keys.record(call, step)
             self.replay.note(step)
             self.replay.learn(call, step)
@@ -292,6 +295,11 @@ class CallLog:
         unanswered = {each.step_id for each in tuple(self._steps.values()) if each.is_unanswered}
         dropped = sorted(self.open_writes.dropped - unanswered)[:DROPPED_MAX]
         return " ".join(dropped if only_dropped else [*dropped, *sorted(unanswered)])
+
+    def describe_replayed(self) -> str:
+        """Return `REPLAYED`."""
+        steps = filter(None, map(self._steps.get, tuple(self._replayed)))
+        return " ".join(each.step_id for each in sorted(steps, key=KnownStep.sent_at)[-REPLAYED_MAX:])
 
     def _find_with_other_secret(self, call: Admit, wall_ms: int) -> KnownStep | None:
         """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
@@ -478,6 +486,7 @@ class CallLog:
             if not statuses or joins_the_request:
                 continue
             self._matched_as[admitted.call_id] = step.step_id
+            self._replayed.add(step.step_id)
             self.replay.learn(call, step)
             if call.contract.effect is not Effect.NONE:
                 self.replay.note(None)  # no earlier rollback has undone this call

@@ -86,3 +86,9 @@ CALLS_ABSENT = declare("calls_absent", "WorkflowEcho", LIST, "0.3.0")
 
 CALLS_PENDING = declare("calls_pending", "WorkflowEcho", LIST, "0.3.0")
 """The steps in `resolve` that are still running or being probed."""
+
+REPLAYED = declare("replayed", "WorkflowEvent", LIST, "1.0.0")
+"""On SUCCEEDED, the latest steps of other agents that this one has repeated without an event of its own.
+
+With it, the success leaves out the other calls that an agent has begun after it was replaced.
+"""

@@ -1,0 +1,51 @@
+"""Leave out of a success the calls that only an agent which had been replaced has made.
+
+Suppose that a worker stalls, and another takes its job over and books a train. The first one wakes, and books a flight
+before it hears of that. The flight stays, because its worker may have acted on it, and gets an `abandoned_call`.
+"""
+
+from __future__ import annotations
+
+from amends.processors.aggregate import abandoned_steps
+from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.state import ABSENT, NO_EFFECT, AttemptState, Step, replace
+from amends.processors.model.step_notes import with_notes
+from amends.processors.model.step_queries import call_status
+from amends.schemas.attributes.calls import REPLAYED
+from amends.schemas.facts import Party, StepEvent, WorkflowEvent
+from amends.schemas.keys import is_attempt_of
+from amends.schemas.rules.abandoned_calls import steps_in
+from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
+from amends.schemas.rules.versions import RULES_OF_1_0
+
+_REASON = "another agent made it after it had been replaced, and may rely on it"
+
+
+def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
+    """Return a step after an event, marked if an agent other than the owner has begun it."""
+    header = workflow.header
+    is_begun = len(after.attempts) > len(before.attempts) and (not before.attempts or call_status(before) is ABSENT)
+    is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
+    if is_begun and is_call and header.rules >= RULES_OF_1_0:
+        return replace(after, is_unclaimed=not is_attempt_of(event.attempt, header.instance))
+    return after
+
+
+def claim(workflow: Workflow, success: WorkflowEvent) -> None:
+    """Unmark the calls that the owner has replayed or made too. A success without `REPLAYED` includes all calls."""
+    names = set(steps_in(success.attributes, REPLAYED))
+    for step in workflow.steps:
+        sent = (each for each in step.attempts if each.state not in (AttemptState.FAILED, AttemptState.NOT_EXECUTED))
+        if any(is_attempt_of(each.name, workflow.header.instance) for each in sent):
+            names.add(step.call_digest)
+    for step in [each for each in workflow.steps if each.is_unclaimed]:
+        if REPLAYED not in success.attributes or names & {step.step_id, step.call_digest}:
+            workflow.put(replace(step, is_unclaimed=False))
+
+
+def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Leave the marked calls in place. Each is reported unless it proves to have had no effect."""
+    for step in [each for each in workflow.steps if each.is_unclaimed and each.effect is not NO_EFFECT]:
+        if not (step.number in workflow.marked or abandoned_steps.is_abandoned(step)):
+            step = with_notes(replace(step, optional=False), left_in_place=_REASON)
+            workflow.put(abandoned_steps.review(workflow, step, offset, at_ms))
