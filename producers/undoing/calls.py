@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
+from amends.schemas.attributes.calls import UNDO_UNRESOLVED
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Resolution, StepEvent
@@ -31,6 +32,11 @@ class Call(NamedTuple):
             return False
         return decode_as(Contract, self.started.contract).pivot is not False
 
+    @property
+    def why_unresolved(self) -> str:
+        """Why its result does not give the arguments of its undo, or ""."""
+        return self.outcome.attributes.get(UNDO_UNRESOLVED, "") if self.outcome else ""
+
     def as_change(self) -> Change:
         started = self.started
         state = UNCONFIRMED if self.is_unconfirmed and self.state is CallState.UNDOABLE else self.state.value
@@ -38,7 +44,8 @@ class Call(NamedTuple):
         label = read_label(started)
         is_in_rollback = self.state is CallState.PENDING and self.task.phase in TURNED_PHASES
         is_unconfirmed = self.is_unconfirmed and not is_in_rollback
-        return Change(started.tool_name, state, label, call_id, started, self.was_found, self.cause, is_unconfirmed)
+        cause = self.cause or (self.why_unresolved if self.state is CallState.FINAL else "")
+        return Change(started.tool_name, state, label, call_id, started, self.was_found, cause, is_unconfirmed)
 
 
 class Finding(NamedTuple):

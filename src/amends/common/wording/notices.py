@@ -58,6 +58,7 @@ UNDONE_BEFORE = "The last change had been undone already, so nothing more was un
 # --- a receipt --------------------------------------------------------------------------------------------------------
 
 NOT_FOUND = "not found"
+NOT_AUTOMATIC = "not automatic"
 HEADINGS = {
     "undone": "Undone",
     NOT_FOUND: "Nothing was found to undo for",
@@ -67,6 +68,7 @@ HEADINGS = {
     "unconfirmed": "Not confirmed yet",
     "stays": "Cannot be taken back",
     "final": "Done permanently, so this request cannot be undone",
+    NOT_AUTOMATIC: "Cannot be undone automatically, so this request stays",
 }
 """By the state of a `Change`, in the order in which a receipt lists them."""
 AFTER_REFUSAL = {**HEADINGS, "undoable": "Not undone"}  # someone may have overwritten it

@@ -165,7 +165,7 @@ select format('the guard does not apply to the excluded table %s, which %I may c
 from ({_GUARDED}) guarded, amends.tables
 where is_excluded and has_table_privilege(guarded.oid, relation, 'UPDATE, DELETE, TRUNCATE')
 union all
-select format('an undo cannot check the constraint %I, so each undo in %s needs an operator', name, relation)
+select format('an undo cannot check the constraint %I, so an undo in %s can need an operator', name, relation)
 from ({UNCHECKED}) unchecked
 where relation in (select coalesce(pg_partition_root(relation), relation) from amends.tables where is_covered)
 union all

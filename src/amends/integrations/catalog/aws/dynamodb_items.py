@@ -42,6 +42,7 @@ from amends.integrations.outgoing.boto.records import normalize_attribute
 from amends.schemas.payload.codec import Cut
 from amends.schemas.rules.data_flow import name_change
 from amends.tools import InUse, Present, Step, StillThere, Undone, Unknown, current_step
+from amends.tools._warned_answers import leave_to_operator
 from amends.tools.step import handled_step
 
 Entry = dict[str, Any]
@@ -228,7 +229,7 @@ def _find_doubt(
         return InUse("the call's response was lost, and another writer may have made the same change")
     may_be_repeated = count_lost_tries(step) and "TransactItems" not in step.input  # a transaction has a token
     if may_be_repeated and _count_applications(writes, before, items) - {1}:
-        return InUse("botocore repeated the update, so it may have changed a counter more than once")
+        return leave_to_operator("botocore repeated the update, so it may have changed a counter more than once")
     if reset := [name for each in zip(writes, before, items, strict=True) for name in _list_reset_counters(*each)]:
         return InUse(
             f"another writer has lowered, reset or removed the counter {', '.join(reset)} since the call, so it may no "

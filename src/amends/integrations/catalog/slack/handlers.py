@@ -36,6 +36,7 @@ from amends.integrations.catalog.service import (
 )
 from amends.integrations.outgoing.bodies import media_type, parse_request_body
 from amends.schemas.payload.codec import contains_not_kept
+from amends.tools._warned_answers import leave_to_operator
 from amends.tools.answers import Absent, AlreadyUndone, InUse, Present, StillThere, Undone, Unknown
 from amends.tools.runner import current_step, read_dry_check
 from amends.tools.step import Step
@@ -225,7 +226,7 @@ def undo_message(step: Step, channel: str, ts: str) -> AlreadyUndone | InUse | N
         except SlackRefusedError as error:
             if error.code not in _CANNOT_READ:
                 raise
-            return InUse(
+            return leave_to_operator(
                 f"the message was kept, because the token cannot read whether others have replied ({error.code}). Give "
                 "the app a history scope and add it to the channel, then retry"
             )

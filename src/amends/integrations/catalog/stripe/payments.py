@@ -52,6 +52,7 @@ from amends.integrations.catalog.stripe.refunds import (
     charge_of,
     is_paid_or_held,
 )
+from amends.tools._warned_answers import leave_to_operator
 from amends.tools.answers import InUse, NotUndone, StillThere, Undone
 from amends.tools.runner import current_step
 from amends.tools.step import Step
@@ -96,7 +97,9 @@ def undo_confirmation(step: Step) -> Reversal:
         if stripe.send_form("POST", build_path("v1", "payment_intents", intent["id"]), fields)["status"] in UNCONFIRMED:
             return Undone(f"{intent['id']} has to be confirmed again")
         if not current_step().forced:
-            return InUse(f"{intent['id']} still waits for the customer, and only cancelling it would stop that")
+            return leave_to_operator(
+                f"{intent['id']} still waits for the customer, and only cancelling it would stop that"
+            )
     elif not current_step().forced and (use := _find_later_capture(step, stripe, intent)):
         return InUse(use)
     return reverse_intent(stripe, intent, step.step_id)

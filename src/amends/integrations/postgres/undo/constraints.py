@@ -3,8 +3,8 @@
 The database still checks NOT NULL, CHECK, and the unique and exclusion constraints that are not deferrable. This module
 checks the deferrable ones, and foreign keys that compare by equality. Any other constraint holds the undo.
 
-A constraint trigger and a foreign key with `PERIOD` are such constraints, so each undo on their table waits for an
-operator.
+A constraint trigger and a foreign key with `PERIOD` are such constraints, so an undo on their table waits for an
+operator. A trigger holds only an undo that would fire it: one on INSERT does not hold the removal of a row.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ order by 1
 """
 # `conperiod` exists from PostgreSQL 18 on. A partition's copy of a constraint has the same name and root.
 UNCHECKED = """
-select distinct coalesce(pg_partition_root(relation), relation::regclass) as relation, conname::text as name
+select distinct coalesce(pg_partition_root(relation), relation::regclass) as relation, conname::text as name,
+    coalesce((select bit_or(tgtype) from pg_trigger where tgconstraint = c.oid and contype = 't'), -1) as events
 from pg_constraint c, unnest(array[conrelid, confrelid]) relation
 where relation <> 0 and conparentid = 0 and not case
     when contype in ('c', 'n') then true
@@ -48,6 +49,12 @@ where relation <> 0 and conparentid = 0 and not case
     else false end
 """
 """The query for the constraints that neither the database nor amends checks in an undo, with their tables."""
+# The bits of `tgtype` for an undo's DELETE (8), INSERT (4) and UPDATE (16). A changed key is both of the first two.
+_UNDO_EVENTS = f"""
+select case when bits & 12 = 12 then 28 else coalesce(bits, 28) end from (
+    select bit_or(case when {INSERTED} then 8 when n.after is null then 4 else 16 end) as bits
+    from {NET} n where n.relation = u.relation) net
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +86,10 @@ class _Constraint:
 
 
 def list_unchecked(database: Database, tables: Iterable[Table]) -> Iterator[str]:
-    """Yield a sentence for each constraint on these tables that an undo could break without noticing."""
+    """Yield a sentence for each constraint on these tables that restoring `NET` could break without noticing."""
     names = {table.oid: table.name for table in tables}
     query = f"select relation::oid, name from ({UNCHECKED}) u where relation = any({literal(list(names))}::oid[])"
-    for oid, name in read_definition(database, f"{query} order by 1, 2"):
+    for oid, name in database.execute(f"{query} and events & ({_UNDO_EVENTS}) <> 0 order by 1, 2").fetchall():
         yield f"an undo cannot check the constraint {name} for {names[oid]}"
 
 

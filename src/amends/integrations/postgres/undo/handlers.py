@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
-from amends.schemas.attributes.undo_requests import CULPRIT
+from amends.schemas.attributes.undo_requests import CULPRIT, FINDING
 from amends.schemas.later_updates import pack_evidence, unpack_evidence
-from amends.schemas.rules.undo_requests import DryCheck
+from amends.schemas.rules.undo_requests import CHANGED, FINAL, DryCheck
 from amends.tools import Step, current_step
 from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
@@ -146,7 +146,7 @@ def _check_dry(step: Step, check: DryCheck) -> Undone | InUse | NotUndone:
     """Try the undos of the request's later transactions and of this one. Commit only the marks of those put back."""
     from amends.integrations.postgres.database import DatabaseError, literal
     from amends.integrations.postgres.undo.dry_check import try_undos
-    from amends.integrations.postgres.undo.tables import ConflictError
+    from amends.integrations.postgres.undo.tables import ConflictError, DefinitionError
 
     tags = [str(uuid.UUID(each)) for each in check.later_tags]
     try:
@@ -166,7 +166,8 @@ def _check_dry(step: Step, check: DryCheck) -> Undone | InUse | NotUndone:
                     f"where tag = any({literal(put_back)}::uuid[]) and not is_undone"
                 )
     except ConflictError as conflict:
-        return InUseWithWarnings(str(conflict), attributes={CULPRIT: conflict.tag or _tag_of(step)})
+        finding = FINAL if isinstance(conflict, DefinitionError) else CHANGED
+        return InUseWithWarnings(str(conflict), attributes={CULPRIT: conflict.tag or _tag_of(step), FINDING: finding})
     except DatabaseError as error:
         return NotUndone(str(error), retry_after=error.retry_after)
     return Undone()
