@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, doubted_refusals, handled_requests, jobs_before_1_0, own_tables
+from amends.processors.aggregate import (
+    abandoned_steps,
+    doubted_refusals,
+    handled_requests,
+    jobs_before_1_0,
+    own_tables,
+    replaced_agents,
+)
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
@@ -98,6 +105,8 @@ def _closing_phase(workflow: Workflow) -> Phase:
 def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Evaluate a reported success, once no step is open or unknown and earlier rollbacks are complete."""
     header = workflow.header
+    if header.resumptions:
+        replaced_agents.leave_out(workflow, offset, at_ms)
     unsure = workflow.unsure if header.observe else workflow.expected()
     released = abandoned_steps.find_released(workflow) if header.rollbacks else set[int]()
     unsure = {number for number in unsure - released if not workflow.steps[number].handled}

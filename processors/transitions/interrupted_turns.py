@@ -6,7 +6,7 @@ from amends.processors.aggregate import cut_off_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, Step, replace
 from amends.processors.model.step_queries import call_status
-from amends.schemas.attributes.calls import ABANDONED
+from amends.schemas.attributes.calls import ABANDONED, REPLAYED
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.interrupted_turns import SETTLED
 
@@ -29,7 +29,7 @@ def build_success(workflow: Workflow) -> WorkflowEvent:
         workflow.header.epoch,
         WorkflowStatus.SUCCEEDED,
         handled=tuple(step.step_id for step in unanswered if step.optional),
-        attributes={ABANDONED: " ".join(step.step_id for step in unanswered if not step.optional)},
+        attributes={ABANDONED: " ".join(step.step_id for step in unanswered if not step.optional), REPLAYED: ""},
     )
 
 

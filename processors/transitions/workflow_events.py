@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.aggregate import abandoned_steps, caught_errors, own_tables, status_shards
+from amends.processors.aggregate import abandoned_steps, caught_errors, own_tables, replaced_agents, status_shards
 from amends.processors.aggregate.safeguards import later_writes, relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
@@ -43,6 +43,7 @@ from amends.processors.transitions import (
     rollback,
     shared_children,
     unanswered_calls,
+    undo_order,
     undo_requests,
     waiting_jobs,
 )
@@ -70,7 +71,7 @@ from amends.schemas.attributes.jobs import (
     UNDONE_IDS,
 )
 from amends.schemas.attributes.lookups import CHILD_SKIPS
-from amends.schemas.attributes.undo_requests import UNDO_FOR, UNDO_REQUEST, UNDONE_BY
+from amends.schemas.attributes.undo_requests import NEWER_TASK, UNDO_FOR, UNDO_REQUEST, UNDONE_BY, WITHHELD_FOR
 from amends.schemas.attributes.undos import REPLIES_WITHIN
 from amends.schemas.attributes.workflows import (
     BEHIND,
@@ -213,6 +214,8 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply any WorkflowEvent other than STARTED."""
+    if NEWER_TASK in event.attributes and workflow.header.undo_for_ms:
+        undo_order.note_progress(workflow, event, offset, at_ms)
     if UNDO_REQUEST in event.attributes:
         undo_requests.apply_request(workflow, event, offset, at_ms)
         return
@@ -276,6 +279,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         child_side.asked(workflow, event, offset)
         if UNDONE_BY in event.attributes:
             undo_requests.accept_staying_calls(workflow, event.attributes[UNDONE_BY])
+        if WITHHELD_FOR in event.attributes:
+            undo_order.withhold(workflow, event.attributes[WITHHELD_FOR], offset, at_ms)
         relative_undos.hear(workflow, event.relative_calls, offset)
         review_relative_calls(workflow, offset, at_ms)
         review_deleting_undos(workflow, offset, at_ms)
@@ -319,6 +324,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             result_offset = locate_result(event, offset) if RESULT in event.attributes else NOWHERE
             workflow.put_header(replace(workflow.header, phase=Phase.FINISHING, result_offset=result_offset))
             unanswered_calls.abandon(workflow, event, offset, at_ms)
+            if workflow.header.resumptions:
+                replaced_agents.claim(workflow, event)
             if DOUBLED in event.attributes:
                 completion.note_doubled(workflow, event)
             if workflow.header.retry_within_ms:

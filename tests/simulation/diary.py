@@ -51,7 +51,6 @@ class Worker:
     choice: str = ""  # what `once` has returned
     chose_ms: int = 0
     start_offset: int = -1  # the offset with which its latest start was acknowledged
-    calls_as_owner: dict[str, int] = field(default_factory=dict)  # by attempt, offsets until it heard of a takeover
     call_offsets: dict[str, int] = field(default_factory=dict)  # by attempt, the offset with which it was announced
     rollback_offset: int | None = None  # the offset with which the request of its current `undo_to` was acknowledged
     row_writers: set[str] = field(default_factory=set)  # the tools whose rows it takes to be in its database

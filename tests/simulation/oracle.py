@@ -26,7 +26,6 @@ from amends.schemas.commands import Incident, IncidentState, Phase
 
 UNDONE = (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS)
 CLOCK_ERROR_MS = 20
-SETTLING_WAIT_MS = 10_000
 
 
 class Limit(Enum):
@@ -48,15 +47,6 @@ class Limit(Enum):
         "Workflows see each other's intermediate effects, and amends takes no lock, so only an idempotency key "
         "protects against two processes that race."
     )
-    REPLACED_CALLER = "A call that only that process makes can stay without an incident"
-    REPLACED_CHOOSER = (
-        "Until the first worker learns of that, it can make calls with a choice of its own, and they can stay without "
-        "an incident."
-    )
-    UNUSED_CHOICE = (
-        "If the job has succeeded by then, the first worker can return its own choice together with the other worker's "
-        "results."
-    )
     LATE_CHILD = (
         "That run still shows as undone while the child's call waits for an operator, but both have an incident."
     )
@@ -77,6 +67,10 @@ class Limit(Enum):
         "If 0.8.0 has begun a turn that freezes beyond its lease, the turn can keep a call that gave it an "
         "error, without an incident."
     )
+    REPLACED_IN_OLD_RUN = (
+        "If 0.9.0 or an earlier release has begun a workflow, a call that an agent makes after it was replaced can "
+        "stay without an incident."
+    )
     LATE_SUCCESS = (
         "If an agent freezes in a call, and reports that call's success only after the undo has begun, an incident can "
         "open although the effect is gone. In a child workflow, that incident also holds up the parent."
@@ -86,9 +80,6 @@ class Limit(Enum):
         "came after the commit."
     )
     DEAD_HOLD = "If a hold has lapsed and its service remembers the key, every retry of the job fails"
-    EARLY_LAPSE = (
-        "A job's retry does not notice a lapsed hold while more than ten seconds of the call's `settles_in` are left."
-    )
     EXPIRED = "Once a workflow's events and snapshots have expired from the ledger, amends cannot undo or rebuild it."
 
 
@@ -262,10 +253,8 @@ class Oracle:
             if worker.ending is Ending.LOST_WORK and not self._has_lost_work(worker):
                 yield Finding(7, f"{worker.name} was told that some of its work is undone, but none is")
             if worker.has_given_up and phase is Phase.SUCCEEDED and not self._has_failed_too_late(worker):
-                limit = Limit.RACE if self._had_rival(worker) else None
-                if self._has_called_after_unconfirmed_resume(worker):
-                    limit = Limit.REPLACED_CALLER
-                if not (self._is_all_work_of_successors(worker) or self._was_replaced_in_empty_turn(worker)):
+                limit = Limit.RACE if self._had_rival(worker) else self._find_limit_of_replaced(worker)
+                if not (self._is_all_work_of_successors(worker) or self._has_left_nothing_loose(worker)):
                     yield Finding(1, f"{worker.name} gave up, but {worker.run} has succeeded", limit)
 
     def _check_results(self) -> Iterator[Finding]:
@@ -277,8 +266,7 @@ class Oracle:
                 if effect.id in worker.results.values():
                     if effect.undone and effect.undone[0].key != BY_AGENT:
                         message = f"{worker.name} relies on {effect}, which {effect.undone[0].by} has undone"
-                        limit = Limit.EARLY_LAPSE if self._has_lapsed_early(effect, worker) else None
-                        yield Finding(7, message, limit or self._find_limit(effect))
+                        yield Finding(7, message, self._find_limit(effect))
                 elif self._is_loose(effect) and effect.tool not in worker.unsure:
                     if effect.id in worker.dropped:
                         if not self._world.was_restored_past(effect):
@@ -301,19 +289,20 @@ class Oracle:
                     yield Finding(7, f"{worker.name} has succeeded without the row of {tool}")
             earlier = (each for each in self._effects.get(worker.run, ()) if each.landed_at_ms < worker.chose_ms)
             known = (each for each in earlier if each is not self._world.first_tries.get(each.reference))
+            known = (each for each in known if not self._is_settled_for(worker, each))
             makers = {each.attempt: workers.get(each.attempt.partition("/")[0]) for each in known}
             choices = sorted({each.choice for each in makers.values() if each})
-            has_sent = any(sent.worker is worker for sent in self._diary.sent.values())
-            has_acted = worker.results or has_sent
-            is_late = any(0 < each.reported_success_ms < worker.chose_ms for each in self._list_workers(worker.run))
-            if choices and worker.choice not in choices and (has_acted or not is_late):
+            if choices and worker.choice not in choices:
                 message = f"{worker.name} has chosen anew, although its job had acted on {', '.join(choices)}"
-                is_excused = all(_missed_takeover(each, attempt, worker) for attempt, each in makers.items() if each)
-                limit = Limit.REPLACED_CHOOSER if is_excused else None
-                was_replaced = all(worker.start_offset < each.start_offset for each in makers.values() if each)
-                if was_replaced and is_late and not has_sent:
-                    limit = Limit.UNUSED_CHOICE
-                yield Finding(7, message, limit)
+                limits = {self._find_limit_of_replaced(each, attempt) for attempt, each in makers.items() if each}
+                yield Finding(7, message, None if None in limits else limits.pop())
+
+    def _is_settled_for(self, worker: Worker, effect: AppliedEffect) -> bool:
+        """Whether a replaced worker made a call that its successor has asked for too, or that was not left loose."""
+        maker = next((each for each in self._diary.workers if effect.attempt.startswith(f"{each.name}/")), None)
+        if maker is None or not _called_after_takeover(maker, effect.attempt, worker):
+            return False
+        return _relies_on(worker, effect) or effect.tool in worker.unsure or not self._is_loose(effect)
 
     def _check_reports(self) -> Iterator[Finding]:
         """A report lists each call since its savepoint that is still in effect, unless an earlier report has."""
@@ -439,11 +428,6 @@ class Oracle:
             return Limit.WRITE_DURING_CALL
         return self._find_limit_of_run(self._sent(effect).run)
 
-    def _has_lapsed_early(self, effect: AppliedEffect, retry: Worker) -> bool:
-        """Whether an effect has lapsed, and a retry began too long before the call had settled to wait for that."""
-        settled_ms = effect.landed_at_ms + self._setup.tools[effect.tool].kind.settle_ms
-        return effect.undone[0].key == LAPSED and settled_ms - retry.began_ms > SETTLING_WAIT_MS
-
     def _has_landed_after_its_cover(self, effect: AppliedEffect) -> bool:
         """Whether a queued request has landed after a covering undo that has removed another try of the same call."""
         if effect.attempt not in self._world.late_senders:
@@ -472,10 +456,14 @@ class Oracle:
         sent = self._sent(effect)
         if self._diary.shown[sent.run].is_interrupted and not self._setup.finishes_calls:
             return Limit.FROZEN_TURN
-        winners = (each for each in self._list_workers(sent.run) if each.may_have_succeeded)
-        if any(sent.worker.began_ms < each.began_ms < sent.at_ms for each in winners if each.is_plain_resume):
-            return Limit.REPLACED_CALLER
-        return self._find_limit(effect)
+        return self._find_limit_of_replaced(sent.worker, effect.attempt) or self._find_limit(effect)
+
+    def _find_limit_of_replaced(self, worker: Worker, attempt: str = "") -> Limit | None:
+        """Excuse a call, or any call, that an agent has made after it was replaced in a run of an earlier release."""
+        others = (each for each in self._diary.workers if each.workflow_id == worker.workflow_id)
+        calls = [attempt] if attempt else worker.call_offsets
+        has_missed = any(_called_after_takeover(worker, call, each) for each in others for call in calls)
+        return Limit.REPLACED_IN_OLD_RUN if has_missed and not self._setup.finishes_calls else None
 
     def _find_limit_at(self, effect: AppliedEffect) -> Limit | None:
         """Return why amends may not have known of an effect while it acted."""
@@ -489,7 +477,9 @@ class Oracle:
             return Phase.NONE
         phase = self._diary.shown[run].phase
         has_successor = any(id == run[0] and offset > run[1] for id, offset in self._diary.shown)
-        return Phase.NONE if phase is Phase.SUCCEEDED and has_successor and self._may_be_revoked(run) else phase
+        is_stale = phase is Phase.SUCCEEDED and has_successor and self._may_be_revoked(run)
+        is_intact = all(map(self._is_loose, self._effects.get(run, ())))
+        return Phase.NONE if is_stale and not is_intact else phase
 
     def _was_run_replaced_before(self, run: RunId, effect: AppliedEffect) -> bool:
         """Whether a run's id had begun a later run before this call, so that no status record shows that run."""
@@ -536,13 +526,10 @@ class Oracle:
         if any(self._diary.shown[each].epoch for each in lineage[1:] if each in self._diary.shown):
             return True
         parent = self._find_parent(run)
-        return bool(parent and parent.key) and self._is_call_given_up(parent)
-
-    def _is_call_given_up(self, parent: Parent) -> bool:
-        """Whether no agent has succeeded with the result of the call that has queued a job."""
-        made = {effect.id for effect in self._effects.get(parent.run, ()) if effect.reference == parent.key}
-        winners = filter(self._was_confirmed, self._list_workers(parent.run))
-        return not any(made.intersection(worker.results.values()) for worker in winners)
+        if not (parent and parent.key):
+            return False
+        queuing = (each for each in self._effects.get(parent.run, ()) if each.reference == parent.key)
+        return not any(map(self._is_loose, queuing))  # a job must stay while the call that has queued it does
 
     def _has_lost_work(self, worker: Worker) -> bool:
         effects = self._effects.get(worker.run, ())
@@ -601,16 +588,6 @@ class Oracle:
             each.began_ms <= (worker.ended_ms or math.inf) and worker.began_ms <= (each.ended_ms or math.inf)
             for each in others
         )
-
-    def _has_called_after_unconfirmed_resume(self, worker: Worker) -> bool:
-        """Whether an agent made a call in an interrupted turn, unaware that another had resumed the turn.
-
-        The other agent has heard from no processor, so it does not know its run and does not count as a rival.
-        """
-        others = (each for each in self._diary.workers if each.workflow_id == worker.workflow_id)
-        successors = (each for each in others if each.is_plain_resume and each.run is None)
-        has_missed = any(_missed_takeover(worker, call, each) for each in successors for call in worker.calls_as_owner)
-        return has_missed and self._diary.shown[worker.run].is_interrupted
 
     def _was_held_up(self, effect: AppliedEffect, at_ms: int) -> bool:
         """Whether operators had been told by then of a problem with this call, with a later one, or with its service.
@@ -682,12 +659,12 @@ class Oracle:
         later = (each for each in self._list_workers(worker.run) if each.began_ms > worker.ended_ms)
         return all(each.at_ms > worker.ended_ms for each in sent) and any(map(self._was_confirmed, later))
 
-    def _was_replaced_in_empty_turn(self, worker: Worker) -> bool:
-        """Whether another agent began before this one ended, and their turn was interrupted without any request."""
+    def _has_left_nothing_loose(self, worker: Worker) -> bool:
+        """Whether another agent began before this one ended, and their interrupted turn has no unaccepted effect."""
         others = (each for each in self._diary.workers if each.workflow_id == worker.workflow_id)
         was_replaced = any(worker.began_ms < each.began_ms < worker.ended_ms for each in others)
-        has_sent = any(worker.run in self._list_lineage(each.run) for each in self._diary.sent.values())
-        return was_replaced and self._diary.shown[worker.run].is_interrupted and not has_sent
+        effects = (it for run, made in self._effects.items() if worker.run in self._list_lineage(run) for it in made)
+        return was_replaced and self._diary.shown[worker.run].is_interrupted and not any(map(self._is_loose, effects))
 
     def _is_about_skipped_call(self, incident: Incident) -> bool:
         """Whether a job has gone on without this call's result, so that its own records would call it failed."""
@@ -750,9 +727,9 @@ def _relies_on(worker: Worker, effect: AppliedEffect) -> bool:
     return is_promised or effect.id in worker.results.values()
 
 
-def _missed_takeover(replaced: Worker, attempt: str, successor: Worker) -> bool:
-    """Whether an agent announced a call after its successor had taken over, and sent it before it heard of that."""
-    return replaced.start_offset < successor.start_offset < replaced.calls_as_owner.get(attempt, -1)
+def _called_after_takeover(replaced: Worker, attempt: str, successor: Worker) -> bool:
+    """Whether an agent announced a call after its successor had taken over, and sent it."""
+    return replaced.start_offset < successor.start_offset < replaced.call_offsets.get(attempt, -1)
 
 
 def _run_of(incident: Incident) -> RunId:
