@@ -11,7 +11,8 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
+from collections.abc import Mapping
+from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 
 from amends.schemas._record import Record
@@ -69,6 +70,16 @@ class Danger(StrEnum):
     SAME_UNDO = "same_undo"  # another step's undo may revert the same effect
     LAST_COPY = "last_copy"  # it may delete the last copy of some data
     OVERWRITTEN = "overwritten"  # another workflow of its tree has written the record since
+    RELIED_ON = "relied_on"  # a later turn that stays in effect may rely on the call
+
+
+class Progress(IntEnum):
+    """How far a task's rollback has come, as the next older task of its request hears it."""
+
+    UNDOING = 0
+    STALLED = 1  # it has needed an operator
+    UNDONE = 2
+    LEFT = 3  # it has ended, and a call stays in effect
 
 
 class StopKind(StrEnum):
@@ -385,6 +396,23 @@ class Sharing(NamedTuple):
     asked_at_ms: int = 0  # when its parent first requested a rollback
 
 
+class UndoOrder(NamedTuple):
+    """A task's place among the tasks of the accepted undos that cover it (see `transitions.undo_order`)."""
+
+    accepted: tuple[str, ...] = ()  # the `OLDER_TASKS` of each request that was accepted here
+    older: tuple[str, ...] = ()  # the `OLDER_TASKS` of each request that covers it
+    newer: Mapping[str, int] = {}  # by id, the `Progress` of each task that is undone just before it
+
+    @property
+    def awaited(self) -> Progress:
+        return Progress(min(self.newer.values(), default=Progress.UNDONE))
+
+    @property
+    def is_held(self) -> bool:
+        """Whether its undos must wait for those of a newer task."""
+        return self.awaited < Progress.UNDONE
+
+
 class AgentStop(NamedTuple):
     """Why the agent stopped, as its last heartbeat reported. It is kept until an agent goes on or a rollback begins."""
 
@@ -479,6 +507,8 @@ class Header(Record, array_like=True, gc=False):
     unsure_child: str = ""  # its `UNSURE_CHILD`, only for its status
     own_tables: tuple[tuple[str, bool], ...] = ()  # each `OWN_TABLE`, and whether it last came with `ON_ERROR`
     result_offset: int = NOWHERE  # the SUCCEEDED that has its job's `RESULT`, or `RETURNED_NONE`
+    undo_order: UndoOrder | None = None
+    withheld_for: str = ""  # why later work may rely on its calls (`Danger.RELIED_ON`)
 
     @property
     def finishes_calls(self) -> bool:

@@ -5,6 +5,7 @@ The records are commands, status records, incidents, dead letters, and events fo
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -29,7 +30,7 @@ from amends.processors.output.status_routes import route_status
 from amends.processors.planning.compensation_plan import Plan, entry, probe_name
 from amends.processors.steps.call_attempts import OUTCOME_KNOWN, PROVEN_ABSENT
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
-from amends.processors.transitions import approvals, child_side, parent_side, two_person_rule
+from amends.processors.transitions import approvals, child_side, parent_side, two_person_rule, undo_order
 from amends.processors.transitions.acknowledgements import incident_version
 from amends.schemas.attributes.decisions import INCIDENT_ID, INCIDENT_VERSION, KIND, OFFSET, OPENED_AT_MS
 from amends.schemas.attributes.incidents import ACKNOWLEDGED_BY, AGENT_ID, DECIDED_BY, OUTSTANDING_UNDO
@@ -69,6 +70,7 @@ class IncidentSignature(NamedTuple):
     waits_from: int  # the offset of a decision that awaits confirmation
     is_outstanding: bool  # it is open and concerns an unknown call that is marked for compensation
     acknowledged_by: str = ""
+    older_tasks: tuple[str, ...] = ()  # those that wait for its workflow's rollback
 
 
 @dataclass(slots=True)
@@ -83,6 +85,7 @@ class SentRecords:
     asks: dict[int, ParentRequest] = field(default_factory=dict)  # the parent's requests that were answered
     decided: dict[tuple[str, str], str] = field(default_factory=dict)  # who closed an incident, until it is published
     destroyers: dict[str, str] = field(default_factory=dict)  # by step id, the `destroyed_by` last sent to a child
+    notices: Sequence[undo_order.Notice] = ()  # what the older tasks of its undo have been told
 
 
 @dataclass(slots=True)
@@ -108,7 +111,7 @@ class Outbox:
 
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
-        sent = SentRecords(echo=status_signature(workflow))
+        sent = SentRecords(echo=status_signature(workflow), notices=undo_order.list_notices(workflow))
         parent_link = workflow.header.parent_link
         if parent_link is not None:
             sent.asks = {ask.announced: ask for ask in parent_link.asks}
@@ -132,6 +135,8 @@ class Outbox:
             self._incidents(workflow, sent, now_ms)
         if workflow.header.parent_link is not None:
             self._answers(workflow, workflow.header.parent_link, sent, now_ms)
+        if workflow.header.undo_order is not None:
+            self._tell_older_tasks(workflow, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
         if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
             sent.commands.clear()
@@ -387,6 +392,13 @@ class Outbox:
                 answer = child_side.build_answer(workflow, parent_link, ask, now_ms)
                 self._send(self.config.topics.ledger, answer, parent_link.parent_id, now_ms, None)
 
+    def _tell_older_tasks(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
+        notices = undo_order.list_notices(workflow)
+        for notice in (each for each in notices if each not in sent.notices):
+            for event in undo_order.build_events(workflow.header, notice, now_ms):
+                self._send(self.config.topics.ledger, event, event.workflow_id, now_ms, None)
+        sent.notices = notices
+
     def _lane_missing(self, workflow: Workflow, lane: str, state: IncidentState, now_ms: int) -> None:
         """Open or close a `lane_missing` incident, unless it is already in that state."""
         header = workflow.header
@@ -574,6 +586,7 @@ def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) 
         waits_from,
         is_outstanding,
         incident.closed_by,
+        order.older if (order := workflow.header.undo_order) else (),
     )
 
 

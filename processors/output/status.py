@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate import own_tables
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, NOWHERE, UNDONE, Step
+from amends.processors.model.state import NO_EFFECT, NOWHERE, UNDONE, Progress, Step
 from amends.processors.model.step_queries import find_residue
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
@@ -114,6 +114,8 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
 def _open_undos(workflow: Workflow, dead: int) -> int:
     """Return how many undos are in progress, or 0 if all that remain are blocked until an operator decides."""
     if workflow.header.observe or (dead and child_side.waits_for_operator(workflow)):
+        return 0
+    if (order := workflow.header.undo_order) and order.awaited is Progress.STALLED:
         return 0
     running = sum(1 for number in workflow.undoing if number in workflow.marked and number not in workflow.outstanding)
     return len(workflow.outstanding) - dead + running

@@ -35,6 +35,7 @@ from amends.processors.model.step_queries import (
     stays_on_request,
 )
 from amends.processors.steps.undo_attempts import shows_whether_undone
+from amends.processors.transitions.undo_order import describe_older_tasks
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Origin
@@ -317,5 +318,6 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     if incident.closed_at_ms is None:
         if step is not None and step.number in workflow.abandoned and (kept := describe_kept(workflow, step)):
             parts.append(f"{kept} To leave only this call in effect, use `accept-harmless`.")
+        parts += describe_older_tasks(header)
         parts += f"To do: {what_to_do(incident.kind, incident_id)}".split("\n")
     return "\n".join(map(escape_line, parts))

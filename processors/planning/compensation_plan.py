@@ -222,6 +222,9 @@ def _plan_undos(
     made: Plan,
     overtaking: list[Step],
 ) -> None:
+    if (order := workflow.header.undo_order) and order.is_held:
+        made.is_held_up = True
+        return
     found = ready(workflow, bounds, now_ms, made.wake, overtaking)
     made.children = found.children
     made.is_held_up = not found.heads

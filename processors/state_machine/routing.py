@@ -62,6 +62,8 @@ def closed_at_ms(workflow: Workflow) -> int | None:
         return max((t.closed_at_ms or 0 for t in header.incidents), default=0)
     if header.phase not in CLOSED_PHASES or workflow.is_compensating or header.is_reviewing:
         return None
+    if header.undo_order and header.undo_order.is_held:  # the older tasks have yet to hear from it
+        return None
     if header.sharing is not None and header.sharing.verdict in UNDECIDED and not workflow.is_rolled_back:
         return None
     return header.grace_from_ms if header.interruption or header.undo_for_ms else header.closed_at_ms  # saves a call

@@ -58,7 +58,7 @@ from amends.schemas.attributes.children import (
 )
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING
 from amends.schemas.attributes.lookups import CHILD_SKIPS
-from amends.schemas.attributes.undo_requests import UNDONE_BY
+from amends.schemas.attributes.undo_requests import UNDONE_BY, WITHHELD_FOR
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
@@ -159,6 +159,8 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
     inherited = {CHILD_SKIPS: header.child_skips} if header.child_skips else {}
     if header.undone_by:
         inherited[UNDONE_BY] = header.undone_by
+    if header.withheld_for:
+        inherited[WITHHELD_FOR] = header.withheld_for
     return WorkflowEvent(
         workflow_id=child_id,
         epoch=0,

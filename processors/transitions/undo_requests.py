@@ -1,7 +1,8 @@
 """Apply an application's request to take work back (`schemas.rules.undo_requests`). A refusal opens no incident.
 
 Any writer of the ledger can send these events, so the consent, the window and the points of no return are checked here.
-A child's calls are on another partition, so only the library sees a point of no return among them.
+A child's calls are on another partition, so only the library sees a point of no return among them. Likewise, only the
+library checks the older tasks of a request, because they cannot refuse once the newest has accepted it (`undo_order`).
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, Header, Step, UndoState, replace, truncate_text
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
-from amends.processors.transitions import rollback
+from amends.processors.transitions import rollback, undo_order
 from amends.processors.transitions.failure_policy import is_pivot
 from amends.schemas.attributes.undo_requests import (
     AGAIN,
@@ -23,7 +24,9 @@ from amends.schemas.attributes.undo_requests import (
     FINDING,
     INTENT_OFFSET,
     MESSAGE,
+    NEWER_TASK,
     OBJECTION,
+    OLDER_TASKS,
     UNDO_REQUEST,
 )
 from amends.schemas.commands import Phase
@@ -58,8 +61,12 @@ def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
         return
     status_shards.subscribe(workflow, event)
     kind = event.attributes[UNDO_REQUEST]
-    if kind == CONFIRM:
+    if NEWER_TASK in event.attributes:
+        _follow_newer_task(workflow, event, offset, at_ms)
+    elif kind == CONFIRM:
         _confirm(workflow, event, offset, at_ms)
+    if OLDER_TASKS in event.attributes and workflow.is_rolled_back:
+        undo_order.note_older_tasks(workflow, event)
     intent = find_intent(workflow.header)
     if kind == INTEND:
         checks = CHECKS_JSON.decode(event.attributes[CHECKS])
@@ -115,16 +122,36 @@ def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     is_final = header.is_revoked and not (header.undone_by and header.thread)
     if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_final:
         return
-    is_announced = offer.intent is not None and offer.intent.first_offset <= int_attribute(event, INTENT_OFFSET)
     is_possible = all(each.state is not CallState.FINAL for each in offer.entries)
-    if workflow.is_rolled_back or (is_announced and is_possible):
-        objection = truncate_text(event.reason) or header.objection
-        header = replace(header, is_edited=header.is_edited or EDITED in event.attributes)
-        workflow.put_header(replace(header, is_revoked=AGAIN not in event.attributes, objection=objection))
-        accept_staying_calls(workflow, header.undone_by or event.by or "application")
-        if not workflow.is_rolled_back:
-            reason = f"undo requested by {event.by}: {event.reason}".removesuffix(": ")
-            rollback.start_rollback(workflow, truncate_text(reason), offset, at_ms)
+    if workflow.is_rolled_back or (_is_announced(header, event) and is_possible):
+        _accept(workflow, event, offset, at_ms)
+
+
+def _follow_newer_task(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Begin the rollback for a request that a newer task has accepted, so that it can no longer be refused."""
+    if workflow.is_rolled_back or workflow.header.parent_link:
+        return
+    if not _is_announced(workflow.header, event):
+        undo_order.withhold(workflow, "a new message has arrived at the same moment", offset, at_ms)
+    _accept(workflow, event, offset, at_ms)
+
+
+def _is_announced(header: Header, confirmation: WorkflowEvent) -> bool:
+    intent = find_intent(header)
+    return intent is not None and intent.first_offset <= int_attribute(confirmation, INTENT_OFFSET)
+
+
+def _accept(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    header = workflow.header
+    objection = truncate_text(event.reason) or header.objection
+    header = replace(header, is_edited=header.is_edited or EDITED in event.attributes)
+    workflow.put_header(replace(header, is_revoked=AGAIN not in event.attributes, objection=objection))
+    accept_staying_calls(workflow, header.undone_by or event.by or "application")
+    if not workflow.is_rolled_back:
+        reason = f"undo requested by {event.by}: {event.reason}".removesuffix(": ")
+        if NEWER_TASK in event.attributes:
+            reason += f"; it follows the undo of {event.attributes[NEWER_TASK]}"
+        rollback.start_rollback(workflow, truncate_text(reason), offset, at_ms)
 
 
 def accept_staying_calls(workflow: Workflow, by: str) -> None:

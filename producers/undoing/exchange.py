@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import StrEnum
 from typing import NamedTuple
 
-from amends.producers.model.effects import Acknowledged, ReadClock, WriteEvent
-from amends.producers.model.error_messages import not_written
+from amends.producers.model.effects import Acknowledged, ReadClock, Unwritten, WriteEvent
+from amends.producers.model.error_messages import UPGRADE_SERVERS, not_written
 from amends.producers.undoing.work import Flow, LookUp, RefusedError, Request
 from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import OFFER
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.rules.undo_requests import build_request
+from amends.schemas.rules.undo_requests import CONFIRM, build_request
+from amends.tools.errors import AmendsError
 
 LOOK_AGAIN_MS = 1_000
 """A lookup replaces a status record that was missed, and makes a new processor send the dry checks again."""
+
+
+class Acceptance(StrEnum):
+    """What the caller knows of its request, in the words of an error."""
+
+    NOT_ACCEPTED = "This request was not accepted, and undoes nothing."
+    UNKNOWN = "It is not known whether this request was accepted. If it was, amends finishes it."
+    ACCEPTED = "The undo was accepted, and amends finishes it."
 
 
 class AwaitRecord(NamedTuple):
@@ -28,6 +38,7 @@ class Exchange:
     """Its flows raise RefusedError, LedgerUnavailable and LedgerUncertain."""
 
     def __init__(self, request: Request, began_ms: int) -> None:
+        self.acceptance = Acceptance.NOT_ACCEPTED
         self._request = request
         self._began_ms = began_ms
 
@@ -35,9 +46,19 @@ class Exchange:
         event = build_request(task, kind, (yield ReadClock()).wall_ms, **attributes)
         by = f"{event.by}:{self._request.by}".removesuffix(":")
         write = yield WriteEvent(replace(event, by=by, reason=self._request.reason))
+        if kind == CONFIRM and self.acceptance is Acceptance.NOT_ACCEPTED and not isinstance(write, Unwritten):
+            self.acceptance = Acceptance.UNKNOWN
         if not isinstance(write, Acknowledged):
             raise not_written(f"undo of {task.workflow_id!r}", write, kind, "It is safe to ask again.")
         return write.offset
+
+    def explain(self, error: AmendsError) -> AmendsError:
+        """Return an error of the same type that says what an outage means for the request."""
+        is_older = error.what_to_do == UPGRADE_SERVERS
+        cause = "its processor runs an older release" if is_older else "Kafka or the processor did not answer"
+        failure = type(error)(f"undo of {self._request.id!r}: {cause}. {self.acceptance}")
+        failure.what_to_do = UPGRADE_SERVERS if is_older else "It is safe to ask again."
+        return failure
 
     def await_status(
         self, task: WorkflowEcho, offset: int, is_done: Callable[[WorkflowEcho], bool]

@@ -1,9 +1,12 @@
 """The flow that takes work back: read, announce, check, read again, and confirm. No I/O.
 
-Nothing changes before the first confirmation, and a repeated request goes on from wherever an earlier one has stopped.
+Nothing changes before the processor accepts the confirmation. After that the flow only waits, so its process may die.
 """
 
 from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
 
 from amends.producers.model.effects import ReadClock
 from amends.producers.model.error_messages import TURNED_PHASES
@@ -11,17 +14,20 @@ from amends.producers.undoing.calls import Finding
 from amends.producers.undoing.checking import Checking
 from amends.producers.undoing.decisions import Action, Checked, Refusal, decide_after_checks, decide_before_checks
 from amends.producers.undoing.dry_checks import is_relied_on, may_have_disturbed
-from amends.producers.undoing.exchange import LOOK_AGAIN_MS, Exchange
+from amends.producers.undoing.exchange import LOOK_AGAIN_MS, Acceptance, Exchange
 from amends.producers.undoing.receipts import Receipt
 from amends.producers.undoing.work import Flow, RefusedError, Work, require_offer
 from amends.schemas.attributes.jobs import REVOKED
-from amends.schemas.attributes.undo_requests import AGAIN, CHECKS, EDITED, INTENT_OFFSET
+from amends.schemas.attributes.undo_requests import AGAIN, CHECKS, EDITED, INTENT_OFFSET, OLDER_TASKS
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.rules.undo_requests import CONFIRM, INTEND, CallState
+from amends.schemas.rules.undo_requests import CONFIRM, INTEND, OLDER_TASKS_JSON, CallState, OlderTask
+from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
 STOP_WAITS_MS = 2_000
 """How long a request waits for a running turn, which its user may have just stopped."""
 INDEX_LAG_MS = 20
+TOOLS_LENGTH_MAX = 100
+"""How many characters name the tools of an older task, so that a thousand tasks fit into one event."""
 
 
 def receipt_flow(work: Work, steps: Flow[None]) -> Flow[Receipt]:
@@ -43,37 +49,36 @@ class Undoing:
         self._checking = Checking(work, self._exchange)
 
     def run(self) -> Flow[None]:
+        try:
+            yield from self._run()
+        except (LedgerUnavailable, LedgerUncertain) as error:
+            failure = self._exchange.explain(error)
+            error.what_to_do = ""  # it may say that nothing was done, and a traceback shows it
+            raise failure from error
+
+    def _run(self) -> Flow[None]:
         work = self._work
         yield from self._read()
         if self._request.again and not (self._request.run or require_offer(work.own).thread):
             raise ValueError("pass run= with again=True, because a repeat of this request would undo the next run")
         while not (yield from self._prepare()):
             yield from self._exchange.pause(INDEX_LAG_MS, self._request.within_ms)
-        tasks = list(work.tasks)
-        refusal = ""
-        for number, task in reversed(list(enumerate(tasks))):
-            try:
-                tasks[number] = ended = yield from self._confirm(task)
-            except RefusedError:
-                if task is work.tasks[-1]:
-                    raise
-                refusal = "unfinished"  # a newer turn has been undone
-                break
-            if ended.phase not in TURNED_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
-                refusal = "busy" if task is work.tasks[-1] else "unfinished"
-                break
-            has_older_turn = task is not work.tasks[0]  # its undo must not pass this one
-            if has_older_turn and ended.phase is not Phase.COMPENSATED:
-                refusal = "unfinished"
-                break
+        yield from self._check_repeat()
+        in_effect = [each for each in reversed(work.tasks) if each.phase not in TURNED_PHASES]
+        if in_effect:
+            yield from self._have_accepted(*in_effect)
+        self._exchange.acceptance = Acceptance.ACCEPTED
+        tasks: list[WorkflowEcho] = []
         try:
-            yield from work.read_calls(tasks, is_confirmed=refusal != "busy")
+            for task in reversed(work.tasks):
+                tasks.insert(0, (yield from self._await_end(task)))
+            yield from work.read_calls(tasks, is_confirmed=True)
         except RefusedError:
-            if refusal == "busy":
-                raise
-            refusal = "unfinished"  # any other refusal would say that nothing has changed
-        if refusal:
-            raise RefusedError(refusal)
+            if in_effect:  # any other refusal would say that nothing has changed
+                raise RefusedError("unfinished") from None
+            raise
+        if any(each.phase not in TURNED_PHASES for each in tasks):
+            raise RefusedError("unfinished")
         is_cancelled = any(REVOKED in each.attributes for each in tasks if each.workflow_id == work.request.id)
         if self._request.again and is_cancelled:  # a late verdict must not bring back what was cancelled for good
             raise RefusedError("cancelled")
@@ -143,30 +148,73 @@ class Undoing:
         if status.phase is Phase.TURNED:
             raise RefusedError("unfinished")
 
-    def _confirm(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
-        """Have a task rolled back, and return its status once that has ended or the time is up."""
-        work = self._work
-        offer = require_offer(task)
-        is_same_message = offer.message and offer.message == require_offer(work.own).message
-        is_asked_for = task in work.tries or is_same_message  # and not merely a later turn
-        again = bool(self._request.again and is_asked_for)
-        if task.phase is Phase.COMPENSATED and (yield ReadClock()).wall_ms >= offer.until_ms:
+    def _check_repeat(self) -> Flow[None]:
+        """Refuse if it is too late to change whether undone work may run again."""
+        for task in self._work.tasks:
             may_run_again = REVOKED not in task.attributes
-            if is_asked_for and may_run_again != again:
+            if self._is_asked_for(task) and may_run_again != self._request.again and (yield from _is_over(task)):
                 raise RefusedError("expired")
-            return task
-        attributes = {INTENT_OFFSET: str(self._checking.intents.get(task.workflow_id, -1))}
-        if again:
-            attributes[AGAIN] = "true"
-        elif self._request.later and task is work.own:
-            attributes[EDITED] = "true"
-        offset = yield from self._exchange.write(task, CONFIRM, attributes)
-        status = yield from self._exchange.await_status(task, offset, lambda it: not it.open_undos)
-        if status.workflow_offset != task.workflow_offset:
+
+    def _have_accepted(self, newest: WorkflowEcho, *older: WorkflowEcho) -> Flow[None]:
+        """Write the one confirmation that decides the request, and refuse unless the processor accepts it."""
+        work = self._work
+        attributes = self._build_attributes(newest)
+        if older:
+            attributes[OLDER_TASKS] = OLDER_TASKS_JSON.encode(self._list_older(older))
+        offset = yield from self._exchange.write(newest, CONFIRM, attributes)
+        status = yield from self._exchange.await_status(newest, offset, lambda _: True)
+        if status.workflow_offset != newest.workflow_offset:
             raise RefusedError("replaced")
         if status.folded_to < offset:  # the rollback may yet begin
             raise RefusedError("unfinished")
+        if status.phase not in TURNED_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
+            self._exchange.acceptance = Acceptance.NOT_ACCEPTED
+            yield from work.read_calls([status if each is newest else each for each in work.tasks])
+            raise RefusedError("busy")
+
+    def _list_older(self, tasks: Sequence[WorkflowEcho]) -> list[OlderTask]:
+        tools = defaultdict[str, set[str]](set)
+        for call in self._work.calls:
+            tools[call.task.workflow_id].add(call.started.tool_name)
+        listed = []
+        for number, task in enumerate(tasks):
+            named = ", ".join(sorted(tools[task.workflow_id]))[:TOOLS_LENGTH_MAX] or "no calls of its own"
+            attributes = self._build_attributes(task)
+            listed.append(OlderTask(task.workflow_id, task.workflow_offset, len(tasks) - number, named, attributes))
+        return listed
+
+    def _await_end(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
+        """Return a task's status once its rollback has ended or needs an operator, or when the time is up."""
+        offset = task.folded_to
+        if task.phase in TURNED_PHASES and not (yield from _is_over(task)):  # only decide whether it may run again
+            offset = yield from self._exchange.write(task, CONFIRM, self._build_attributes(task))
+
+        def has_ended(status: WorkflowEcho) -> bool:
+            is_replaced = status.workflow_offset != task.workflow_offset
+            return is_replaced or (status.phase in TURNED_PHASES and not status.open_undos)
+
+        status = yield from self._exchange.await_status(task, offset, has_ended)
+        if status.workflow_offset != task.workflow_offset:
+            raise RefusedError("replaced")
         return status
+
+    def _is_asked_for(self, task: WorkflowEcho) -> bool:
+        """Return whether a task is a try of the message that the request names, and not merely a later turn."""
+        message = require_offer(task).message
+        return task in self._work.tries or bool(message and message == require_offer(self._work.own).message)
+
+    def _build_attributes(self, task: WorkflowEcho) -> dict[str, str]:
+        attributes = {INTENT_OFFSET: str(self._checking.intents.get(task.workflow_id, -1))}
+        if self._request.again and self._is_asked_for(task):
+            attributes[AGAIN] = "true"
+        elif self._request.later and task is self._work.own:
+            attributes[EDITED] = "true"
+        return attributes
+
+
+def _is_over(task: WorkflowEcho) -> Flow[bool]:
+    """Return whether a task is undone, and its processor takes no further confirmation."""
+    return task.phase is Phase.COMPENSATED and (yield ReadClock()).wall_ms >= require_offer(task).until_ms
 
 
 def _list_phases(work: Work) -> list[tuple[str, Phase]]:

@@ -75,7 +75,7 @@ class Receipt:
         reason: The `reason` of an `undo`, or that of a `succeeded` rule.
         refusal: Why it cannot be undone, or "". Nothing has changed after `unknown`, `no_consent`, `expired`,
             `too_large`, `final`, `later`, `changed` and `replaced`. Ask again after `busy` and `unchecked`, and after
-            `unfinished`, when only the newer of several turns have been taken back. After `missed`, the undo has run,
+            `unfinished`, when a rollback is under way or about to begin. After `missed`, the undo has run,
             but something may remain, such as a record with a new id. After `cancelled`, `again` has come too late.
         needs_operator: Whether a `pending` call waits for an operator's decision, so that asking again is useless.
     """

@@ -43,6 +43,18 @@ AGAIN = declare("again", "WorkflowEvent", FLAG, "0.8.0")
 EDITED = declare("edited", "WorkflowEvent", FLAG, "0.8.0")
 """On a confirmation, the later turns have been undone too, so a repeat must leave those that follow."""
 
+OLDER_TASKS = declare("older_tasks", "WorkflowEvent", JSON, "1.0.0")
+"""On a confirmation, the request's older tasks, newest first. Its codec is `rules.undo_requests.OLDER_TASKS_JSON`."""
+
+NEWER_TASK = declare("newer_task", "WorkflowEvent", TEXT, "1.0.0")
+"""A processor has written the HEARTBEAT for an accepted undo, and this task is undone just before the receiver."""
+
+NEWER_PROGRESS = declare("newer_progress", "WorkflowEvent", NUMBER, "1.0.0")
+"""How far that task is: 0 is being undone, 1 has needed an operator, 2 is undone, and 3 has left a call in effect."""
+
+WITHHELD_FOR = declare("withheld_for", "WorkflowEvent", TEXT, "1.0.0")
+"""On a parent's rollback request, why later work may rely on the child's calls, so that an operator must decide."""
+
 DRY_ROLE = declare("dry_role", "ProbeCommand", TEXT, "0.8.0")
 """The command is a dry check by the handler that has this role."""
 

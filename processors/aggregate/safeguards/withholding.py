@@ -96,6 +96,11 @@ def _find_danger(
             f"workflow {writer!r} of the same task has written the record of {step.tool_name} since, so this undo "
             "would revert that write too. If its value is to stay, accept the loss"
         )
+    if workflow.header.withheld_for and Danger.RELIED_ON not in undo.overruled:
+        return Danger.RELIED_ON, (
+            f"the application has asked to undo {step.tool_name}, but {workflow.header.withheld_for}, and may rely on "
+            "this call. If it does, accept the loss"
+        )
     number = step.number
     if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.overruled:
         destroyer = find_destroyer(workflow, step)

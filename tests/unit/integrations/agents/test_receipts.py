@@ -115,7 +115,7 @@ def test_a_receipt_says_when_an_operator_must_decide(calendar, sandbox):
     calendar.say("create review")
     calendar.is_locked = True
     result = undo(first, later=True)
-    assert (result.refusal, result.needs_operator, len(sandbox.incidents())) == ("unfinished", True, 1)
+    assert (result.refusal, result.needs_operator, len(sandbox.incidents())) == ("", True, 1)
     assert ("try again" in result.text(), "our staff" in result.text()) == (False, True)
 
 
