@@ -78,7 +78,7 @@ def test_an_edit_counts_once_and_only_on_the_version_decided_on() -> None:
     assert ledger.commanded() == [[("x", 0, 0)], [("x", 1, 0)]]
 
 
-BAD = [(None, "there are none"), (b"{]}", "not JSON"), (b"{%s}" % (b" " * 4_096), "more than 4096")]
+BAD = [(None, "there are none"), (b"{]}", "not JSON")]
 
 
 @pytest.mark.parametrize(("arguments", "why"), BAD)

@@ -114,8 +114,9 @@ def test_a_truncated_output_resolves_nothing() -> None:
     assert "a truncated value" in reason(contract(a="output.digest"), output=cut)
 
 
-def test_arguments_over_four_kilobytes_are_not_resolved() -> None:
-    assert "pass ids" in reason(contract(a="output"), output="x" * 5_000)
+def test_arguments_over_four_kilobytes_refer_to_the_result() -> None:
+    large = resolve(contract(a="output"), input={}, output="x" * 5_000)
+    assert (len(large.arguments["a"]), decode_payload(large.data)["a"].payload_bytes) == (5_000, 5_002)
     assert len(resolved(contract(a="output"), output="x" * 4_000)["a"]) == 4_000
 
 
