@@ -14,12 +14,14 @@ from amends.schemas.attributes.undo_requests import DRY_ROLE
 from amends.schemas.attributes.undos import UNCHANGED, VERIFY_ARGUMENTS
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.schemas.contract import PYTHON
+from amends.schemas.rules.undo_requests import DEPLOYMENT
 from amends.tools.definition.handlers import Role
 from amends.tools.errors import NoHandler
 from amends.tools.registry import HandlerRegistry
 
 EXAMPLES_MAX = 3
 """How many workflows are listed for each missing handler."""
+_DRY_ROLES = {"undo": Role.UNDO, DEPLOYMENT: Role.UNDO, "verify": Role.VERIFY, "probe": Role.PROBE}
 LINES_MAX = 20
 """How many missing handlers are listed. The rest are only counted."""
 
@@ -68,7 +70,7 @@ def find_sync_handlers(tools: HandlerRegistry) -> dict[HandlerName, str]:
 def role_of_probe(command: ProbeCommand) -> Role:
     """Return which of the tool's handlers answers a probe command."""
     if DRY_ROLE in command.attributes:
-        return {"undo": Role.UNDO, "verify": Role.VERIFY}.get(command.attributes[DRY_ROLE], Role.CAPTURE)
+        return _DRY_ROLES.get(command.attributes[DRY_ROLE], Role.CAPTURE)
     if VERIFY_ARGUMENTS in command.attributes:
         return Role.VERIFY
     return Role.CAPTURE if UNCHANGED in command.attributes else Role.PROBE

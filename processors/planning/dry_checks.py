@@ -1,6 +1,6 @@
 """The commands that ask whether an undo would meet a conflict (`schemas.rules.undo_requests`).
 
-They are probes, so that pauses and limits apply to them.
+They are probes, so that pauses and limits apply to them. A check of the deployment alone is exempt from those.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from msgspec import DecodeError
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import replace
 from amends.processors.planning.compensation_plan import build_probe, entry
-from amends.processors.transitions.undo_requests import find_intent
+from amends.processors.transitions.undo_requests import find_intent, lacks_undo_arguments
 from amends.schemas.attributes.undo_requests import DRY_AFTER, DRY_ROLE, INTENT_OFFSET
 from amends.schemas.attributes.undos import AFTER_UNDO, VERIFY_ARGUMENTS
 from amends.schemas.commands import ProbeCommand
 from amends.schemas.contract import PYTHON
-from amends.schemas.rules.undo_requests import DryCheck
+from amends.schemas.rules.undo_requests import DEPLOYMENT, DryCheck
 
 CHECK_WITHIN_MS = 5 * 60_000
 """Nobody waits for the answers to an older intent, such as one that a rebuild reads."""
@@ -37,8 +37,16 @@ def list_dry_checks(workflow: Workflow, as_of: int, now_ms: int) -> Iterator[Pro
         if (contract := workflow.contract_of(step)) is None:
             continue
         undo = entry(workflow, step, contract, now_ms)
+        check = DryCheck()
+        with suppress(DecodeError):  # any writer of the ledger can send an intent
+            check = DryCheck.decode(intent.checks[step.step_id])
         role, handler = ("verify", undo.verify) if undo.guarded else ("undo", undo.handler)
-        if undo.compares:  # a capture that is a request uses the connection of its undo
+        kind = undo.kind
+        if contract.probe is not None and lacks_undo_arguments(step):
+            role, handler, kind = "probe", contract.probe.handler, contract.probe.kind
+        elif check.asks_only_deployment:
+            role, handler = DEPLOYMENT, undo.handler
+        elif undo.compares:  # a capture that is a request uses the connection of its undo
             role = "capture"
             handler = undo.tool_name if undo.kind == PYTHON else undo.handler
         attributes = {
@@ -49,7 +57,7 @@ def list_dry_checks(workflow: Workflow, as_of: int, now_ms: int) -> Iterator[Pro
             AFTER_UNDO: "true",  # so that the answer is never evidence about the call
         }
         probe = build_probe(workflow, step, contract, as_of, now_ms)
-        with suppress(DecodeError):  # any writer of the ledger can send an intent
-            later_tags = DryCheck.decode(attributes[DRY_AFTER]).later_tags
-            probe = replace(probe, lease_ms=probe.lease_ms + len(later_tags) * LEASE_PER_TRANSACTION_MS)
-        yield replace(probe, handler=handler, kind=undo.kind, key=undo.key, attempts=(), attributes=attributes)
+        lease_ms = probe.lease_ms + len(check.later_tags) * LEASE_PER_TRANSACTION_MS
+        yield replace(
+            probe, handler=handler, kind=kind, key=undo.key, attempts=(), lease_ms=lease_ms, attributes=attributes
+        )

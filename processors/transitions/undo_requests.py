@@ -10,7 +10,17 @@ from __future__ import annotations
 from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.cut_off_calls import has_returned
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, Header, Step, UndoState, replace, truncate_text
+from amends.processors.model.state import (
+    ABSENT,
+    ATTEMPT_SUCCEEDED,
+    NO_EFFECT,
+    PRESENT,
+    Header,
+    Step,
+    UndoState,
+    replace,
+    truncate_text,
+)
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions import rollback, undo_order
@@ -45,6 +55,7 @@ from amends.schemas.rules.undo_requests import (
     Offer,
     shorten,
 )
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 _NOTED = {MESSAGE: "message", CONTINUES: "continues", OBJECTION: "objection"}
 
@@ -222,7 +233,14 @@ def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:
         return CallState.FINAL if _is_loss(step) else CallState.UNDONE
     has_other_callers = workflow.header.sharing is not None and bool(workflow.header.sharing.callers)
     is_final = is_pivot(workflow, step) or step.number in after.abandoned or has_other_callers
+    if workflow.header.rules >= RULES_OF_1_0 and contract is not None and contract.probe is None:
+        is_final |= lacks_undo_arguments(step)  # a re-send would get the same result
     return CallState.FINAL if is_final else CallState.UNDOABLE
+
+
+def lacks_undo_arguments(step: Step) -> bool:
+    """Whether a call has returned a result that does not give the arguments of its undo."""
+    return step.undo_arguments is None and any(it.state is ATTEMPT_SUCCEEDED for it in step.attempts)
 
 
 def _is_loss(step: Step) -> bool:

@@ -128,7 +128,8 @@ class Receipt:
     def _explain(self) -> str:
         """Return the reason for the refusal, unless a change's heading has it."""
         headings = map(_choose_heading, _merge_repeats(self.changes))
-        return "" if self.refusal in headings else notices.REFUSALS[self.refusal]
+        is_named = self.refusal in (CallState.FINAL if it == notices.NOT_AUTOMATIC else it for it in headings)
+        return "" if is_named else notices.REFUSALS[self.refusal]
 
     def as_json(self, *, causes: bool = False) -> dict[str, Any]:
         """Return the receipt for a browser. It has the `text`, but neither the `reason` nor any call's arguments.
@@ -168,6 +169,8 @@ def _sets_again(call: StepEvent, first: StepEvent) -> bool:
 
 def _choose_heading(change: Change) -> str:
     """Return a key of `notices.HEADINGS`."""
+    if change.cause and change._shown_state == CallState.FINAL:  # its tool has an undo, which cannot work here
+        return notices.NOT_AUTOMATIC
     return change._shown_state if change.was_found else notices.NOT_FOUND
 
 
