@@ -11,6 +11,8 @@ import pytest
 from amends.integrations import answering
 from amends.integrations.tool_loop import protect
 from amends.producers import workflow
+from amends.producers.execution import clock
+from amends.producers.flows import missing_effects
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, Absent, OutcomeUnknown, Present, Step, StillThere, Undone, compensable, current_step
 
@@ -329,3 +331,27 @@ def test_only_the_jobs_own_thread_finds_an_effect_gone(sandbox, has_lapsed, requ
     with job():
         hold()
     assert (len(sent), len(tenant.holds), sandbox.incidents()) == (requests, 1, [])
+
+
+@pytest.mark.parametrize(("shows_after_s", "requests"), [(12, 1), (None, 2)])
+def test_a_retry_waits_for_a_missing_effect_until_its_call_has_settled(sandbox, monkeypatch, shows_after_s, requests):
+    sent, reads = [], []
+    began_ms = clock.wall_ms()
+    monkeypatch.setattr(missing_effects, "ASK_AGAIN_MS", 1)
+    monkeypatch.setattr(clock, "wall_ms", lambda: began_ms + 6_000 * len(reads))  # each read takes six seconds
+
+    @compensable("seats.hold", settles_in="1m")
+    def hold(key: str = KEY) -> None:
+        sent.append(key)
+
+    def check():
+        is_shown = len(sent) == 2 or (shows_after_s and 6 * len(reads) >= shows_after_s)
+        reads.append(is_shown)
+        return StillThere() if is_shown else Undone()
+
+    hold.undo()(lambda key=KEY: None)
+    hold.verify(check)
+    fail_after(sandbox, hold)
+    with job():
+        hold()
+    assert (len(sent), reads[-1], sandbox.incidents()) == (requests, True, [])

@@ -1,0 +1,84 @@
+"""An agent goes on after another has taken its workflow over. The agency's books must hold no unreported trip."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from amends.producers import once, workflow
+from amends.producers.execution.scope.heartbeats import Heartbeats
+from amends.testing import Sandbox
+from amends.tools import KEY, AlreadyRunning, compensable
+
+
+@pytest.fixture
+def sandbox():
+    with Sandbox() as opened:
+        yield opened
+
+
+class Agency:
+    def __init__(self):
+        self.trips = {}  # by key
+
+        @compensable("agency.book", resources=["input.offer"])
+        def book(offer: str, key: str = KEY) -> str:
+            self.trips[key] = offer
+            return offer
+
+        book.undo()(lambda key=KEY: None)
+        self.book = book
+
+
+@contextmanager
+def stalled_agent(opened):
+    """Enter a workflow in another thread, and yield a function that runs code in it."""
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(opened.__enter__).result()
+        try:
+            yield lambda work: thread.submit(work).result()
+        finally:
+            with suppress(AlreadyRunning):
+                thread.submit(opened.__exit__, None, None, None).result()
+
+
+@pytest.mark.parametrize(("wanted", "reported"), [("train", ["abandoned_call"]), ("flight", [])])
+def test_a_call_that_only_the_replaced_agent_has_made_is_reported(sandbox, wanted, reported):
+    agency = Agency()
+    with stalled_agent(workflow("trip")) as wake:
+        wake(lambda: agency.book("hotel"))
+        with workflow("trip", on_existing="resume"):
+            wake(lambda: agency.book("flight"))
+            agency.book(wanted)
+    sandbox.advance("5m")
+    assert set(agency.trips.values()) == {"hotel", "flight", wanted}
+    assert [each.kind for each in sandbox.incidents()] == reported
+    assert all("agency.book" in each.detail and "replaced" in each.detail for each in sandbox.incidents())
+
+
+def test_a_call_that_a_later_owner_has_replayed_is_not_reported(sandbox):
+    agency = Agency()
+    with stalled_agent(workflow("trip")) as wake:
+        wake(lambda: agency.book("hotel"))
+        with stalled_agent(workflow("trip", on_existing="resume")):
+            wake(lambda: agency.book("flight"))
+            with workflow("trip", on_existing="resume"):
+                agency.book("flight")
+    assert (list(agency.trips.values()), sandbox.incidents()) == (["hotel", "flight"], [])
+
+
+def test_a_replaced_worker_does_not_return_its_own_choice(sandbox, monkeypatch):
+    agency = Agency()
+    first = workflow("trip", retry_within="30m")
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(first.__enter__).result()
+        thread.submit(once, "offer", lambda: "flight").result()
+        with monkeypatch.context() as frozen:
+            frozen.setattr(Heartbeats, "due", lambda *_: [])
+            frozen.setattr(Heartbeats, "of_agent", lambda *_: [])
+            sandbox.advance("2m")
+        with workflow("trip", retry_within="30m"):
+            agency.book(once("offer", lambda: "train"))
+        with pytest.raises(AlreadyRunning, match="taken it over"):
+            thread.submit(first.__exit__, None, None, None).result()
+    assert (list(agency.trips.values()), sandbox.incidents()) == (["train"], [])
