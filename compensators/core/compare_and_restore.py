@@ -89,6 +89,7 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
             current=None if has_secret(step.input) else encode_bounded(seen, SHOWN_BYTES_MAX).data,
             expected=encode_bounded(written, SHOWN_BYTES_MAX).data if is_whole else None,
             current_digest=digest(current),
+            may_be_own=not is_known,
         )
 
     if digest(current) == step.rolled_back_to:

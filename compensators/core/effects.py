@@ -152,6 +152,7 @@ class MatchesNeitherImage(Struct, frozen=True):
     current: bytes | None = None  # this and `expected` are for operators, and may be truncated
     expected: bytes | None = None
     current_digest: str = ""
+    may_be_own: bool = False  # what the call wrote is unknown, so this is no evidence of another writer
 
 
 Comparison = MatchesAfterImage | MatchesBeforeImage | MatchesNeitherImage | Inconclusive
