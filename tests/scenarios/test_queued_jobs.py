@@ -348,3 +348,14 @@ def test_an_undo_that_gets_no_answer_does_not_claim_that_nothing_has_happened(sa
     Shop().turn()
     with sandbox.ledger_down(), pytest.raises(LedgerUnavailable, match="If the undo has begun"):
         undo("first", thread="chat")
+
+
+def test_undo_asks_once_for_each_fresh_run_of_a_job(sandbox):
+    """A request for a run that has never begun makes the processor replay all the others."""
+    with workflow("turn", undo_for="1h"):
+        parent = current_reference()
+    for _ in range(3):
+        with pytest.raises(KeyError), workflow("job", parent=parent, retry_within="30m", fail_on=(KeyError,)):
+            raise KeyError
+    assert undo("turn").refusal == ""
+    assert [each.status.name for each in sandbox.events()].count("ROLLBACK_REQUESTED") == 3
