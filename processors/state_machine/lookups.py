@@ -26,7 +26,7 @@ from amends.schemas.rules.lookups import (
     parse_lookup,
     with_skip,
 )
-from amends.schemas.rules.threads import THREAD_TASKS, Task, parse_report
+from amends.schemas.rules.threads import THREAD_HISTORY, THREAD_TASKS, Task, parse_report
 from amends.schemas.rules.versions import CURRENT_RULES, RULES_HEADER
 from amends.schemas.serialization.codec import UnreadableRecord, decode, encode_value
 from amends.schemas.serialization.headers import headers_of
@@ -83,11 +83,13 @@ class Lookups:
 
     def _build_answer(self, lookup: Lookup, folded_to: int, now_ms: int) -> OutputRecord:
         topic = self._config.topics.status
-        if lookup.thread:
-            tasks = self._threads.find(lookup.thread)
-            return OutputRecord(topic, lookup.answer_key, tasks, lookup.shard, (_OWN_RULES, (THREAD_TASKS, b"true")))
-        key = record_key(lookup.workflow_id)
         found = [_OWN_RULES]
+        if lookup.thread:
+            found.append((THREAD_TASKS, b"true"))
+            if lookup.with_history and (history := self._threads.find_history(lookup.thread)):
+                found.append((THREAD_HISTORY, history))
+            return OutputRecord(topic, lookup.answer_key, self._threads.find(lookup.thread), lookup.shard, tuple(found))
+        key = record_key(lookup.workflow_id)
         if ending := self._find_ending(lookup.workflow_id, folded_to, now_ms):
             found.append((ENDED, ending.attempt.name.encode()))
             found.append((RESULT_AT, b"%d" % ending.result_offset))

@@ -123,7 +123,7 @@ class Partition:
             self._lanes.incidents.restore(key, value)
         elif key.startswith(changelog.ARCHIVE_PREFIX):
             self._archive.restore(key, value)
-        elif key.startswith(changelog.THREAD_PREFIX):
+        elif key.startswith((changelog.THREAD_PREFIX, changelog.HISTORY_PREFIX)):
             self._threads.restore(key, value)
         elif key.startswith(changelog.ENDED_PREFIX):
             self._ended.restore(key, value)

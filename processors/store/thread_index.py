@@ -4,6 +4,7 @@ A thread is kept for at least 15 minutes after its last change, and then while t
 was a rollback or left a task open have room of their own, so that a busy fleet's successes do not displace what a
 conversation has yet to be told. Of a thread's tasks, and of the threads, those without effects are forgotten first.
 A thread with work that the application may still undo is not displaced, because that undo must find the later turns.
+Its history shares its room, and is deleted with it.
 """
 
 from __future__ import annotations
@@ -12,11 +13,21 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
 
-from amends.processors.store.changelog import THREAD_PREFIX
+from amends.processors.store.changelog import HISTORY_PREFIX, THREAD_PREFIX
+from amends.processors.store.thread_history import with_displaced, without_oldest
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import OFFER
 from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, Task, decode_tasks, encode_tasks
+from amends.schemas.rules.threads import (
+    CLOSED_TASKS_MAX,
+    NEWEST_KEPT,
+    Task,
+    ThreadHistory,
+    decode_history,
+    decode_tasks,
+    encode_history,
+    encode_tasks,
+)
 from amends.schemas.rules.undo_requests import read_offer
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.schemas.topics import DAY_MS
@@ -26,6 +37,8 @@ ROOM_BYTES = 64_000_000
 THREAD_OVERHEAD_BYTES = 300
 KEPT_AT_LEAST_MS = 15 * 60_000
 OPEN_TASKS_MAX = 100
+_SURELY_KEPT = CLOSED_TASKS_MAX - NEWEST_KEPT
+"""An index with fewer turns that have effects has displaced none of them."""
 
 
 class _Threads(OrderedDict[str, tuple[int, bytes]]):
@@ -58,13 +71,18 @@ class ThreadIndex:
         self._idle = _Threads()  # without effects; they get the room that `_succeeded` leaves
         self._undoable = _Threads()
         self._kinds = self._idle, self._succeeded, self._others, self._undoable
-        self._changed: dict[str, None] = {}
+        self._histories = _Threads()
+        self._changed: dict[bytes, bytes | None] = {}  # by changelog key
 
     def find(self, thread: str) -> bytes | None:
         """Return a thread's encoded entries, or None if it is unknown."""
         found = self._succeeded.get(thread) or self._others.get(thread) or self._idle.get(thread)
         found = found or self._undoable.get(thread)
         return None if found is None else found[1]
+
+    def find_history(self, thread: str) -> bytes | None:
+        """Return a thread's encoded `ThreadHistory`, or None if it has none."""
+        return self._histories[thread][1] if thread in self._histories else None
 
     def add(self, thread: str, task: Task, *, is_joining: bool = False) -> None:
         """Apply a report, unless it is old or repeated. A task that `is_joining` counts as open whatever was known."""
@@ -82,8 +100,29 @@ class ThreadIndex:
         displaced = opened[:-OPEN_TASKS_MAX]
         if len(closed) > CLOSED_TASKS_MAX:
             displaced.append(next(filter(_is_idle, closed[:-NEWEST_KEPT]), closed[0]))
-        self._put(thread, [each for each in recent if each not in displaced])
-        self._changed[thread] = None
+        kept = [each for each in recent if each not in displaced]
+        self._put(thread, kept)
+        self._changed[THREAD_PREFIX + thread.encode()] = self.find(thread)
+        if thread in self._histories or (thread in self._undoable and len(recent) >= _SURELY_KEPT):
+            displaced += [each for each in tasks.values() if each.changed_at_ms <= since_ms]
+            self._extend_history(thread, kept, displaced)
+
+    def _extend_history(self, thread: str, kept: list[Task], displaced: list[Task]) -> None:
+        data = self.find_history(thread)
+        if data and not displaced:
+            return
+        history = decode_history(data) if data else ThreadHistory()
+        for each in displaced:
+            history = with_displaced(history, each, _read_status(each), each.changed_at_ms + self._kept_ms)
+        history = without_oldest(history, {each.workflow_id for each in kept}, kept[-1].changed_at_ms)
+        self._put_history(thread, encode_history(history))
+
+    def _put_history(self, thread: str, data: bytes | None) -> None:
+        if data != self.find_history(thread):
+            self._changed[HISTORY_PREFIX + thread.encode()] = data
+            self._histories.discard(thread)
+            if data:
+                self._histories.put(thread, 0, data)
 
     def _put(self, thread: str, tasks: list[Task]) -> None:
         self._remove(thread)
@@ -91,7 +130,7 @@ class ThreadIndex:
         if (last := _read_status(tasks[-1])) and last.phase is Phase.SUCCEEDED:
             threads = self._idle if all(map(_is_idle, tasks)) else self._succeeded
         data = encode_tasks(tasks)
-        if threads is not self._idle and OFFER.encode() in data:
+        if thread in self._histories or (threads is not self._idle and OFFER.encode() in data):
             threads = self._undoable
         threads.put(thread, tasks[-1].changed_at_ms, data)
 
@@ -106,14 +145,22 @@ class ThreadIndex:
             while threads:
                 thread = next(iter(threads))
                 age_ms = now_ms - threads[thread][0]
-                is_displaced = threads.size_bytes > room_bytes and age_ms > KEPT_AT_LEAST_MS
+                size_bytes = threads.size_bytes + (self._histories.size_bytes if threads is self._undoable else 0)
+                is_displaced = size_bytes > room_bytes and age_ms > KEPT_AT_LEAST_MS
                 if is_displaced and threads is self._undoable:
-                    offers = map(read_offer, filter(None, map(_read_status, decode_tasks(threads[thread][1]))))
-                    is_displaced = all(offer.until_ms < now_ms for offer in offers if offer)
+                    is_displaced = self._has_expired(thread, now_ms)
                 if age_ms <= self._kept_ms and not is_displaced:
                     break
                 threads.discard(thread)
-                self._changed[thread] = None
+                self._changed[THREAD_PREFIX + thread.encode()] = None
+                self._put_history(thread, None)
+
+    def _has_expired(self, thread: str, now_ms: int) -> bool:
+        """Return whether the time to undo has passed for all turns of a thread."""
+        data = self.find_history(thread)
+        older = decode_history(data).turns if data else ()
+        offers = map(read_offer, filter(None, map(_read_status, decode_tasks(self._undoable[thread][1]))))
+        return all(each.until_ms < now_ms for each in (*offers, *older) if each)
 
     def estimate_need_bytes(self, now_ms: int) -> int:
         """Return the room that holds a day of threads with effects at the recent rate, or 0 if there is enough."""
@@ -126,14 +173,24 @@ class ThreadIndex:
 
     def restore(self, key: bytes, value: bytes | None) -> None:
         """Load one changelog record."""
-        thread = key.removeprefix(THREAD_PREFIX).decode()
-        if value is None:
+        thread = key.removeprefix(THREAD_PREFIX).removeprefix(HISTORY_PREFIX).decode()
+        if key.startswith(HISTORY_PREFIX):
+            self._put_history(thread, value)
+        elif value is None:
             self._remove(thread)
         else:
             self._put(thread, decode_tasks(value))
 
     def restored(self) -> None:
         """Finish the restore. An engine may load the records in any order."""
+        self._changed = {}
+        for thread in self._histories:
+            if thread not in self._undoable and (data := self.find(thread)):
+                self._put(thread, decode_tasks(data))
+        for thread in self._undoable.keys() - self._histories.keys():
+            tasks = decode_tasks(self._undoable[thread][1])
+            if len(tasks) >= _SURELY_KEPT:  # a release before 1.0 has stored it, and kept no history
+                self._put_history(thread, encode_history(_infer_history(tasks)))
         for threads in self._kinds:
             for thread in sorted(threads, key=threads.__getitem__):
                 threads.move_to_end(thread)
@@ -141,8 +198,14 @@ class ThreadIndex:
     def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the changelog records of the threads that changed since the last call."""
         changed, self._changed = self._changed, {}
-        for thread in changed:
-            yield THREAD_PREFIX + thread.encode(), self.find(thread)
+        yield from changed.items()
+
+
+def _infer_history(tasks: list[Task]) -> ThreadHistory:
+    """Return the history of an index that has none. Any turn that it has lost had closed before its oldest one."""
+    changing = [each for each in tasks if each.status and not _is_idle(each)]
+    is_whole = len(changing) < _SURELY_KEPT
+    return ThreadHistory() if is_whole else ThreadHistory(forgotten_to=(changing[0].changed_at_ms, 0))
 
 
 def _is_idle(task: Task) -> bool:

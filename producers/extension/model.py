@@ -54,7 +54,9 @@ from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.producers.undoing.flow import Undoing
 from amends.producers.undoing.later_calls import list_words
 from amends.producers.undoing.receipts import read_label
-from amends.producers.undoing.work import Request, Work, find_tries, has_changes, order_of
+from amends.producers.undoing.turns import find_tries
+from amends.producers.undoing.work import Request, Work
+from amends.schemas.rules.threads import has_changes, order_of
 from amends.tools.definition.handlers import qualified_name
 
 __all__ = [

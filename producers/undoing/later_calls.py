@@ -13,18 +13,22 @@ from contextlib import suppress
 
 from amends.producers.undoing.calls import Call, Finding
 from amends.producers.undoing.footprints import NO_IDS, Footprint
+from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import POSTGRES_TRANSACTION, may_change_id
 from amends.schemas.rules.data_flow import UNKNOWN_ID, id_digest, id_fields, list_values, newly_made
+from amends.schemas.rules.threads import OlderTurn
 from amends.schemas.rules.undo_requests import CallState, DryCheck
 from amends.tools.arguments.expressions import SEARCH_ERRORS, compile_expression
 
 NAMES_MAX = 200
 """How many values and tags of kept turns a database can be asked. The thread's index has a copy of each intent."""
+_CACHE_BYTES_MAX = 32_000_000
+_REACH_BYTES = 8_000  # without its payloads
 _YET_TO_UNDO = (CallState.UNDOABLE, CallState.PENDING)
 _WORD = re.compile(r"[\w-]+")
 
 
-class _Reach(Footprint):
+class Reach(Footprint):
     """A footprint with everything by which the call may refer to another's record.
 
     Attributes:
@@ -38,6 +42,7 @@ class _Reach(Footprint):
     def __init__(self, call: Call) -> None:
         super().__init__(call.started, call.outcome)
         given = self.step.input
+        self.size_bytes = _REACH_BYTES + len(repr(self.step))
         self.words = list_words(given)
         self.answer = set() if self.made else list_words(self.step.output) - self.words
         self.names = set(self.made)
@@ -55,6 +60,24 @@ class _Reach(Footprint):
             self.is_declared = bool(self.resources) and UNKNOWN_ID not in self.resources | self.ids and not hides_new_id
 
 
+class ReachCache:
+    """The calls of closed turns, so that a page of cards reads each later turn once. It is emptied when it is full."""
+
+    def __init__(self) -> None:
+        self._turns: dict[tuple[str, int], list[Reach]] = {}
+        self._size_bytes = 0
+
+    def find(self, turn: WorkflowEcho | OlderTurn) -> list[Reach] | None:
+        return self._turns.get((turn.workflow_id, turn.folded_to))
+
+    def add(self, turn: WorkflowEcho, calls: list[Reach]) -> None:
+        if self._size_bytes > _CACHE_BYTES_MAX:
+            self._turns = {}
+            self._size_bytes = 0
+        self._turns[turn.workflow_id, turn.folded_to] = calls
+        self._size_bytes += _REACH_BYTES + sum(each.size_bytes for each in calls)
+
+
 def list_words(payload: object) -> set[str]:
     """Return a payload's values, and what may be an id inside them."""
     texts = set(list_values(payload))
@@ -62,24 +85,22 @@ def list_words(payload: object) -> set[str]:
     return (texts | inner) - NO_IDS
 
 
-def find_reliance(calls: list[Call], kept: list[Call]) -> dict[str, Finding]:
+def find_reliance(calls: list[Call], kept: list[Reach]) -> dict[str, Finding]:
     """Return the first step on which a kept call may rely, if there is one."""
-    later_calls = [_Reach(each) for each in kept]
-    for earlier in (_Reach(each) for each in calls if each.state in _YET_TO_UNDO):
-        for later in later_calls:
+    for earlier in (Reach(each) for each in calls if each.state in _YET_TO_UNDO):
+        for later in kept:
             if why := _explain_reliance(earlier, later):
                 cause = f"a later call of {later.step.tool_name} may rely on it: {why}"
                 return {earlier.step.step_id: Finding("later", cause)}
     return {}
 
 
-def describe_kept(calls: list[Call], kept: list[Call]) -> DryCheck:
+def describe_kept(calls: list[Call], kept: list[Reach]) -> DryCheck:
     """Return what a database is told of the kept calls. The ledger has no rows, so it cannot compare their keys."""
     if not any(each.started.tool_name == POSTGRES_TRANSACTION for each in calls):
         return DryCheck()
-    reaches = [_Reach(each) for each in kept]
-    names = {id_digest(word) for each in reaches if not each.is_transaction for word in each.words}
-    tags = tuple(each.step.input["tag"] for each in reaches if each.is_transaction)
+    names = {id_digest(word) for each in kept if not each.is_transaction for word in each.words}
+    tags = tuple(each.step.input["tag"] for each in kept if each.is_transaction)
     return DryCheck(kept_names=tuple(sorted(names)), kept_tags=tags)
 
 
@@ -112,7 +133,7 @@ def find_missed(calls: list[Call], newer: Iterable[Call]) -> dict[str, Finding]:
     return missed
 
 
-def _explain_reliance(earlier: _Reach, later: _Reach) -> str:
+def _explain_reliance(earlier: Reach, later: Reach) -> str:
     for each in (earlier, later):
         if not each.is_declared:
             return f"{each.step.tool_name} declares no `resources`, or its ids are unknown"

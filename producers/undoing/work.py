@@ -7,18 +7,18 @@ With `keep_later`, `later_calls` decides whether it does.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.model.ledger import HistoryGone
 from amends.producers.model.rollback_report import build_workflow_story
 from amends.producers.undoing.calls import Call, Finding
-from amends.producers.undoing.later_calls import NAMES_MAX, describe_kept, find_missed, find_reliance
+from amends.producers.undoing.later_calls import NAMES_MAX, Reach, ReachCache, describe_kept, find_missed, find_reliance
 from amends.producers.undoing.receipts import Receipt
+from amends.producers.undoing.turns import Flow, ListThread, LookUp, Turns, find_tries
 from amends.schemas.attributes.calls import OPEN_LABEL
-from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, UNDONE_BY
 from amends.schemas.attributes.workflows import PAUSE_KIND, PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -27,26 +27,12 @@ from amends.schemas.keys import digest
 from amends.schemas.rules.call_results import collect_starts
 from amends.schemas.rules.interrupted_turns import is_answered
 from amends.schemas.rules.pauses import PauseKind
-from amends.schemas.rules.threads import CLOSED_TASKS_MAX, NEWEST_KEPT, Access, name_thread
+from amends.schemas.rules.threads import Access, OlderTurn, has_changes, has_work, is_standing, name_thread, order_of
 from amends.schemas.rules.undo_requests import CHANGED, FINAL, CallState, DryCheck, Entry, Offer, read_offer, shorten
-
-type Flow[T] = Generator[Any, Any, T]
 
 _OPEN = (Phase.RUNNING, Phase.FINISHING)
 _SETTLED = (CallState.UNDONE, CallState.STAYS)
 _RESULT_WITHIN_RECORDS = 20_000
-
-
-class LookUp(NamedTuple):
-    """Ask the processor for a workflow's status. Result: `WorkflowEcho` or None."""
-
-    workflow_id: str
-
-
-class ListThread(NamedTuple):
-    """Read a thread's index. Result: a list of `WorkflowEcho`."""
-
-    key: str
 
 
 class Request(NamedTuple):
@@ -82,7 +68,7 @@ class Work:
         tasks: The root workflows to roll back, oldest first.
         calls: Their calls and those of their children, in the same order.
         kept: What a database is told of the later turns that stay.
-        listed: The tasks in the thread's index, by id.
+        reaches: What is known of the calls of later turns. Requests that share it read each turn once.
         has_open_job: Whether any read has found a job that runs, or waits for its next try.
         given_up: The calls that got no result, and whose undos have run on their own.
     """
@@ -94,10 +80,12 @@ class Work:
         self.tries: list[WorkflowEcho] = []
         self.tasks: list[WorkflowEcho] = []
         self.calls: list[Call] = []
-        self.listed: dict[str, WorkflowEcho] = {}
+        self.reaches = ReachCache()
         self.has_open_job = False
         self.given_up: list[StepEvent] = []
         self.kept = DryCheck()
+        self._turns = Turns(request.access)
+        self._first = (0, 0)  # the order of the earliest try on which a later turn can rely
         self._undone_later: list[WorkflowEcho] = []
         self._missed: dict[str, Finding] = {}
         self._hidden: set[str] = set()  # the refusals for children's runs whose calls cannot be listed
@@ -105,6 +93,11 @@ class Work:
         self._outcomes: dict[str, StepEvent | Resolution] = {}
         self._read_to: dict[str, int] = {}  # by workflow id, the offset up to which its events have been read
         self._reason = ""
+
+    @property
+    def listed(self) -> dict[str, WorkflowEcho]:
+        """The thread's latest turns, and the older ones that have been read, by id and oldest first."""
+        return self._turns.listed
 
     @property
     def until_ms(self) -> int:
@@ -137,6 +130,8 @@ class Work:
         """Read the tasks and their calls. A card leaves those of a further message to that message's own card."""
         yield from self._read_own()
         own = self.own
+        turns = self._turns
+        yield from turns.read_tries(own)
         others = []
         for id, task in self.listed.items():
             if id not in (own.workflow_id, self.request.asker):
@@ -148,18 +143,26 @@ class Work:
             self.tries = [it for it in self.tries if it not in further]
         # No turn can rely on a try that has changed nothing. An edit still drops all that has followed that try.
         counted = self.tries if self.request.later else [own, *filter(has_changes, self.tries)]
-        first = min(map(order_of, counted))
+        self._first = first = min(map(order_of, counted))
         later = [it for it in others if it not in self.tries and order_of(it) > first]
+        is_too_old = first <= turns.forgotten_to
+        if self.request.later and not is_too_old:
+            later += yield from turns.read(turns.list_older_after(first))
         self._undone_later = [it for it in later if it.phase in TURNED_PHASES and has_changes(it)]
         is_repeat = require_offer(own).is_edited and not self.request.again
-        yield from self.read_calls(self._choose_tasks(later if self.request.later and not is_repeat else [], now_ms))
+        covers_later = self.request.later and not (is_repeat or is_too_old)
+        yield from self.read_calls(self._choose_tasks(later if covers_later else [], now_ms))
 
         if any(each.phase not in TURNED_PHASES for each in self.tasks):
             is_forgotten = require_offer(own).thread and own.workflow_id not in self.listed
-            if is_forgotten or now_ms >= self.until_ms:
+            if (is_forgotten and not is_too_old) or now_ms >= self.until_ms:
                 raise RefusedError("expired")
+            if turns.has_lost_try(self.tries):
+                raise RefusedError("too_large" if turns.is_full else "expired")
         elif is_repeat or not self.request.later:
             return
+        if is_too_old:  # a later turn may be missing
+            raise RefusedError("too_large")
         if self.request.keep_later and further:
             raise RefusedError("later")
         yield from self._check_later_turns(later)
@@ -185,30 +188,44 @@ class Work:
         left = [each for each in later if each not in self.tasks]
         if any(_is_running(each) or each.open_undos for each in left):
             raise RefusedError("busy")
-        if standing := [each for each in left if _has_work(each) and each.phase is not Phase.COMPENSATED]:
-            yield from self._keep(standing)
-        if sum(NO_EFFECTS not in each.attributes for each in later) >= CLOSED_TASKS_MAX - NEWEST_KEPT:
-            raise RefusedError("too_large")  # the index may have lost one
+        standing = list(filter(is_standing, left))
+        older = [each for each in self._turns.list_older_after(self._first) if each.is_standing]
+        if standing or older:
+            yield from self._keep(standing, older)
 
-    def _keep(self, tasks: list[WorkflowEcho]) -> Flow[None]:
+    def _keep(self, tasks: list[WorkflowEcho], older: list[OlderTurn]) -> Flow[None]:
         """Refuse, unless these later turns may stay. One that can go on may yet rely on the work."""
         if not self.request.keep_later or any(each.phase in _OPEN for each in tasks):
             raise RefusedError("later")
-        calls = yield from self._list_others(tasks)
-        if calls is None:
+        unread = [each for each in older if self.reaches.find(each) is None]
+        kept = [call for each in older for call in self.reaches.find(each) or ()]
+        found = yield from self._turns.read(unread)
+        if any(each.workflow_id in self._turns.older for each in unread):  # its calls are no longer known
             raise RefusedError("later")
-        kept = [each for each in calls if each.state is not CallState.UNDONE]
+        for task in (*found, *tasks):
+            kept += yield from self._list_kept(task)
         reliance = find_reliance(self.calls, kept)
         self.mark(reliance)
         self.kept = describe_kept(self.calls, kept)
         if reliance or len(self.kept.kept_names + self.kept.kept_tags) > NAMES_MAX:
             raise RefusedError("later")
 
-    def _list_others(self, tasks: list[WorkflowEcho]) -> Flow[list[Call] | None]:
-        """Return the calls of turns that the request does not cover, or None if they are not all known."""
+    def _list_kept(self, task: WorkflowEcho) -> Flow[list[Reach]]:
+        if (kept := self.reaches.find(task)) is not None:
+            return kept
+        calls = yield from self._list_others(task)
+        if calls is None:
+            raise RefusedError("later")
+        kept = [Reach(each) for each in calls if each.state is not CallState.UNDONE]
+        if not any(each.child for each in require_offer(task).entries or ()):  # a child changes without its parent
+            self.reaches.add(self.listed[task.workflow_id], kept)
+        return kept
+
+    def _list_others(self, task: WorkflowEcho) -> Flow[list[Call] | None]:
+        """Return the calls of a turn that the request does not cover, or None if they are not all known."""
         other = Work(self.request)
         try:
-            yield from other.read_calls(tasks, is_confirmed=True)
+            yield from other.read_calls([task], is_confirmed=True)
         except RefusedError:
             return None
         return None if other.has_open_job else other.calls
@@ -221,7 +238,7 @@ class Work:
         is_edit = self.request.later or self.request.again
         is_small_talk = offer.thread and is_answered(own) and not is_edit
         ends_own = has_changes(own) or (now_ms < offer.until_ms and not is_small_talk)
-        chosen = [it for it in covered if it.phase in _OPEN or _has_work(it)]
+        chosen = [it for it in covered if it.phase in _OPEN or has_work(it)]
         if ends_own and own not in chosen:
             chosen.insert(0, own)
         return sorted(chosen, key=order_of)
@@ -232,9 +249,9 @@ class Work:
         held = yield LookUp(request.id)
         offer = read_offer(held) if held else None
         thread = request.thread or _find_thread(request.id, offer)
-        listed = (yield ListThread(thread)) if thread else []
-        listed = list(filter(request.access.reaches, listed))
-        self.listed = {it.workflow_id: it for it in sorted(listed, key=order_of) if not it.parent_workflow_id}
+        if thread:
+            self._turns = Turns(request.access, *(yield ListThread(thread)))
+            yield from self._turns.read_named(request.id)
 
         own = held or self.listed.get(request.id)
         is_in_thread = request.id in self.listed or (offer is not None and offer.thread == thread)
@@ -244,6 +261,8 @@ class Work:
             own = _find_answer(request.id, list(self.listed.values()))
             if own is not None:
                 own = yield from _refresh(own)
+        if own is None and request.later and self._turns.is_full:  # the message may precede the turns that are listed
+            raise RefusedError("too_large")
         if own is None or not request.access.reaches(own):
             raise RefusedError("unknown")
         run = digest(own.scope.encode())[:8]
@@ -267,8 +286,10 @@ class Work:
         if not all(each.was_found for each in calls):
             ids = {each.workflow_id for each in tasks}
             newer: list[Call] = []
+            older = self._turns.list_older_after(self._first)
+            self._undone_later += yield from self._turns.read(each for each in older if not each.is_standing)
             for task in (each for each in self._undone_later if each.workflow_id not in ids):
-                others = yield from self._list_others([task])
+                others = yield from self._list_others(task)
                 newer += others or ()
             self._missed = find_missed(calls, newer)
             self.mark(self._missed)
@@ -379,22 +400,6 @@ def require_offer(task: WorkflowEcho) -> Offer:
     return offer
 
 
-def order_of(task: WorkflowEcho) -> tuple[int, int]:
-    return task.started_at_ms, task.workflow_offset
-
-
-def has_changes(task: WorkflowEcho) -> bool:
-    """Return whether a task may have changed anything, even if that has been undone since."""
-    offer = read_offer(task)
-    return offer.entries != [] if offer else NO_EFFECTS not in task.attributes
-
-
-def _has_work(task: WorkflowEcho) -> bool:
-    """Return whether a task belongs on a receipt. One that has failed and is closed does not."""
-    has_failed = task.phase in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS) and UNDONE_BY not in task.attributes
-    return has_changes(task) and not has_failed
-
-
 def _may_go_on(task: WorkflowEcho) -> bool:
     """Return whether a task can make further calls without anyone's answer."""
     is_paused = PAUSED in task.attributes and task.attributes.get(PAUSE_KIND) != PauseKind.RETRY
@@ -413,21 +418,8 @@ def _find_answer(message_id: str, tasks: list[WorkflowEcho]) -> WorkflowEcho | N
     return next(filter(_is_running, tasks), None)
 
 
-def find_tries(own: WorkflowEcho, others: list[WorkflowEcho]) -> list[WorkflowEcho]:
-    """Return a task, those that it has continued, and those that have continued any of them."""
-    tries = [own]
-    for task in tries:  # The list grows.
-        tries += [it for it in others if it not in tries and (_continues(it, task) or _continues(task, it))]
-    return tries
-
-
 def _is_further_message(task: WorkflowEcho, own: WorkflowEcho) -> bool:
     """Return whether a later message has gone on with a turn's work, so that it can neither stay nor go unasked."""
     offer = read_offer(task)
     is_other_message = offer is not None and offer.message != require_offer(own).message
-    return is_other_message and order_of(task) > order_of(own) and _has_work(task)
-
-
-def _continues(task: WorkflowEcho, earlier: WorkflowEcho) -> bool:
-    offer = read_offer(task)
-    return offer is not None and shorten(earlier.workflow_id) in offer.continues
+    return is_other_message and order_of(task) > order_of(own) and has_work(task)

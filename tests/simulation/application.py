@@ -28,14 +28,17 @@ from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.undoing.exchange import AwaitRecord
 from amends.producers.undoing.flow import Undoing, receipt_flow
 from amends.producers.undoing.receipts import Receipt
-from amends.producers.undoing.work import Flow, ListThread, LookUp, Request, Work
+from amends.producers.undoing.turns import Flow, ListThread, LookUp
+from amends.producers.undoing.work import Request, Work
 from amends.schemas.attributes.calls import UNDO_ABANDONED
 from amends.schemas.attributes.chats import THREAD
+from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 from amends.schemas.rules import undo_requests as rules
 from amends.schemas.rules.lookups import Lookup
+from amends.schemas.rules.threads import ThreadHistory
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
 CLIENTS_MAX = 12
@@ -73,8 +76,10 @@ class Client(LedgerReader):
             case LookUp(id):
                 answer = yield from self._ask(id, "")
                 return answer.value and decoded(answer.value)
-            case ListThread(key) | Lookup(thread=key):
-                tasks = _read_index([(yield from self._ask(getattr(effect, "workflow_id", ""), key))])
+            case ListThread(key):  # No simulated thread outgrows its index.
+                return (yield from self._perform(Lookup("", 0, "", key))), ThreadHistory()
+            case Lookup(workflow_id=joining, thread=key):
+                tasks = _read_index([(yield from self._ask(joining, key))])
                 for id, status in tasks.items():
                     tasks[id] = status or (yield from self._perform(LookUp(id)))
                 return list(filter(None, tasks.values()))
@@ -152,7 +157,7 @@ class Application:
         request = Request(
             task.workflow_id,
             pipeline.mix.thread,
-            later=rng.random() < 0.5,
+            later=rng.random() < (0.9 if pipeline.mix.dying_callers else 0.5),
             again=rng.random() < 0.3,
             run=digest(task.scope.encode())[:8],
             by=name,
@@ -165,7 +170,10 @@ class Application:
         pipeline.diary.asked_to_undo.update(
             self._scripts if request.later and pipeline.mix.thread else [task.workflow_id]
         )
-        click.receipt = yield from receipt_flow(work, Undoing(work, clock.elapsed_ms()).run())
+        steps = Undoing(work, clock.elapsed_ms()).run()
+        if pipeline.mix.dying_callers and rng.random() < pipeline.mix.dying_callers:
+            steps = _die_in(steps, rng)
+        click.receipt = yield from receipt_flow(work, steps)
         if click.receipt.is_undone:
             runs = frozenset((each.workflow_id, each.workflow_offset) for each in (work.own, *work.tasks))
             pipeline.diary.receipts.append(diary.Receipt(runs, click.began_ms, clock.wall_ms()))
@@ -199,6 +207,22 @@ class Application:
         if self._rng.random() < 0.5:
             yield from _write(request(rules.WITHDRAW))
         yield from _write(replace(request(rules.CONFIRM, intent_offset=str(offset)), by=name))
+
+
+def _die_in(steps: Flow[None], rng: Random) -> Flow[None]:
+    """End a flow after any of its operations, and most often after a confirmation."""
+    result = None
+    with suppress(StopIteration):
+        while True:
+            effect = steps.send(result)
+            result = yield effect
+            match effect:
+                case WriteEvent(event) if event.attributes[UNDO_REQUEST] == rules.CONFIRM:
+                    rate = 0.5
+                case _:
+                    rate = 0.01
+            if rng.random() < rate:
+                raise LedgerUnavailable("its process has died")
 
 
 def _write(event: WorkflowEvent) -> Flow[int]:

@@ -5,9 +5,11 @@ from tests.support.partition_ledger import Ledger
 
 from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ROOM_BYTES, ThreadIndex
 from amends.schemas.attributes.chats import NO_EFFECTS
+from amends.schemas.attributes.undo_requests import OFFER
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.rules.lookups import LOOKUP_KEY
-from amends.schemas.rules.threads import Task, build_report, decode_tasks
+from amends.schemas.rules.threads import Task, build_report, decode_history, decode_tasks
+from amends.schemas.rules.undo_requests import CallState, Entry, Offer, encode_offer
 from amends.schemas.serialization.codec import decode, encode
 
 DAY_MS = 86_400_000
@@ -117,3 +119,70 @@ def test_the_estimated_room_keeps_threads_for_a_day():
     need = short.estimate_need_bytes(23 * 3_600_000)
     assert (short.find("0000"), 400_000 < need < 600_000) == (None, True)
     assert listed(run_hours(need, 23), "0000") == {"a": Phase.SUCCEEDED}
+
+
+def book(index, numbers, *, undo_for_ms=DAY_MS, at_ms=0):
+    """Report a turn with one change for each number, which is also its offset."""
+    offer = Offer(at_ms + undo_for_ms, [Entry("step", CallState.UNDOABLE)], 0, "t", "", "", None, is_edited=False)
+    for number in numbers:
+        attributes = {OFFER: encode_offer(offer)} if undo_for_ms else {}
+        status = WorkflowEcho(str(number), number, 0, Phase.SUCCEEDED, at_ms, started_at_ms=1, attributes=attributes)
+        index.add("t", Task(str(number), at_ms, encode(status), at_ms))
+
+
+def older(index):
+    turns, (_, forgotten_to) = decode_history(index.find_history("t"))
+    return [int(each.workflow_id) for each in turns], forgotten_to
+
+
+def restore(records, room_bytes=ROOM_BYTES):
+    index = ThreadIndex(30 * DAY_MS, room_bytes)
+    for key, value in records:
+        index.restore(key, value)
+    index.restored()
+    return index
+
+
+def test_a_history_keeps_the_latest_displaced_turns(index, monkeypatch):
+    monkeypatch.setattr("amends.processors.store.thread_history.OLDER_TURNS_MAX", 3)
+    book(index, range(1, CLOSED_TASKS_MAX + 6))
+    assert older(index) == ([3, 4, 5], 2)
+
+
+def test_a_turn_that_is_reported_again_has_one_entry_in_its_place(index):
+    book(index, range(1, 23))
+    book(index, [1, *range(23, 43)], at_ms=5)
+    assert older(index) == (list(range(1, 23)), 0)
+
+
+def test_an_expired_turn_stays_only_after_one_that_can_be_undone(index):
+    book(index, [1], undo_for_ms=5)
+    book(index, [2])
+    book(index, [3], undo_for_ms=0)
+    book(index, range(4, 24), at_ms=10)
+    assert older(index) == ([2, 3], 1)
+
+
+def test_a_thread_without_undo_has_no_history(index):
+    book(index, range(30), undo_for_ms=0)
+    assert [key for key, _ in index.changes()] == [b"\x00thread\x00t"]
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_restored_history_holds_its_thread_until_it_expires_and_is_deleted_with_it(index, order):
+    book(index, [1])
+    book(index, range(2, 23), undo_for_ms=0)
+    records = list(index.changes())
+    restored = restore(order(records), room_bytes=100)
+    restored.expire(DAY_MS)
+    assert (older(restored), list(restored.changes())) == (([1, 2], 0), [])
+    restored.expire(DAY_MS + 1)
+    assert dict(restored.changes()) == dict.fromkeys(dict(records))
+
+
+@pytest.mark.parametrize(("count", "forgotten_to_ms"), [(14, None), (25, 7)])
+def test_an_index_from_before_histories_may_have_lost_turns_before_its_oldest(index, count, forgotten_to_ms):
+    book(index, range(count), at_ms=7)
+    restored = restore([(b"\x00thread\x00t", index.find("t"))])
+    data = dict(restored.changes()).get(b"\x00history\x00t")
+    assert (data and decode_history(data).forgotten_to[0]) == forgotten_to_ms

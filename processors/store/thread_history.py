@@ -1,0 +1,50 @@
+"""What a thread's `ThreadHistory` keeps of the tasks that leave its index (`schemas.rules.threads`). No I/O."""
+
+from __future__ import annotations
+
+from bisect import insort
+
+from amends.schemas.commands import WorkflowEcho
+from amends.schemas.rules.interrupted_turns import is_answered
+from amends.schemas.rules.threads import (
+    OLDER_TURNS_MAX,
+    OlderTurn,
+    Task,
+    ThreadHistory,
+    has_changes,
+    is_standing,
+    order_of,
+)
+from amends.schemas.rules.undo_requests import read_offer
+
+
+def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | None, latest_ms: int) -> ThreadHistory:
+    """Return the history after a task has left the index. Its entry expires by `latest_ms`."""
+    turns = [each for each in history.turns if each.workflow_id != task.workflow_id]
+    if status is None:  # it was open, so its changes are unknown
+        return ThreadHistory(tuple(turns), max(history.forgotten_to, (task.changed_at_ms, task.folded_to)))
+    offer = read_offer(status)
+    until_ms, message, continues = (
+        (min(offer.until_ms, latest_ms), offer.message, offer.continues) if offer else (0, "", "")
+    )
+    is_try = continues or not is_answered(status)  # it links the tries that have changes
+    if not status.parent_workflow_id and (has_changes(status) or is_try):
+        turn = OlderTurn(
+            order_of(status), task.workflow_id, status.folded_to, is_standing(status), until_ms, message, continues
+        )
+        insort(turns, turn)
+    return history._replace(turns=tuple(turns))
+
+
+def without_oldest(history: ThreadHistory, listed: set[str], now_ms: int) -> ThreadHistory:
+    """Drop the turns that have expired or exceed the limit. One stays while it can be in an earlier turn's way.
+
+    Args:
+        listed: The ids in the index. An undo brings turns back there, which must not push others over the limit.
+    """
+    turns, forgotten_to = history
+    count_max = OLDER_TURNS_MAX + sum(each.workflow_id in listed for each in turns)
+    while turns and (turns[0].until_ms < now_ms or len(turns) > count_max):
+        forgotten_to = max(forgotten_to, turns[0].order)
+        turns = turns[1:]
+    return ThreadHistory(turns, forgotten_to)
