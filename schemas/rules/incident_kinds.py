@@ -161,10 +161,11 @@ _KINDS = {
     ),
     "undo_withheld": IncidentKind(
         title="An undo was withheld because it could do harm",
-        happened="amends did not run an undo, for one of four reasons. It could delete the last copy of data, because "
+        happened="amends did not run an undo, for one of five reasons. It could delete the last copy of data, because "
         "another call destroyed the original. The call may have found its effect already there. The call was "
-        "refused after its client's first try had landed, and a retry may rely on that effect. Or a sub-agent has "
-        "failed, and another agent of its task has written the same record since.",
+        "refused after its client's first try had landed, and a retry may rely on that effect. A sub-agent has "
+        "failed, and another agent of its task has written the same record since. Or a user has asked to undo a turn, "
+        "and a later turn that stays in effect may rely on it.",
         at_stake="The call may still be in effect. Its undo could destroy data, or revert what another caller did.",
         check="Read why the undo was withheld. Then find out at the service whether the data has another copy, or who "
         "made the effect. If another agent has written the record, open its workflow: its value should stay unless "
