@@ -55,6 +55,7 @@ from amends.processors.transitions.undo_requests import is_being_checked
 from amends.schemas.attributes.undo_requests import DRY_ROLE
 from amends.schemas.commands import Incident, Phase
 from amends.schemas.rules.lookups import LOOKUP_KEY
+from amends.schemas.rules.undo_requests import DEPLOYMENT
 
 _FINISHING: Final = Phase.FINISHING
 
@@ -336,10 +337,11 @@ class Partition:
                 down_tools=admission.down_tools,
                 appended_at_ms=self._appended_at_ms,
             )
+        checks = []
         if workflow.header.intent:
             made = made or Plan([], self.folded_to)
-            checks = list_dry_checks(workflow, self.folded_to, now_ms)
-            made.commands += [each for each in checks if each.lane in self._terms.lanes]
+            checks = [it for it in list_dry_checks(workflow, self.folded_to, now_ms) if it.lane in self._terms.lanes]
+            made.commands += [it for it in checks if it.attributes[DRY_ROLE] != DEPLOYMENT]
         admission.look(slot, workflow)
         if made is not None and made.is_held_up:
             admission.give_up_waiting(slot, workflow)
@@ -353,6 +355,7 @@ class Partition:
         if workflow.header.intent or inquiries.concern(slot, workflow):
             made = made or Plan([], self.folded_to)
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
+            made.commands += [it for it in checks if it.attributes[DRY_ROLE] == DEPLOYMENT]
             if (again_ms := inquiries.next_ms(slot)) is not None:
                 made.wake(again_ms)
         has_outage = bool(admission.down_tools or admission.outages.tools)
