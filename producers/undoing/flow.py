@@ -16,7 +16,8 @@ from amends.producers.undoing.decisions import Action, Checked, Refusal, decide_
 from amends.producers.undoing.dry_checks import is_relied_on, may_have_disturbed
 from amends.producers.undoing.exchange import LOOK_AGAIN_MS, Acceptance, Exchange
 from amends.producers.undoing.receipts import Receipt
-from amends.producers.undoing.work import Flow, RefusedError, Work, require_offer
+from amends.producers.undoing.turns import Flow
+from amends.producers.undoing.work import RefusedError, Work, require_offer
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import AGAIN, CHECKS, EDITED, INTENT_OFFSET, OLDER_TASKS
 from amends.schemas.commands import Phase, WorkflowEcho
