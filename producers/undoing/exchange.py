@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from amends.producers.model.effects import Acknowledged, ReadClock, Unwritten, WriteEvent
 from amends.producers.model.error_messages import UPGRADE_SERVERS, not_written
-from amends.producers.undoing.work import Flow, LookUp, RefusedError, Request
+from amends.producers.undoing.turns import Flow, LookUp
+from amends.producers.undoing.work import RefusedError, Request
 from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import OFFER
 from amends.schemas.commands import WorkflowEcho
