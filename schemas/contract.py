@@ -221,7 +221,8 @@ def may_change_id(later: Contract, tool_name: str) -> bool:
     services = {name.partition(".")[0] for name in (later.tool_name, tool_name) if "." in name}
     if later.undo is None or len(services) > 1:
         return False
-    return later.restores == PLAIN and not (later.undo.deletes_data or stays_after_undo(later))
+    may_recreate = later.restores == PLAIN or later.writes == "`null`"
+    return may_recreate and not (later.undo.deletes_data or stays_after_undo(later))
 
 
 def is_restorable(contract: Contract | None) -> bool:

@@ -58,6 +58,7 @@ _CHANGED = (
     "the resource has changed since the call: it holds neither the value that the call wrote nor the previous value. "
     "It was not restored, so that the newer value is kept"
 )
+_MISSING = ". It now reads as null. If a later call has deleted it, that call's undo may have given it a new id"
 _WRITTEN_AGAIN = (
     "no commit of the call's transaction is recorded, but the resource may hold what the call wrote. That is probably "
     "another writer's change, so it was not restored. Restore it only if the tool also writes outside that "
@@ -103,7 +104,8 @@ def compare_with_images(step: Step, contract: bytes | None, image: object) -> Co
         return MatchesBeforeImage("the resource holds the value it had before the call", if_reverted)
     if is_as_written:
         return MatchesAfterImage(is_missing=seen is None)
-    return describe(_CHANGED if is_known else _AFTER_IMAGE_UNKNOWN)
+    message = _CHANGED if is_known else _AFTER_IMAGE_UNKNOWN
+    return describe(message + _MISSING if seen is None else message)
 
 
 def _holds_any_change(current: object, written: object, captured: object) -> bool:

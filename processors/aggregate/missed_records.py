@@ -15,7 +15,7 @@ from amends.processors.model.state import PRESENT, UNDONE, Step
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import with_incident
-from amends.schemas.contract import may_change_id
+from amends.schemas.contract import PLAIN, may_change_id
 
 
 def after_nothing_found(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
@@ -58,7 +58,9 @@ def _may_have_changed_id(workflow: WorkflowView, later: Step, step: Step) -> boo
     if undo is None or undo.state is not UNDONE or not undo.started:
         return False
     contract = workflow.contract_of(later)
-    if contract is None or not may_change_id(contract, step.tool_name):
+    if contract is None or contract.restores != PLAIN:  # a comparison reports a new id itself
+        return False
+    if not may_change_id(contract, step.tool_name):
         return False
     is_same_undo = (later.tool_name, later.undo_arguments) == (step.tool_name, step.undo_arguments)
     return not is_same_undo and works_on_record_of(later, step, workflow.contract_of(step))

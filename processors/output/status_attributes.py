@@ -70,7 +70,9 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
     if header.undone_by:
         found[UNDONE_BY] = header.undone_by
         tried = (step for step in workflow.steps if step.undo and step.undo.started and not step.undo.doubt)
-        idle = [step for step in tried if step.undo and step.undo.state is UndoState.NOTHING]
+        idle = [
+            step for step in tried if step.notes.recreated_by or (step.undo and step.undo.state is UndoState.NOTHING)
+        ]
         if names := " ".join(shorten(step.step_id) for step in idle[:CALLS_MAX]):
             found[NOT_FOUND] = names
     if header.objection:

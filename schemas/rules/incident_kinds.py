@@ -281,7 +281,7 @@ _KINDS = {
         "found no effect of a write that a later call may have overwritten, and that call's undo may bring it back. "
         "It also opens if a request may have landed late: after its probe found nothing, after its tool returned an "
         "error, or after its undo. A refused call opens it if its probe finds that an earlier try has landed. "
-        "So does an undo that finds nothing, if the undo of a later call may have given its record a new id. "
+        "So does an undo that may have missed its record, to which the undo of a later call has given a new id. "
         "Or a sub-agent's undo ran while another agent wrote the same record. "
         "Or a workflow was undone, and its own tables may still call its work done. "
         "Or an agent has undone a call itself, after an undo that got no answer, so it may be undone twice.",

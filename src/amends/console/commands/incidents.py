@@ -191,7 +191,7 @@ def resolve(
     no_effect: Annotated[
         bool,
         typer.Option(
-            "--no-effect", help="With retry: confirm that no earlier attempt took effect, so a new key may be used."
+            "--no-effect", help="With retry: confirm that no earlier attempt took effect, so it is sent anew."
         ),
     ] = False,
     other_names: Annotated[

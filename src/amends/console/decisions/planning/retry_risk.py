@@ -9,6 +9,8 @@ time.
 service that no attempt took effect and that none is still pending: otherwise the undo happens twice. Under the
 two-person rule, both operators must pass the flag. A retry without it, including `amends workflows retry`, replaces the
 waiting decision instead of confirming it.
+
+An undo without a key that has reported success, or may have re-created a record, is sent again only with `--no-effect`.
 """
 
 from __future__ import annotations
