@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from types import SimpleNamespace
 from typing import Any
 
@@ -40,7 +41,7 @@ from amends.compensators.execution.handler_runner import Handlers
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import DRY_ROLE
-from amends.schemas.attributes.undos import AFTER_UNDO, PROVISIONAL
+from amends.schemas.attributes.undos import AFTER_UNDO, PROVISIONAL, REPORTED_DONE
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.facts import ACCEPTED, Decision, Failure, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import forward_key
@@ -227,7 +228,7 @@ class CompensatorProcess(Process):
                 self._call(effect, owner, answer)
             case effects.AskVerify():
                 pipeline.world.reached.add((owner, effect.entry.step_id))
-                schedule.after(pipeline.delay_ms(), lambda: answer(self._verify(effect)), self)
+                schedule.after(pipeline.delay_ms(), lambda: answer(self._verify(effect, owner)), self)
             case effects.Compare():
                 pipeline.world.reached.add((owner, effect.entry.step_id))
                 schedule.after(pipeline.delay_ms(), lambda: answer(self._compare(effect.entry, owner)), self)
@@ -367,7 +368,7 @@ class CompensatorProcess(Process):
 
         schedule.after(lands_ms, arrive)
 
-    def _verify(self, effect: effects.AskVerify) -> effects.VerifyAnswer:
+    def _verify(self, effect: effects.AskVerify, owner: str) -> effects.VerifyAnswer:
         pipeline, entry = self.pipeline, effect.entry
         if pipeline.happens(pipeline.mix.query_fails):
             return Inconclusive(RESET)
@@ -382,10 +383,24 @@ class CompensatorProcess(Process):
                 else Inconclusive(None)
             )
         arguments = decode_payload(entry.arguments)
-        gone = pipeline.world.is_gone(tool, arguments, self._shown_before_ms(tool))
+        shown_before_ms = self._shown_before_ms(tool)
+        if tool.kind.check_lag_ms and (effect.reported_done or self._was_success_recorded(entry, owner)):
+            shown_before_ms -= tool.kind.check_lag_ms
+        gone = pipeline.world.is_gone(tool, arguments, shown_before_ms)
         if not gone and tool.kind.undo_later and pipeline.world.is_gone(tool, arguments, pipeline.schedule.now_ms):
             return Inconclusive(None)  # the lagging read still shows the undo as pending
         return IsUndone() if gone else IsStillThere()
+
+    def _was_success_recorded(self, entry: UndoEntry, owner: str) -> bool:
+        """Whether the ledger showed a success of this undo before the owner's attempt.
+
+        Only then may its check lag beyond `settle_ms`, because nothing else could prevent a second undo.
+        """
+        whole = self.pipeline.broker.whole(self.pipeline.topics.ledger, self.lane.partition)
+        events = (decoded(record.value) for record in whole[entry.started_offset :])
+        own = (each for each in events if isinstance(each, UndoEvent) and each.step_id == entry.step_id)
+        earlier = takewhile(lambda each: each.owner != owner, own)
+        return any(each.generation == entry.generation and REPORTED_DONE in each.attributes for each in earlier)
 
     def _accepted_owners(self, entry: UndoEntry) -> set[str]:
         """Return the owners whose requests for this undo are recorded as accepted (202)."""
@@ -473,6 +488,10 @@ class CompensatorProcess(Process):
         outcome = self._event_at(entry.outcome_offset) if entry.outcome_offset >= 0 else None
         assert outcome is None or isinstance(outcome, StepEvent | Resolution)
         step = step_from_facts(started, outcome, key="")
+        tool = pipeline.tools[entry.tool_name]
+        if tool.kind.recreates:  # no restore brings the old id back
+            was_deleted = pipeline.world.target(tool, dict(step.input)) is not None
+            return compare_with_images(step, started.contract, None if was_deleted else step.captured)
         image = pipeline.world.look(register_of(dict(step.input)), owner, pipeline.schedule.now_ms)
         return compare_with_images(step, started.contract, {"value": image})
 

@@ -14,6 +14,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
+from amends.schemas.attributes.undos import ASSUMES_NATURAL
 from amends.schemas.contract import (
     COMPARE,
     PLAIN,
@@ -80,6 +81,8 @@ class Kind:
     probes_by_arguments: bool = False  # its probe shows no key, and also finds the user's next payment
     settle_ms: int = SETTLE_MS  # of the call
     has_default_attempts: bool = False  # so its undo and probe outlast an outage
+    check_lag_ms: int = 0  # how long `verify` takes to show an undo that has reported success
+    recreates: bool = False  # the call deletes a record, and each restore creates a copy under a new id
 
     @property
     def name(self) -> str:
@@ -197,6 +200,11 @@ def _declared(tool: str, kind: Kind, account: str, extras: ToolExtras) -> tuple[
         arguments = {"id": "output.id"} if extras.agent_tool or not kind.from_input else contract.undo.arguments
         undo = replace(contract.undo, covers=extras.covers, agent_tool=extras.agent_tool, arguments=arguments)
         contract = replace(contract, undo=undo)
+    if kind.recreates:  # as `.restore` declares it
+        assert contract.undo is not None
+        undo = replace(contract.undo, idempotency=NATURAL)
+        attributes = {ASSUMES_NATURAL: "yes"}
+        contract = replace(contract, undo=undo, captures=True, restores=COMPARE, writes="`null`", attributes=attributes)
     if extras.has_defaults:
         contract = _with_defaults(contract)
     contract = with_landing_time(contract, declares_settles_in=not kind.undo_lands_late)
@@ -275,7 +283,7 @@ class Tool:
         if self.kind.irreversible:  # without an undo, only the name can select the lane
             self.name = f"{self.kind.lane}.{self.name}"
         self.contract, self.contract_bytes = _declared(self.name, self.kind, self.account, self.extras)
-        if self.kind.compares:
+        if self.kind.compares or self.kind.recreates:
             self.capture = SimpleNamespace(shape=SimpleNamespace(hints={}), predicts=None, written_argument=None)
 
 

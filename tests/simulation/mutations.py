@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from tests.simulation import agent_behaviour, compensators, pipeline
 
-from amends.compensators.core import execute_command, ownership, undo_attempt
+from amends.compensators.core import compare_and_restore, execute_command, ownership, undo_attempt
 from amends.compensators.core import reconciliation as ladder
+from amends.compensators.core.effects import MatchesAfterImage
 from amends.compensators.core.ownership import Lost, Owned, Released
 from amends.processors.aggregate import (
     abandoned_steps,
@@ -127,6 +128,19 @@ def attempt_in_the_undo_key(patch: pytest.MonkeyPatch) -> None:
 
 def verify_is_not_asked_first(patch: pytest.MonkeyPatch) -> None:
     _with_entry(patch, lambda entry: replace(entry, verify_first=False))
+
+
+def a_check_outweighs_a_reported_success(patch: pytest.MonkeyPatch) -> None:
+    real = compensation_plan.entry
+
+    def entry(workflow: Any, step: Any, *rest: Any) -> Any:
+        return real(workflow, replace(step, undo=step.undo and replace(step.undo, reported_done=False)), *rest)
+
+    patch.setattr(compensation_plan, "entry", entry)
+
+
+def a_record_keeps_its_id(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(compare_and_restore, "MatchesAfterImage", lambda is_missing: MatchesAfterImage())
 
 
 def _with_entry(patch: pytest.MonkeyPatch, change: Callable[[Any], Any]) -> None:
@@ -736,6 +750,14 @@ def withdrawals_are_ignored(patch: pytest.MonkeyPatch) -> None:
             real(workflow, event, *at)
 
     patch.setattr(undo_requests, "apply_request", apply)
+
+
+def only_the_newest_turn_is_undone(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.transitions.undo_order.note_older_tasks", lambda *given: None)
+
+
+def older_turns_do_not_wait(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("amends.processors.model.state.UndoOrder.is_held", False)
 
 
 def later_turns_never_rely_on_older_ones(patch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from tests.simulation import broken_undos
+from tests.simulation import broken_undos, misleading_checks
 from tests.simulation.agent_behaviour import AgentKnowledge
 from tests.simulation.agents import REMEMBER_FOR_MS, AgentProcess
 from tests.simulation.application import Application
@@ -137,6 +137,8 @@ LAYERS |= {"broken undos": 0.15, "retrying clients": 0.4, "continued jobs": 0.6,
 LAYERS |= {"beside 0.5": 0.05, "compaction": 0.3, "remembered jobs": 0.5, "fail_on": 0.5, "queued jobs": 0.15}
 LAYERS |= {"parallel calls": 0.3, "choices": 0.6, "transactions": 0.6, "lapses": 0.6, "older turns": 0.08}
 LAYERS |= {"cut-off calls": 0.9, "defaults": 0.85}
+LAYERS |= {"lagging checks": 0.3, "new ids": 0.2}
+LAYERS |= {"long undos": 0.08}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -157,6 +159,7 @@ SINCE |= dict.fromkeys(("compaction", "remembered jobs", "fail_on", "queued jobs
 SINCE |= dict.fromkeys(("choices", "transactions", "lapses"), 10_000_000_000)
 SINCE |= dict.fromkeys(("older turns", "cut-off calls"), 11_000_000_000)
 SINCE |= {"defaults": 17_100_400_000}
+SINCE |= dict.fromkeys(("lagging checks", "new ids", "long undos"), 19_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -200,6 +203,10 @@ def draw_scenario(
         count = 2
         layers = (layers | {"undo", "declared resources"}) - {"short ids"}
         mix.keeps_later_turns = True
+    if "long undos" in layers:
+        count = 3
+        layers |= {"undo"}
+        mix.dying_callers = 0.5
     flow = Random(f"{seed} data flow")
     scripts = [script_of(f"w{number}", rng, flow, for_compensators=for_compensators) for number in range(count)]
     if "savepoints" in layers:
@@ -213,7 +220,7 @@ def draw_scenario(
         consent = Random(f"{seed} undo")
         scripts = [with_consent(script, consent) for script in scripts]
         mix.has_application = True
-        mix.thread = "chat" if mix.keeps_later_turns else consent.choice(("", "chat"))
+        mix.thread = "chat" if mix.keeps_later_turns or mix.dying_callers else consent.choice(("", "chat"))
         mix.concurrent_writes = consent.choice((0.0, 0.5))
         layers = (layers | {"shards"}) - {"retention"}  # lookups need a shard, and the ledger must outlast `undo_for`
         if mix.thread:  # only such a workflow names its thread
@@ -296,6 +303,12 @@ def draw_scenario(
         mix.pays_again = overdue.choice((0.3, 0.9))
         mix.call_uncertain = max(mix.call_uncertain, 0.3)
         mix.undo_uncertain = max(mix.undo_uncertain, overdue.choice((0.0, 0.3)))
+    if "lagging checks" in layers:
+        behind = Random(f"{seed} lagging checks")
+        scripts = [misleading_checks.with_lagging_checks(script, behind) for script in scripts]
+    if "new ids" in layers and layers.isdisjoint(misleading_checks.NOT_BESIDE_NEW_IDS):
+        recreating = Random(f"{seed} new ids")
+        scripts = [misleading_checks.with_new_ids(script, recreating) for script in scripts]
     if "progress" in layers:
         complete = Random(f"{seed} progress")
         scripts = [with_complete_contracts(script, complete) for script in scripts]
@@ -847,7 +860,10 @@ class Run:
             if mix.retention_ms:
                 start = pipeline.broker.start(pipeline.topics.ledger, group.number)
                 violations.extend(check_replay_after_expiry(case, start, pipeline.terms, partition_knowledge))
-        violations.extend(UndoChecker(pipeline, cases, self.application, self.scenario.scripts).violations())
+        undos = UndoChecker(pipeline, cases, self.application, self.scenario.scripts)
+        violations.extend(undos.violations())
+        if rest:
+            violations.extend(undos.list_unfinished())
         if mix.status_shards:
             violations.extend(check_status_shards(pipeline))
         if mix.demands_progress and mix.keeps_a1:
