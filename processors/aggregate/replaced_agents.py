@@ -14,7 +14,6 @@ from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.calls import REPLAYED
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
 from amends.schemas.keys import is_attempt_of
-from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
 from amends.schemas.rules.versions import RULES_OF_1_0
 
@@ -22,24 +21,23 @@ _REASON = "another agent made it after it had been replaced, and may rely on it"
 
 
 def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
-    """Return a step after an event, marked if an agent other than the owner has begun it."""
-    header = workflow.header
+    """Return a step after a STARTED, marked if an agent other than the owner has begun it."""
+    if is_attempt_of(event.attempt, workflow.header.instance):
+        return after
     is_begun = len(after.attempts) > len(before.attempts) and (not before.attempts or call_status(before) is ABSENT)
     is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
-    if is_begun and is_call and header.rules >= RULES_OF_1_0:
-        return replace(after, is_unclaimed=not is_attempt_of(event.attempt, header.instance))
+    if is_begun and is_call and workflow.header.rules >= RULES_OF_1_0:
+        return replace(after, is_unclaimed=True)
     return after
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
     """Unmark the calls that the owner has replayed or made too. A success without `REPLAYED` includes all calls."""
-    names = set(steps_in(success.attributes, REPLAYED))
-    for step in workflow.steps:
-        sent = (each for each in step.attempts if each.state not in (AttemptState.FAILED, AttemptState.NOT_EXECUTED))
-        if any(is_attempt_of(each.name, workflow.header.instance) for each in sent):
-            names.add(step.call_digest)
     for step in [each for each in workflow.steps if each.is_unclaimed]:
-        if REPLAYED not in success.attributes or names & {step.step_id, step.call_digest}:
+        is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
+        attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
+        sent = (each for each in attempts if each.state not in (AttemptState.FAILED, AttemptState.NOT_EXECUTED))
+        if is_replayed or any(is_attempt_of(each.name, workflow.header.instance) for each in sent):
             workflow.put(replace(step, is_unclaimed=False))
 
 

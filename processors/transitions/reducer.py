@@ -272,7 +272,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         step = replace(step, contract=contract)
     declared = workflow.contract_of(step)
     after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
-    if workflow.header.resumptions:
+    if status is _STARTED and workflow.header.resumptions:
         after = replaced_agents.note_sender(workflow, step, after, event)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
