@@ -18,8 +18,23 @@ export interface Notice {
   items: { kind: string; label: string }[]
 }
 
+type Word = 'undo' | 'undoAgain' | 'retry' | 'undoing' | 'unavailable' | 'unconfirmed' | 'loggedOut'
+
+export type TurnEvent = CustomEvent<{ message: string; outcome: Outcome }>
+
+/** The attributes and listeners of `<amends-turn>` in JSX. */
+export interface TurnProps {
+  message: string
+  routes?: string
+  notice?: Notice | Notice[] | string | null
+  retry?: boolean
+  ref?: { current: AmendsTurn | null } | ((card: AmendsTurn | null) => void)
+  'onamends-undo'?: (event: TurnEvent) => void
+  'onamends-retry'?: (event: TurnEvent) => void
+}
+
 export class AmendsTurn extends HTMLElement {
-  static words: Record<'undo' | 'retry' | 'undoing' | 'unavailable' | 'unconfirmed' | 'loggedOut', string> & {
+  static words: Record<Word, string> & {
     describe(outcome: Outcome, notice: Notice | null): string
   }
   static fetch: (url: string, options: RequestInit) => Promise<Response>
@@ -33,7 +48,18 @@ declare global {
     'amends-turn': AmendsTurn
   }
   interface GlobalEventHandlersEventMap {
-    'amends-undo': CustomEvent<{ message: string; outcome: Outcome }>
-    'amends-retry': CustomEvent<{ message: string; outcome: Outcome }>
+    'amends-undo': TurnEvent
+    'amends-retry': TurnEvent
+  }
+}
+
+// This imports no type of React, so that the file also compiles in a project without it.
+type CommonProps<Elements> = Elements extends { div: infer Props } ? Omit<Props, 'ref'> : unknown
+
+declare module 'react' {
+  namespace JSX {
+    interface IntrinsicElements {
+      'amends-turn': TurnProps & CommonProps<IntrinsicElements>
+    }
   }
 }

@@ -10,15 +10,17 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
-from fastapi.responses import HTMLResponse, Response
-from playwright.sync_api import expect, sync_playwright
+from fastapi import FastAPI
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.responses import HTMLResponse, RedirectResponse, Response
+from playwright.sync_api import expect
 from tests.console.browser.axe import find_violations
-from tests.console.browser.chromium import FLAGS
-from tests.console.browser.user import DEADLINE_MS
 from tests.services.npm_packages import install
 from tests.support import typescript
+from tests.support.browser import open_page
 from tests.support.guarded_app import serving
 
+from amends.common.wording import notices
 from amends.integrations import answering, read_outcome
 from amends.integrations.tool_loop import protect
 from amends.integrations.web import UndoRoutes
@@ -30,10 +32,14 @@ HEAD = '<!doctype html><html lang="en"><meta name="color-scheme" content="light 
 REACT = """
 import { AmendsTurn } from 'amends/turn'
 import { createRoot } from 'react-dom/client'
-Object.assign(AmendsTurn.words, { undo: 'Zurück', describe: (it, notice) => `${it.state} ${notice?.text}` })
-const retry = (event) => { document.title = event.detail.message }
-createRoot(document.querySelector('div')).render(
-  <amends-turn message="Rome" routes="/amends" notice={{ text: 'Hallo' }} retry onamends-retry={retry} />)
+AmendsTurn.words.undo = 'Zurück'
+AmendsTurn.words.describe = (it, notice) => `${it.state} ${notice?.text}`
+const notice = { text: 'Hallo', beside_receipt: '', can_retry: false, items: [] }
+createRoot(document.querySelector('div')!).render(
+  <amends-turn key="1" className="card" message="Rome" routes="/amends" notice={notice} retry
+    onamends-retry={(event) => { document.title = event.detail.message }} />)
+// @ts-expect-error
+const withoutMessage = <amends-turn />
 """
 
 
@@ -60,18 +66,9 @@ def shop(tmp_path, monkeypatch):
 
 @pytest.fixture
 def page(shop):
-    program = shutil.which("chromium")
-    if program is None:
-        pytest.skip("chromium is not on the PATH")
-    expect.set_options(timeout=DEADLINE_MS)
-    errors = []
-    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=program, args=FLAGS) as browser:
-        page = browser.new_page()
+    with open_page() as page:
         page.context.add_cookies([{"name": "user", "value": "ann", "url": shop.url}])
-        page.on("pageerror", lambda error: errors.append(str(error)))
-        page.on("console", lambda line: "Content Security Policy" in line.text and errors.append(line.text))
         yield page
-    assert errors == []
 
 
 def show(page, shop, body, script="/chats/7/cards/turn.js"):
@@ -210,6 +207,28 @@ def test_cards_work_by_keyboard_under_a_strict_policy_and_outlast_an_outage(shop
     assert list_trips() == ["Rome"]
 
 
+def test_a_card_logs_in_by_cookie_only_from_a_listed_origin_and_follows_no_redirect(shop, page):
+    say(shop, "Rome")
+    api = FastAPI()
+    api.add_middleware(CORSMiddleware, allow_origins=[shop.url], allow_credentials=True, allow_methods=["POST"])
+    api.mount("/listed", UndoRoutes(lambda request: request.cookies.get("user"), origins=[shop.url]))
+    api.mount("/unlisted", UndoRoutes(lambda request: request.cookies.get("user")))
+    api.post("/moved/outcomes")(lambda: RedirectResponse("/listed/outcomes"))
+    with serving(api) as url:
+        cards = [
+            f'<amends-turn message="Rome" routes="{url}/{it}"></amends-turn>' for it in ("unlisted", "moved", "listed")
+        ]
+        html = f'<script type="module" src="/amends/turn.js"></script>{"".join(cards)}'
+        shop.app.get("/")(lambda: HTMLResponse(html))
+        page.goto(shop.url)
+        unavailable = notices.STATES["unavailable"]
+        expect(page.get_by_role("status")).to_have_text([unavailable, unavailable, "Done: a trip to Rome."])
+        page.get_by_role("button").click()
+        expect(page.get_by_role("status").last).to_have_text("Undone: a trip to Rome.")
+        page.close()
+    assert list_trips() == []
+
+
 def test_the_application_hears_of_an_undo_that_ends_after_its_request(shop, page):
     say(shop, "Rome")
     show(page, shop, '<amends-turn message="Rome"></amends-turn>')
@@ -224,11 +243,17 @@ def test_the_application_hears_of_an_undo_that_ends_after_its_request(shop, page
 
 
 def test_the_npm_packages_card_works_in_react_with_other_words(shop, page, tmp_path):
-    modules = install({"react": "19.3.1", "react-dom": "19.3.1", "esbuild": "0.28.2"})
+    react = {"react": "19.3.1", "react-dom": "19.3.1", "@types/react": "^19.3", "@types/react-dom": "^19.3"}
+    modules = install({**react, "esbuild": "0.28.2"})
     shutil.unpack_archive(typescript.pack(tmp_path), "node_modules", filter="data")
     Path("node_modules/package").rename("node_modules/amends")
     subprocess.run([typescript.NODE, "-e", "import('amends/turn')"], check=True)  # as when a server renders the page
-    command = [modules / ".bin" / "esbuild", "--bundle", "--format=esm", "--loader=jsx", "--jsx=automatic"]
+    compiler = [typescript.PACKAGE / "node_modules" / ".bin" / "tsc", "--noEmit", "--strict", "--jsx", "react-jsx"]
+    subprocess.run([*compiler, "node_modules/amends/turn.d.ts"], check=True)  # in a project without React
+    Path("node_modules/@types").symlink_to(modules / "@types")
+    Path("page.tsx").write_text(REACT, "utf-8")
+    subprocess.run([*compiler, "--skipLibCheck", "page.tsx"], check=True)
+    command = [modules / ".bin" / "esbuild", "--bundle", "--format=esm", "--loader=tsx", "--jsx=automatic"]
     bundle = subprocess.check_output(command, input=REACT.encode(), env=typescript.environment(NODE_PATH=str(modules)))
     shop.app.get("/bundle.js")(lambda: Response(bundle, media_type="text/javascript"))
     fail_after(shop.tools, "Rome")

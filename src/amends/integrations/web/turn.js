@@ -5,6 +5,7 @@ const MESSAGES_MAX = 50 // in one request
 const FIRST_POLL_MS = 1000
 const LAST_POLL_MS = 30_000
 const REQUEST_WITHIN_MS = 90_000
+const LASTING_REFUSALS = ['changed', 'final']
 
 // All colours derive from the page's text, so the card suits any theme.
 const STYLE = `
@@ -31,6 +32,7 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
 
   static words = {
     undo: 'Undo',
+    undoAgain: 'Try Undo again',
     retry: 'Retry',
     undoing: 'Undoing…',
     unavailable: 'The status of this request is not available right now.',
@@ -42,7 +44,8 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
     },
   }
 
-  static fetch = (url, options) => fetch(url, options)
+  // Routes on another origin need their cookies too, but a redirect must not take the request anywhere else.
+  static fetch = (url, options) => fetch(url, { ...options, credentials: 'include', redirect: 'error' })
 
   /** Read all cards again, because a turn or an undo changes what the others can do. */
   static refresh() {
@@ -157,8 +160,12 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
     return `${routes.replace(/\/$/, '')}/${name}`
   }
 
+  get #storageKey() {
+    return `${this.#url('undo')} ${this.#message}`
+  }
+
   #accept(outcome) {
-    if (outcome.text !== this.#outcome.text) this.#refused = null
+    if (outcome.text !== this.#outcome.text) this.#refused = recallRefusal(this.#storageKey, outcome)
     this.#outcome = outcome
     this.#isRetried = false
     this.#render()
@@ -170,10 +177,13 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
   async #undo(stageWithoutAnswer = 'unconfirmed') {
     if (this.#undoStage === 'asking') return
     const message = this.#message
+    const key = this.#storageKey
+    const before = this.#outcome
     this.#undoStage = 'asking'
     this.#wasClicked = true
     this.#render()
     const outcome = await post(this.#url('undo'), { message }).catch(describeError)
+    rememberRefusal(key, before, outcome)
     AmendsTurn.refresh()
     if (message !== this.#message) return
     const isOpen = outcome.state === 'unavailable' || (outcome.state === 'undone' && isUnsettled(outcome))
@@ -218,7 +228,9 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
     const offersRetry = this.hasAttribute('retry') && (outcome.can_retry || notice?.can_retry)
     this.#retryButton.textContent = words.retry
     this.#retryButton.hidden = !offersRetry || isAsking || this.#isRetried
-    this.#undoButton.textContent = words.undo
+    // A conflict can end, as when a colleague puts the value back, and only another Undo finds that out.
+    this.#undoButton.textContent = this.#refused ? words.undoAgain : words.undo
+    this.#undoButton.part.toggle('again', Boolean(this.#refused))
     this.#undoButton.hidden = !outcome.can_undo
     this.#undoButton.setAttribute('aria-disabled', isAsking) // `disabled` would drop the keyboard's focus.
     if (focused?.hidden) this.#text.focus()
@@ -234,6 +246,23 @@ async function post(url, body) {
   })
   if (!response.ok) throw new Error(`${url} has failed`, { cause: response.status })
   return response.json()
+}
+
+// A refusal outlasts a reload of its tab. It names the user's changes, so it is not stored for longer.
+function rememberRefusal(key, before, answer) {
+  try {
+    if (LASTING_REFUSALS.includes(answer.refusal)) sessionStorage.setItem(key, JSON.stringify([before.text, answer]))
+    else sessionStorage.removeItem(key)
+  } catch {} // The browser may forbid storage.
+}
+
+function recallRefusal(key, outcome) {
+  try {
+    const [textBefore, answer] = JSON.parse(sessionStorage.getItem(key)) ?? []
+    return textBefore === outcome.text ? answer : null
+  } catch {
+    return null
+  }
 }
 
 function mergeNotices(notices) {
