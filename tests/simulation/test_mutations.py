@@ -104,8 +104,8 @@ UNDO = ("undo",)
 
 MUTATIONS = (
     Mutation(m.no_ownership_check, 2, "compensators", 0),
-    Mutation(m.a_check_outweighs_a_reported_success, 2, "compensators", 0, ("lagging checks",)),
-    Mutation(m.a_record_keeps_its_id, 2, "compensators", 0, ("new ids",)),
+    Mutation(m.a_check_outweighs_a_reported_success, 2, "compensators", 5, ("lagging checks",)),
+    Mutation(m.a_record_keeps_its_id, 2, "compensators", 14, ("new ids",)),
     Mutation(m.first_in_first_out, 3, "mixed", 4),
     Mutation(m.data_flow_is_ignored, 3, "mixed", 10, RESOURCES),
     Mutation(m.independence_is_inferred_from_ids, 3, "compensators", 57, SHORT_IDS),
