@@ -19,7 +19,7 @@ import time
 from urllib.parse import urlencode, urlsplit
 
 from tests.services.catalog.servers import Request
-from tests.services.catalog.stripe_double import billing, payments
+from tests.services.catalog.stripe_double import billing, connect, payments
 from tests.services.catalog.stripe_double.routes import dispatch
 from tests.services.catalog.stripe_double.store import Account, ApiError, parse_form
 
@@ -108,6 +108,15 @@ class StripeDouble:
                 account, found
             )
 
+    def finish_captures(self, token=TOKEN):
+        """Finish the asynchronous captures, for which Stripe takes up to an hour."""
+        with self._lock:
+            account = self.account(token)
+            for charge in account.all("charge", captured=True, balance_transaction=None):
+                before = account.render(charge)
+                connect.book(account, charge)
+                account.emit("charge.updated", charge, before)
+
     def dispute(self, charge, token=TOKEN):
         """Let the cardholder dispute a charge."""
         self.account(token).find("charge", charge)["disputed"] = True
@@ -140,6 +149,11 @@ class StripeDouble:
         """Return the money that was captured and not refunded."""
         charges = self.all("charge", token)
         return sum(each["amount_captured"] - each["amount_refunded"] for each in charges if each["amount_captured"])
+
+    def shared(self, token=TOKEN):
+        """Return the money that remains transferred to sellers, and the application fees that remain collected."""
+        transferred = sum(each["amount"] - each["amount_reversed"] for each in self.all("transfer", token))
+        return transferred, sum(each["amount"] - each["amount_refunded"] for each in self.all("application_fee", token))
 
     def held(self, token=TOKEN):
         """Return the money that is authorized and can still be captured."""

@@ -1,5 +1,6 @@
 """Payment methods, payment intents, charges and refunds, after docs.stripe.com/api and /payments/multicapture."""
 
+from tests.services.catalog.stripe_double import connect
 from tests.services.catalog.stripe_double.store import ApiError, allow, assign, flag
 
 _TEST_CARDS = {
@@ -81,10 +82,11 @@ def cancel_setup(account, _given, id):
 
 
 def create_intent(account, given):
-    names = (*_DESCRIPTIVE, *_TERMS, *_CONFIRMING, "confirm", "automatic_payment_methods")
+    names = (*_DESCRIPTIVE, *_TERMS, *_CONFIRMING, *connect.TERMS, "confirm", "automatic_payment_methods")
     allow(given, *names, required=["amount", "currency"])
     terms = dict.fromkeys((*_DESCRIPTIVE, *_TERMS)) | {"metadata": {}, "capture_method": "automatic_async"}
     _set_terms(account, terms, given)
+    terms |= connect.read_terms(given)
     if flag(given, "confirm") and not terms["payment_method"]:
         raise ApiError("You cannot confirm this PaymentIntent because it's missing a payment method.")
     intent = account.add("payment_intent", **terms, amount_capturable=0, amount_received=0, latest_charge=None)
@@ -163,9 +165,10 @@ def attempt_payment(account, intent, acts=None):
 
 def settle(account, intent):
     """Complete a payment that needs no capture."""
-    account.objects[intent["latest_charge"]].update(
-        status="succeeded", paid=True, captured=True, amount_captured=intent["amount"]
-    )
+    charge = account.objects[intent["latest_charge"]]
+    charge.update(status="succeeded", paid=True, captured=True, amount_captured=intent["amount"])
+    if intent["capture_method"] != "automatic_async":
+        connect.book(account, charge)
     intent.update(status="succeeded", amount_received=intent["amount"])
     account.emit("payment_intent.succeeded", intent)
 
@@ -193,6 +196,7 @@ def capture_intent(account, given, id):
     if not intent["amount_capturable"]:
         intent["status"] = "succeeded"
         charge.update(captured=True, refunded=charge["amount_refunded"] == charge["amount_captured"])
+        connect.book(account, charge)
         account.emit("charge.captured", charge)
         account.emit("payment_intent.succeeded", intent)
     if card.get("request_multicapture"):
@@ -218,10 +222,11 @@ def cancel_intent(account, given, id):
 
 def _add_charge(account, terms, method, acts, payment_intent=None):
     status = {"declined": "failed", "processes": "pending"}.get(acts, "succeeded")
-    copied = {name: terms.get(name) for name in ("amount", "currency", "customer", "description")}
+    copied = {name: terms.get(name) for name in ("amount", "currency", "customer", "description", *connect.TERMS)}
     charge = account.add("charge", **copied, status=status, paid=status == "succeeded", payment_method=method)
     charge.update(payment_intent=payment_intent, metadata=dict(terms.get("metadata") or {}), _is_released=False)
     charge.update(captured=False, amount_captured=0, amount_refunded=0, refunded=False, disputed=False)
+    charge.update(balance_transaction=None, transfer=None, application_fee=None)
     return charge
 
 
@@ -232,16 +237,18 @@ def default_method(account, customer):
 
 
 def create_charge(account, given):
-    allow(given, "source", "customer", "capture", *_DESCRIPTIVE, required=["amount", "currency"])
+    allow(given, "source", "customer", "capture", *_DESCRIPTIVE, *connect.TERMS, required=["amount", "currency"])
     customer = account.named("customer", given["customer"]) if "customer" in given else None
     method = find_method(account, given["source"]) if "source" in given else None
     if (method := method or (customer and default_method(account, customer))) is None:
         raise ApiError("Must provide source or customer with an active card.", code="missing")
-    charge = _add_charge(account, {**given, "amount": int(given["amount"])}, method["id"], method["_acts"])
+    terms = {**given, **connect.read_terms(given), "amount": int(given["amount"])}
+    charge = _add_charge(account, terms, method["id"], method["_acts"])
     if charge["status"] == "failed":
         raise ApiError("Your card was declined.", 402, type="card_error", code="card_declined", charge=charge["id"])
     if flag(given, "capture", True):
         charge.update(captured=True, amount_captured=charge["amount"])
+        connect.book(account, charge)
     account.emit("charge.succeeded", charge)
     return charge
 
@@ -258,12 +265,13 @@ def capture_charge(account, given, id):
     if not 0 < amount <= charge["amount"] or charge["status"] != "succeeded":
         raise ApiError("This amount cannot be captured.", code="amount_too_large")
     charge.update(captured=True, amount_captured=amount)
+    connect.book(account, charge)
     account.emit("charge.captured", charge)
     return charge
 
 
 def create_refund(account, given):
-    allow(given, "charge", "payment_intent", "amount", "reason", "metadata")
+    allow(given, "charge", "payment_intent", "amount", "reason", "metadata", *connect.REVERSALS)
     intent = account.named("payment_intent", given["payment_intent"]) if "payment_intent" in given else {}
     charge = account.named("charge", given.get("charge") or intent.get("latest_charge"))
     is_hold = not charge["amount_captured"]
@@ -277,6 +285,7 @@ def create_refund(account, given):
         raise ApiError(f"Charge {charge['id']} has already been refunded.", code="charge_already_refunded")
     if not 0 < amount <= left or (is_hold and amount != left):
         raise ApiError(f"Refund amount ({amount}) does not fit the unrefunded amount on the charge ({left}).")
+    connect.reverse(account, charge, given, amount)
     charge["amount_refunded"] += amount
     charge.update(refunded=amount == left and (is_hold or charge["captured"]), _is_released=is_hold)
     refund = account.add("refund", amount=amount, currency=charge["currency"], charge=charge["id"], status="succeeded")

@@ -6,6 +6,8 @@ import re
 from urllib.parse import parse_qsl
 
 PREFIXES = {
+    "application_fee": "fee",
+    "balance_transaction": "txn",
     "charge": "ch",
     "customer": "cus",
     "customer_balance_transaction": "cbtxn",
@@ -21,6 +23,7 @@ PREFIXES = {
     "subscription": "sub",
     "subscription_item": "si",
     "token": "tok",
+    "transfer": "tr",
 }
 _BOUNDS = {"gt": operator.gt, "gte": operator.ge, "lt": operator.lt, "lte": operator.le}
 

@@ -18,6 +18,7 @@ Check = Undone | StillThere | Unknown
 
 PROCESSING_RETRY = "1h"
 
+_CAPTURE_WAIT_S = 8  # doubled at each attempt, so that ten attempts outlast Stripe's hour
 _OPEN = ("pending", "requires_action")
 _FAILED = ("failed", "canceled")
 
@@ -91,6 +92,9 @@ class Share:
             return InUse(use)
         if charge["status"] == "pending":
             return NotUndone(f"{charge['id']} is pending and cannot be refunded yet", retry_after=PROCESSING_RETRY)
+        if _is_being_split(charge):
+            wait_s = _CAPTURE_WAIT_S * 2 ** int(current_step().attempt)
+            return NotUndone(f"the transfer or fee of {charge['id']} does not exist yet", retry_after=wait_s)
         fields: Json = {"charge": charge["id"], "metadata": {UNDO_FIELD: self.mark}}
         # Without an amount, Stripe refunds the remainder and localstripe the whole charge.
         if self._is_partial or self.is_open or "amount_captured" not in charge:
@@ -129,6 +133,15 @@ class Share:
             return []
         listed = list_all(self.stripe, "refunds", {"charge": self.charge["id"]})
         return [each for each in listed if each["status"] not in _FAILED]
+
+
+def _is_being_split(charge: Json) -> bool:
+    """Return whether an asynchronous capture has yet to create a Connect charge's transfer or application fee.
+
+    Stripe takes up to an hour. A refund before then could not reverse them, and would leave the money with the seller.
+    """
+    is_connect = charge.get("transfer_data") or charge.get("application_fee_amount")
+    return bool(is_connect and charge["captured"] and not charge.get("balance_transaction"))
 
 
 def _mark_of(refund: Json) -> object:
