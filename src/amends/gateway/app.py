@@ -59,7 +59,7 @@ class App:
             body = json.dumps({"healthy": not problem, "reason": problem}).encode()
         else:
             status, reply = await self._answer(scope, receive)
-            body = reply.model_dump_json(exclude_unset=True, fallback=str).encode()
+            body = json.dumps(reply.model_dump(exclude_unset=True), default=str).encode()
             self._gateway.requests.labels(status).inc()
         headers = [(b"content-type", kind.encode()), (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -73,7 +73,8 @@ class App:
             if (body := await read_body(receive, BODY_BYTES_MAX)) is None:
                 raise RefusalError(413, "too_large", f"A request may have {BODY_BYTES_MAX} bytes.")
             model, operation = OPERATIONS[scope["path"]]
-            return 200, await operation(self._gateway, model.model_validate_json(body))
+            # pydantic's own parser rejects half an emoji, which a tool's input or result may hold.
+            return 200, await operation(self._gateway, model.model_validate(json.loads(body)))
         except RefusalError as refusal:
             return refusal.status, refusal.problem
         except ValidationError as error:  # its own text would quote the values
@@ -81,7 +82,7 @@ class App:
             return 400, Problem(error="invalid", message="; ".join(faults).removeprefix(": "))
         except UnknownToken:
             return 400, Problem(error="invalid", message="No gateway with this token has issued the ticket.")
-        except (ContractError, TypeError, ValueError) as error:
+        except (ContractError, TypeError, ValueError, RecursionError) as error:
             return 400, Problem(error="invalid", message=str(error)[:2_000])
         except AmendsError as error:
             return 503, Problem(error="unavailable", message=str(error), retry_safe=True)

@@ -311,3 +311,13 @@ def test_unsafe_settings_are_refused(variables, message):
 def test_a_probe_leaves_the_service_time_to_finish_an_aborted_request(given, wait_ms):
     protection = contracts.protect(Open(run_id="r" * 32, tools={"book": BOOK | {"probe": {}} | given}))
     assert protection.find_contract(ToolCall("book", {})).call.settle_ms == wait_ms
+
+
+async def test_half_an_emoji_in_an_input_a_result_or_a_reason_is_accepted(start, sandbox):
+    half = "cake \ud83c"
+    client = start()
+    await client.open()
+    permit = await client.call(input={"room": half})
+    assert (await client.report(permit, output={"id": half}, input={"room": half}))["do"] == "return"
+    assert "error" not in await client.send("end", how="finished", reason=half)
+    assert steps(sandbox) == ["STARTED", "SUCCEEDED"]

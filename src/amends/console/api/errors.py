@@ -22,6 +22,7 @@ from amends.console.decisions.model import ActionResult
 from amends.console.store import InvalidCursorError, StoreError
 from amends.console.views.lists.period import InvalidFilterError
 from amends.kafka.errors import KafkaFault
+from amends.schemas.text import valid_text
 
 log = logging.getLogger("amends.console")
 
@@ -47,7 +48,7 @@ class ApiError(Exception):
     def __init__(self, status: int, code: str, message: str, result: ActionResult | None = None) -> None:
         super().__init__(message)
         self.status = status
-        self.body = Error(error=code, message=message.encode(errors="replace").decode(), result=result)
+        self.body = Error(error=code, message=valid_text(message), result=result)
 
     def response(self) -> Response:
         content = self.body.model_dump_json(exclude=None if self.body.result else {"result"})
@@ -77,11 +78,15 @@ class ApiRoute(APIRoute):
 
 
 async def _require_unicode(request: Request) -> None:
-    """Reject JSON with a lone surrogate, which neither Avro nor SQLite can store."""
+    """Make the operator's notes valid. Reject a lone surrogate elsewhere, as a repair would change an id or a value."""
     if b"\\ud" in (await request.body()).lower():
         try:
-            json.dumps(await request.json(), ensure_ascii=False).encode()
-        except (ValueError, RecursionError):
+            body = await request.json()  # the route gets this same object
+            for name in ("reason", "evidence", "by"):
+                if isinstance(body.get(name), str):
+                    body[name] = valid_text(body[name])
+            json.dumps(body, ensure_ascii=False).encode()
+        except (ValueError, AttributeError, RecursionError):
             raise ApiError(422, "invalid_request", "the body is not JSON with valid Unicode text") from None
 
 

@@ -21,6 +21,7 @@ from operator import itemgetter
 from typing import Any
 
 from amends.console.store.database.schema import INTEGER_MAX, SCHEMA, TABLES
+from amends.schemas.text import valid_text
 
 
 class StoreError(Exception):
@@ -144,5 +145,5 @@ def _define_row(*columns: str) -> Any:
 
 def _bindable(parameter: object) -> object:
     if isinstance(parameter, str):
-        return parameter.encode(errors="replace").decode()
+        return valid_text(parameter)
     return max(-INTEGER_MAX, min(parameter, INTEGER_MAX)) if type(parameter) is int else parameter
