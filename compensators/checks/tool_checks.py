@@ -11,6 +11,7 @@ import pkgutil
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 from amends.compensators.checks.rules import (
@@ -35,6 +36,7 @@ from amends.tools.arguments.secrets import redact_secrets, secret_strings
 from amends.tools.calling.exemption import exempt
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.ready_made import ready_made_among
+from amends.tools.definition.retry_after import error_delay_ms
 from amends.tools.definition.tool import Tool
 from amends.tools.errors import ContractError, NoHandler
 from amends.tools.http_errors import find_http_status
@@ -74,7 +76,7 @@ class RequestCheck:
         status = int(reply.status)
         if why is None:
             return Outcome("passed")
-        if status == 429 or (status == 403 and reply.retry_after_ms):  # GitHub throttles with either
+        if status == 429:
             return Outcome("unknown", f"{why}, a rate limit", is_harmless=True, retry_after_ms=reply.retry_after_ms)
         is_passing_trouble = status >= 500 or status in (408, 425)
         return Outcome("unknown" if is_passing_trouble else "failed", why, retry_after_ms=reply.retry_after_ms)
@@ -122,9 +124,11 @@ def run_check(check: Check, tools: HandlerRegistry) -> Outcome:
     except BaseException as error:
         status = find_http_status(error)
         reason = describe_exception(error)
-        if status in (401, 403):
+        delay_ms = error_delay_ms(error, datetime.now(UTC))
+        is_limited = status == 429 or (status == 403 and delay_ms > 0)
+        if status in (401, 403) and not is_limited:
             return Outcome("failed", f"{reason}, with the status {status}")
-        return Outcome("unknown", reason, is_harmless=status == 429)
+        return Outcome("unknown", reason, is_limited, delay_ms)
 
 
 def find_checks(tools: HandlerRegistry, settings: CompensatorSettings) -> Iterator[tuple[Tool, Check | Outcome]]:
@@ -193,4 +197,4 @@ def publishable_reason(reason: str, connections: Mapping[str, Connection]) -> st
                 each.removeprefix(connection.scheme).strip() for each in build_auth_headers(connection).values()
             ]
     reason = re.sub(r"://[^/\s]*@", "://(secret)@", redact_secrets(secret_strings(secrets), reason)[:10_000])
-    return escape_line(reason.encode(errors="replace").decode())[:REASON_MAX]
+    return escape_line(reason)[:REASON_MAX]

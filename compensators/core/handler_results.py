@@ -52,6 +52,7 @@ from amends.schemas.payload.codec import (
     encode_result,
 )
 from amends.schemas.rules.truncation import whole_ids
+from amends.schemas.text import valid_text
 from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
     Absent,
@@ -68,7 +69,7 @@ from amends.tools.answers import (
 from amends.tools.arguments.error_results import find_error, reported_error
 from amends.tools.arguments.expressions import MISSING
 from amends.tools.definition.handlers import Handler, is_one_of, qualified_name
-from amends.tools.definition.retry_after import delay_ms
+from amends.tools.definition.retry_after import delay_ms, error_delay_ms
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
 from amends.tools.http_errors import HTTP_REFUSAL, TRY_LATER, HttpRefusal, find_http_status, is_unsent
 
@@ -86,7 +87,7 @@ def to_bounded_text(value: object, characters_max: int) -> str:
         message = str(value)
     except BaseException as worse:
         message = f"(str() raised {type(worse).__name__})"
-    return message[:characters_max].encode("utf-8", "replace").decode()
+    return valid_text(message[:characters_max])
 
 
 def _evidence(value: object) -> str:
@@ -199,7 +200,8 @@ def undo_error(handler: Handler, error: BaseException) -> CallAnswer:
         return NotDeployed(exception_to_failure(error))
     if is_one_of(error, handler.refused_for_good_by):
         classes = tuple(kind for kind in handler.refused_for_good_by if kind not in (HttpRefusal, HTTP_REFUSAL))
-        may_pass = find_http_status(error) in TRY_LATER or is_unsent(error)
+        is_told_to_wait = error_delay_ms(error, datetime.now(UTC)) > 0
+        may_pass = find_http_status(error) in TRY_LATER or is_told_to_wait or is_unsent(error)
         is_temporary = may_pass and not is_one_of(error, classes)
         refused = Refused(exception_to_failure(error), retryable=is_temporary)
         if images := getattr(error, "amends_images", None):

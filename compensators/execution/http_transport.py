@@ -24,7 +24,7 @@ from amends.compensators.execution.transport import (
     parse_response_body,
     seconds_until,
 )
-from amends.tools.definition.retry_after import header_delay_ms
+from amends.tools.definition.retry_after import header_delay_ms, rate_limit_ms
 from amends.tools.http_errors import REPLAYED
 
 _HEADERS = {"accept": "application/json", "user-agent": "amends"}
@@ -32,6 +32,8 @@ _HEADERS = {"accept": "application/json", "user-agent": "amends"}
 
 def send_http_request(connection: Connection, message: HttpMessage, send_by_ms: int, end_by_ms: int) -> Exchange:
     """Send `message` and return the response, unless `send_by_ms` passes first. Raises NoHandler.
+
+    Every rate limit is returned with the status 429, so that no handler takes GitHub's 403 for a denial.
 
     A slowly streamed response can outlast `end_by_ms`. The process is then killed when the lease ends.
     """
@@ -60,12 +62,16 @@ def send_http_request(connection: Connection, message: HttpMessage, send_by_ms: 
             response = link.getresponse()
         except (OSError, http.client.HTTPException) as error:
             return NoReply(type(error).__name__)
-        delay_ms = header_delay_ms(
-            response.headers.get_all("retry-after", []), response.headers.get("date"), datetime.now(UTC)
-        )
+        now = datetime.now(UTC)
+        delay_ms = header_delay_ms(response.headers.get_all("retry-after", []), response.headers.get("date"), now)
         with response:
             exchange = replace(_read(response, connection, credentials), retry_after_ms=delay_ms)
-        return replace(exchange, is_replayed=REPLAYED in response.headers) if isinstance(exchange, Reply) else exchange
+    if not isinstance(exchange, Reply):
+        return exchange
+    headers = {name.lower(): value for name, value in response.headers.items()}
+    if limit_ms := rate_limit_ms(response.status, headers, exchange.body, now):
+        exchange = Reply(429, exchange.body, retry_after_ms=max(delay_ms, limit_ms))
+    return replace(exchange, is_replayed=REPLAYED in response.headers)
 
 
 def _read(response: http.client.HTTPResponse, connection: Connection, credentials: dict[str, str]) -> Exchange:

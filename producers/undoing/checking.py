@@ -2,11 +2,16 @@
 
 The checks of bulk work can outlast a request. They go on without it, and the next request leaves out those that have
 just passed, unless one has found an obstacle. If a service's error has refused the request, time was not short, so a
-database's joint check is repeated too. Any other request has everything checked again, because a colleague may have
-edited between two clicks.
+database's joint check is repeated too.
+
+A rate limit may allow fewer reads than a request needs, as Slack's one a minute does. So the next request leaves out
+that service's checks that have passed, however long ago, or it would spend its reads on the same ones every time. Any
+other request has everything checked again, because a colleague may have edited between two clicks.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from amends.producers.model.effects import ReadClock, ReadHistory
 from amends.producers.model.error_messages import TURNED_PHASES
@@ -16,6 +21,7 @@ from amends.producers.undoing.dry_checks import choose_checks
 from amends.producers.undoing.exchange import Exchange
 from amends.producers.undoing.work import Flow, RefusedError, Work
 from amends.schemas.attributes.undo_requests import CHECKS, CHECKS_JSON, CULPRIT, FINDING, INTENT_OFFSET
+from amends.schemas.attributes.undos import RETRY_AFTER
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.facts import Fact, Resolution
 from amends.schemas.rules.undo_requests import (
@@ -25,6 +31,7 @@ from amends.schemas.rules.undo_requests import (
     INTEND,
     RELIED_ON,
     UNCHECKED,
+    UNDO_FOR_MAX_MS,
     DryCheck,
     Intent,
     read_offer,
@@ -58,15 +65,19 @@ class Checking:
         is_bulk = sum(1 + len(it.later_tags) for each in checks.values() for it in each.values()) > BULK_CALLS
         intents = filter(None, map(_find_intent, tasks.values()))
         earlier = {finding for intent in intents for finding in intent.findings.values()}
+        limited = yield from self._list_limited_steps(tasks.values())
         asked: dict[str, dict[str, str]] = {}
         self.has_lost_checks = False
         for id, task in tasks.items():
             encoded = {step: it.encode() for step, it in checks.get(id, {}).items()}
             if is_bulk and earlier.isdisjoint((CHANGED, FINAL)):
-                passed = yield from _read_passed(task)
+                passed = yield from _read_passed(task, PASSED_FOR_MS)
                 if UNCHECKED in earlier:
                     passed = {step: it for step, it in passed.items() if not DryCheck.decode(it or "").later_tags}
                 encoded = {step: check for step, check in encoded.items() if passed.get(step) != check}
+            if limited:
+                passed = yield from _read_passed(task, UNDO_FOR_MAX_MS)
+                encoded = {step: it for step, it in encoded.items() if step not in limited or passed.get(step) != it}
             asked[id] = encoded
             self.intents[id] = yield from self._exchange.write(task, INTEND, {CHECKS: CHECKS_JSON.encode(encoded)})
         findings: dict[str, Finding] = {}
@@ -81,6 +92,17 @@ class Checking:
                     asked_instead = yield from _read_checks(status, intent)
                     self.has_lost_checks |= not asked[id].items() <= asked_instead.items()
         return findings
+
+    def _list_limited_steps(self, tasks: Iterable[WorkflowEcho]) -> Flow[set[str]]:
+        """Return the steps of each service that has told a check of the previous request to wait."""
+        told: set[str | None] = set()
+        for task in tasks:
+            if intent := _find_intent(task):
+                answers = yield from _read_answers(task, intent)
+                told |= {step for step, answer in answers.items() if RETRY_AFTER in answer.attributes}
+        services = {it.started.step_id: it.started.tool_name.partition(".")[0] for it in self._work.calls}
+        limited = set(map(services.get, filter(None, told)))
+        return {step for step, service in services.items() if service in limited}
 
     def _read_findings(
         self, status: WorkflowEcho, intent: Intent, checks: dict[str, DryCheck]
@@ -123,10 +145,10 @@ def _read_answers(status: WorkflowEcho, intent: Intent) -> Flow[dict[str | None,
     return {it.step_id: it for it in reversed(answers) if it.attributes.get(INTENT_OFFSET) == str(intent.offset)}
 
 
-def _read_passed(status: WorkflowEcho) -> Flow[dict[str | None, str | None]]:
+def _read_passed(status: WorkflowEcho, within_ms: int) -> Flow[dict[str | None, str | None]]:
     """Return the encoded checks that have recently passed, by step."""
     intent = _find_intent(status)
-    since_ms = (yield ReadClock()).wall_ms - PASSED_FOR_MS
+    since_ms = (yield ReadClock()).wall_ms - within_ms
     if intent is None or intent.at_ms < since_ms:
         return {}
     asked = {}

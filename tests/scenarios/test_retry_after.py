@@ -47,6 +47,27 @@ def test_an_undo_waits(pipeline, status, headers):
     assert 60 <= waits(pipeline, [reply(status, **headers), reply(204)])[0] < 65
 
 
+LIMITS = {
+    "hourly": reply(403, date=DATES["date"], x_ratelimit_remaining="0", x_ratelimit_reset="784111837"),
+    "secondary": reply(403, {"message": "You have exceeded a secondary rate limit."}),
+    "slack": reply(200, {"ok": False, "error": "ratelimited"}),
+}
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_an_undo_waits_for_any_vendors_rate_limit(pipeline, limit):
+    assert 60 <= waits(pipeline, [LIMITS[limit], reply(204)])[0] < 65
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_a_probe_waits_for_any_vendors_rate_limit(pipeline, limit):
+    assert 60 <= waits(pipeline, [LIMITS[limit], reply(410)], answered=False, probe=PROBE)[0] < 65
+
+
+def test_the_last_request_that_a_limit_allows_has_succeeded(pipeline):
+    assert waits(pipeline, [reply(204, x_ratelimit_remaining="0")]) == []
+
+
 def test_an_invalid_header_leaves_the_backoff(pipeline):
     assert waits(pipeline, [reply(429, retry_after="soon"), reply(204)])[0] < 5
 

@@ -62,8 +62,8 @@ class HttpRefusal(Exception):  # noqa: N818 - named after the condition
     - The errors of SDKs, which often retry unseen, even if they extend a client's error. List their own classes.
 
     Use it only if the function sends one write, once, with no retry loop: a refusal says nothing about earlier
-    requests. In an undo's `refused_for_good_by`, 425, 429 and an unsent request are still retried. In a contract file,
-    write the string "amends.tools.HttpRefusal".
+    requests. In an undo's `refused_for_good_by`, 425, a rate limit and an unsent request are still retried. In a
+    contract file, write the string "amends.tools.HttpRefusal".
     """
 
     __module__ = "amends.tools"  # contracts record it by this path
@@ -82,7 +82,7 @@ def is_unavailable_status(status: int, retry_after_ms: int = 0) -> bool:
 def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
     """Return whether an exception, or one that it wraps, says that a service is unreachable, slow or overloaded."""
     with suppress(Exception):  # an attribute may be a property
-        for cause in _unwrap(error):
+        for cause in unwrap(error):
             if status := find_http_status(cause) or _find_aws_status(cause) or _find_retried_status(cause):
                 headers = getattr(getattr(cause, "response", cause), "headers", None) or {}
                 return is_unavailable_status(status, retry_after_ms) and REPLAYED not in headers
@@ -98,14 +98,14 @@ def is_unavailable(error: BaseException, retry_after_ms: int = 0) -> bool:
 def may_follow_landed_try(refusal: BaseException) -> bool:
     """Return whether a client's retry could get this refusal after its first try has landed. A decline could not."""
     is_conflict = any(
-        find_http_status(each) == 409 or _CONFLICT.search(type(each).__name__) for each in _unwrap(refusal)
+        find_http_status(each) == 409 or _CONFLICT.search(type(each).__name__) for each in unwrap(refusal)
     )
     return is_conflict or is_unsent(refusal) or is_unavailable(refusal)
 
 
 def name_error(error: Exception) -> str:
     """Return an exception's class and system error, but not its message, which may quote a secret."""
-    codes = [each.errno for each in _unwrap(error) if isinstance(each, ConnectionError) and each.errno]
+    codes = [each.errno for each in unwrap(error) if isinstance(each, ConnectionError) and each.errno]
     return ": ".join([type(error).__name__, *map(os.strerror, codes[:1])])
 
 
@@ -116,7 +116,9 @@ def _class_names(error: object) -> list[str]:
 def _find_aws_status(error: Any) -> int | None:
     if "botocore.exceptions.ClientError" not in _class_names(error):
         return None
-    is_throttled = re.search("Throttl|ThroughputExceeded", error.response["Error"]["Code"])  # these come with a 400
+    is_throttled = re.search(
+        "Throttl|ThroughputExceeded|RequestLimitExceeded", error.response["Error"]["Code"]
+    )  # these come with a 400
     return 429 if is_throttled else int(error.response["ResponseMetadata"]["HTTPStatusCode"])
 
 
@@ -208,11 +210,11 @@ def _has_earlier_try(error: BaseException) -> bool:
 
 
 def _find_frames(error: object, *modules: str) -> list[FrameType]:
-    frames = (frame for cause in _unwrap(error) for frame, _ in traceback.walk_tb(cause.__traceback__))
+    frames = (frame for cause in unwrap(error) for frame, _ in traceback.walk_tb(cause.__traceback__))
     return [frame for frame in frames if frame.f_globals.get("__name__") in modules]
 
 
-def _unwrap(error: object) -> Iterator[BaseException]:
+def unwrap(error: object) -> Iterator[BaseException]:
     """Yield an exception and those that it wraps. Its `__context__` may be unrelated, and is left out."""
     for _ in range(_CAUSES_MAX):
         if not isinstance(error, BaseException):

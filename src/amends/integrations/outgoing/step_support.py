@@ -3,7 +3,7 @@
 A request's `capture` is a GET that reads the before-image with the caller's client and credentials. It takes `url`
 (`{base}/...`, by default the request's own), `query`, `output` (by default `body`), `present_when` and `absent_when`.
 
-A capture that hits a rate limit waits as `Retry-After` asks, for up to a minute in all. If it fails, the request is
+A capture that hits a rate limit waits as the service asks, for up to a minute in all. If it fails, the request is
 not sent. The caller gets the read's 400, 401, 403, 407, 414, 422 or 429, or its client's exception, and otherwise
 `Rejected`. `restore` also needs a Python capture that reads the same value, because the compensator does not have the
 caller's client.
@@ -29,7 +29,7 @@ from amends.integrations.outgoing.responses import Response
 from amends.producers.extension.model import Effect, ScopeConfig, probe_flow
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.definition.handlers import Handler, Role
-from amends.tools.definition.retry_after import header_delay_ms
+from amends.tools.definition.retry_after import rate_limit_ms
 from amends.tools.definition.signature import inspect_callable
 from amends.tools.definition.tool import Tool
 
@@ -81,13 +81,12 @@ def with_callers_capture(tool: Tool, asynchronous: bool) -> Tool:
 def read_delay_ms(response: Response, waited_ms: Sequence[int], now: datetime) -> int | None:
     """Return how long to wait before a read that hit a rate limit is repeated, or None if it is not repeated."""
     asked = response.headers.get("retry-after")
-    is_limited = response.status == 429 or (response.status in (403, 503) and asked is not None)
-    if not is_limited or len(waited_ms) >= _READ_RETRIES_MAX:
+    status = 429 if response.status == 503 and asked is not None else response.status
+    delay_ms = rate_limit_ms(status, response.headers, response.body, now)
+    if not delay_ms or len(waited_ms) >= _READ_RETRIES_MAX:
         return None
     if asked is None:
-        delay_ms = doubled_ms(_READ_BACKOFF_MS, len(waited_ms), READ_WAIT_MAX_MS)
-    else:
-        delay_ms = header_delay_ms([asked], response.headers.get("date"), now)
+        delay_ms = max(delay_ms, doubled_ms(_READ_BACKOFF_MS, len(waited_ms), READ_WAIT_MAX_MS))
     return delay_ms if sum(waited_ms) + delay_ms <= READ_WAIT_MAX_MS else None
 
 

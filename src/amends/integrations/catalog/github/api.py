@@ -68,7 +68,7 @@ def read_own_login() -> str | None:
     try:
         login: str = GITHUB.get("/user")["login"]
     except NoEffectError as error:
-        if error.status not in (403, 404) or "rate limit" in str(error.body):
+        if error.status not in (403, 404):
             raise
         return None
     return login
