@@ -72,13 +72,14 @@ from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import SecretDigest, UnreadablePayload, encode_payload
 from amends.schemas.payload.encrypted import EncryptionContext, encrypted_among, encrypted_parameters
 from amends.schemas.payload.placeholders import EDITED_AT, Reference
-from amends.schemas.rules.undo_requests import CHANGED, CLEAR, FINAL, UNCHECKED, DryCheck
+from amends.schemas.rules.truncation import lacks_undo_value
+from amends.schemas.rules.undo_requests import CHANGED, CLEAR, DEPLOYMENT, FINAL, UNCHECKED, DryCheck
 from amends.schemas.serialization.codec import decode_as
 from amends.tools.arguments.expressions import follow_references
 from amends.tools.arguments.secrets import secret_strings
 from amends.tools.calling.transaction_guards import GUARDS
 from amends.tools.definition.handlers import Role
-from amends.tools.errors import CannotResend, NoHandler
+from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import RunningStep
 from amends.tools.step import Step, step_from_facts
@@ -203,7 +204,7 @@ class Handlers:
             role, command.handler, command.kind, running, arguments, offsets, lambda: call_key, end_by_ms, end_by_ms
         )
         if DRY_ROLE in command.attributes:
-            found = await self._check_dry(asked, command.attributes.get(DRY_AFTER, ""), source)
+            found = await self._check_dry(asked, command.attributes, source)
             attributes = {**found.attributes, INTENT_OFFSET: command.attributes.get(INTENT_OFFSET, "")}
             return replace(found, attributes=attributes)
         answer = await self._ask(asked, source)
@@ -211,23 +212,36 @@ class Handlers:
             return answer
         return recheck_answer(cast("Comparison | VerifyAnswer", answer), is_after_undo=AFTER_UNDO in command.attributes)
 
-    async def _check_dry(self, asked: _HandlerRequest, check: str, source: StepSource) -> ProbeAnswer:
+    async def _check_dry(
+        self, asked: _HandlerRequest, attributes: Mapping[str, str], source: StepSource
+    ) -> ProbeAnswer:
         """Return whether an undo would meet a conflict. Only a ready-made undo runs, as it stops before it writes."""
-        if asked.role is Role.UNDO:
-            handler = self._tools.find(Role.UNDO, asked.name)
-            if handler is None and asked.kind == PYTHON:
-                return _build_finding(UNCHECKED, f"the undo of {asked.name} is not deployed")
-            if handler is None or not handler.is_ready_made or connection_for(asked.name, self._connections):
-                return _build_finding(CLEAR)
+        undo = self._tools.find(Role.UNDO, asked.name) if asked.kind == PYTHON else None
+        if undo is None and asked.kind == PYTHON and asked.role is Role.UNDO:
+            return _build_finding(UNCHECKED, f"the undo of {asked.name} is not deployed")
+        try:
+            connection_for(asked.name, self._connections)
+            if undo is not None and (arguments := decode_undo_arguments(asked.arguments or b"{}")):
+                undo.select_arguments(arguments)
+        except (NoHandler, ArgumentsDoNotFit, UnreadablePayload) as misfit:
+            return _build_finding(UNCHECKED, str(misfit))
+        may_run = undo is not None and undo.is_ready_made and attributes[DRY_ROLE] != DEPLOYMENT
+        if asked.role is Role.UNDO and not may_run:
+            return _build_finding(CLEAR)
+        check = attributes.get(DRY_AFTER, "")
         running = dataclasses.replace(asked.step_running, is_whole_rollback=True, _dry_after=check)
         match answer := await self._ask(replace(asked, step_running=running), source):
             case MatchesNeitherImage():
-                return _build_finding(CHANGED, answer.error.message)
+                return _build_finding(FINAL if answer.may_be_own else CHANGED, answer.error.message)
             case IsStillThere(in_use=True):
                 return _build_finding(CHANGED, answer.evidence)
             case Refused(retryable=False):
-                finding = CHANGED if answer.error.type == CHANGED_SINCE else FINAL
+                finding = answer.attributes.get(FINDING, CHANGED if answer.error.type == CHANGED_SINCE else FINAL)
                 return _build_finding(finding, answer.error.message, answer.attributes.get(CULPRIT, ""))
+            case ProbeAnswer(decision=Decision.PRESENT):
+                if answer.undo_arguments and not lacks_undo_value(answer.undo_arguments, answer.output_payload):
+                    return _build_finding(CLEAR)
+                return _build_finding(FINAL, "neither its result nor its probe gives the undo's arguments")
             case MatchesAfterImage() | MatchesBeforeImage() | IsStillThere() | IsUndone() | Succeeded():
                 return _build_finding(CLEAR)
         error = getattr(answer, "error", None)
