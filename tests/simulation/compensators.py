@@ -53,7 +53,7 @@ from amends.tools.step import step_from_facts
 
 RESET = Failure("ConnectionError", "reset")
 GONE = Failure("amends.StepGone", "the ledger no longer holds the step")
-OWN_UNDO = SimpleNamespace(is_ready_made=False)
+OWN_UNDO = SimpleNamespace(is_ready_made=False, select_arguments=dict)
 WHILE_DOWN = {
     effects.CallUndo: Uncertain(RESET),
     effects.CallForward: Uncertain(RESET),
