@@ -8,17 +8,20 @@ exceptions:
 - A REST object, a GitHub issue and a Slack message are checked, except for what the later calls have changed or added.
 - A guard is always asked, and is told of the later calls on its record. Only it can tell an issue with the turn's own
   comment from a shipped order with the turn's own payment.
+
+Every contract also gets a check that its undo is deployed, and takes the recorded arguments.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from amends.producers.undoing.calls import Call
 from amends.producers.undoing.footprints import Footprint, LaterCalls
-from amends.schemas.contract import COMPARE, PLAIN, is_restorable
+from amends.schemas.contract import COMPARE, PLAIN, POSTGRES_TRANSACTION, is_restorable
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.data_flow import list_values
 from amends.schemas.rules.undo_requests import CallState, DryCheck
@@ -54,7 +57,18 @@ def choose_checks(calls: list[Call], kept: DryCheck, *, has_open_job: bool) -> d
     checks: dict[str, dict[str, DryCheck]] = defaultdict(dict)
     for each, check in chosen.items():
         checks[each.step.workflow_id][each.step.step_id] = check
+    for call in _choose_for_deployment(calls):
+        checks[call.started.workflow_id].setdefault(call.started.step_id, DryCheck(asks_only_deployment=True))
     return checks
+
+
+def _choose_for_deployment(calls: list[Call]) -> Iterable[Call]:
+    """Return the first call of each contract, and each call whose result lacks the arguments that a probe may find."""
+    chosen: dict[object, Call] = {}
+    for call in calls:
+        if call.state is CallState.UNDOABLE and call.outcome and call.started.tool_name != POSTGRES_TRANSACTION:
+            chosen.setdefault(call.started.step_id if call.why_unresolved else call.started.contract, call)
+    return chosen.values()
 
 
 def _choose_single_checks(prints: list[Footprint]) -> dict[Footprint, DryCheck]:

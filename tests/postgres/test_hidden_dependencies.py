@@ -4,6 +4,8 @@ import pytest
 from tests.postgres.commands import amends, check
 from tests.postgres.databases import column, commit
 
+from amends.producers import undo, workflow
+
 PAGES = "create table pages (id int primary key, path text, children int); insert into pages values (1, 'AA', 0);"
 KEEP_USED = """create function keep_used() returns trigger language plpgsql as $$ begin raise 'in use'; end $$;
 create constraint trigger keep_used after delete on pages for each row execute function keep_used();"""
@@ -41,6 +43,18 @@ def test_a_constraint_trigger_holds_the_undo_and_is_named_beforehand(database, s
     assert ("keep_used" in incident.detail, column(database, "select id from pages")) == (True, [1, 2])
     sandbox.decide(incident, "undo-anyway")
     assert column(database, "select id from pages") == [1]
+
+
+@pytest.mark.parametrize(("event", "refusal", "ids"), [("insert", "", [1]), ("delete", "final", [1, 2])])
+def test_a_constraint_trigger_refuses_only_an_undo_that_would_fire_it_and_blames_nobody(
+    database, sandbox, event, refusal, ids
+):
+    database.run(PAGES + KEEP_USED.replace("raise 'in use'", "return null").replace("after delete", f"after {event}"))
+    with workflow("w", undo_for="1h"):
+        commit(database, "insert into pages values (2, 'B', 0)")
+    receipt = undo("w")
+    assert (receipt.refusal, column(database, "select id from pages"), sandbox.incidents()) == (refusal, ids, [])
+    assert ("keep_used" in receipt.cause, "changed" in receipt.text()) == (bool(refusal), False)
 
 
 def test_a_constraint_trigger_of_another_table_holds_nothing(database, sandbox):
