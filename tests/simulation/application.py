@@ -134,6 +134,10 @@ class Application:
             self._maybe(0.3, self._send_message, task, 0)
             if script.pauses and rng.random() < 0.6:
                 self._pipeline.schedule.after(rng.randint(0, 30), partial(self._resume, script))
+        elif self._pipeline.mix.dying_callers:  # an earlier click would find the other turns running
+            if offer and task.phase not in TURNED_PHASES:
+                for after_ms in (1_900, 6_000, 14_000):
+                    self._maybe(0.7, self._click, task, after_ms)
         elif task.phase is Phase.SUCCEEDED or (offer and task.phase is Phase.RUNNING):
             after_ms = rng.choice((0, 200, 1_900, 6_000))
             self._maybe(0.8, self._click, task, after_ms)

@@ -53,6 +53,7 @@ from tests.simulation.scripts import (
     Independence,
     Script,
     all_scripts,
+    as_lasting_turn,
     script_of,
     with_abandoning,
     with_agent_undos,
@@ -206,7 +207,7 @@ def draw_scenario(
     if "long undos" in layers:
         count = 3
         layers |= {"undo"}
-        mix.dying_callers = 0.5
+        mix.dying_callers = 0.7
     flow = Random(f"{seed} data flow")
     scripts = [script_of(f"w{number}", rng, flow, for_compensators=for_compensators) for number in range(count)]
     if "savepoints" in layers:
@@ -219,6 +220,8 @@ def draw_scenario(
     if "undo" in layers:
         consent = Random(f"{seed} undo")
         scripts = [with_consent(script, consent) for script in scripts]
+        if "long undos" in layers:
+            scripts = [as_lasting_turn(script) for script in scripts]
         mix.has_application = True
         mix.thread = "chat" if mix.keeps_later_turns or mix.dying_callers else consent.choice(("", "chat"))
         mix.concurrent_writes = consent.choice((0.0, 0.5))

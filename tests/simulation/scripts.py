@@ -134,6 +134,12 @@ def with_consent(script: Script, rng: Random) -> Script:
     )
 
 
+def as_lasting_turn(script: Script) -> Script:
+    """Let a turn succeed soon and stay undoable, so that one request often covers several."""
+    tools = tuple(Tool(t.name, KINDS[0], t.account) if t.kind.irreversible else t for t in script.tools)
+    return replace(script, tools=tools, fails_at_the_end=False, on_failure="skip", thinks_ms=0, undo_for_ms=60_000)
+
+
 def with_deferred_work(script: Script, rng: Random) -> Script:
     """Use services that accept a request and execute it later."""
     tools = (Tool(t.name, rng.choice(DEFERRED_KINDS), t.account) if rng.random() < 0.6 else t for t in script.tools)

@@ -1,4 +1,6 @@
-"""Checks that the application has taken back only what it may. The oracle checks its receipts.
+"""Checks that the application has taken back only what it may, and all that was accepted.
+
+The oracle checks its receipts.
 
 `invariants.py` reports any effect that is undone outside a rollback, as by a dry check. A request that has begun no
 rollback has therefore changed nothing.
@@ -7,18 +9,20 @@ rollback has therefore changed nothing.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import inf
 
 from tests.simulation.application import Application
 from tests.simulation.decoding import decoded
 from tests.simulation.external_services import AppliedEffect
-from tests.simulation.invariants import JITTER_MS, gone_at_ms
+from tests.simulation.invariants import JITTER_MS, gone_at_ms, is_held
+from tests.simulation.last_operator import read_open_incidents
 from tests.simulation.ledger_history import Case, Seen
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 from tests.simulation.violation import Violation
 
 from amends.schemas.attributes.jobs import REVOKED
-from amends.schemas.attributes.undo_requests import FINDING, INTENT_OFFSET, UNDO_REQUEST
+from amends.schemas.attributes.undo_requests import FINDING, INTENT_OFFSET, NEWER_TASK, UNDO_REQUEST
 from amends.schemas.commands import Phase
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.undo_requests import INTEND, UNCHECKED, WITHDRAW
@@ -36,8 +40,35 @@ class UndoChecker:
     def violations(self) -> Iterator[Violation]:
         for case in self._cases:
             for seen in case.confirmed:
+                if NEWER_TASK in seen.event.attributes and seen.header.withheld_for:
+                    continue  # an operator decides on each of its undos
                 for why in (*self._list_bans(case, seen), *self._list_objections(seen)):
                     yield Violation(4, f"{seen.event.by} took {seen.event.workflow_id} back {why}")
+
+    def list_unfinished(self) -> Iterator[Violation]:
+        """Yield a violation for each task of an accepted request that is neither undone nor named in an incident."""
+        incidents = read_open_incidents(self._pipeline)
+
+        def is_named(id: str) -> bool:
+            return any(it.workflow_id == id or f"- {id}: " in it.detail for it in incidents)
+
+        for id in self._undo_for_ms:
+            runs = self._cases[self._pipeline.partition_of(id)].runs(id)
+            if any(is_held(it.header) for it in runs) and not is_named(id):
+                yield Violation(6, f"{id} waits for the undo of a newer turn, and no incident names it")
+        accepted = {seen.event.by for case in self._cases for seen in case.confirmed}
+        for by in sorted(accepted & self._application.clicks.keys()):
+            newer_ms = 0
+            for task in reversed(self._application.clicks[by].work.tasks):
+                id, run = task.workflow_id, task.workflow_offset
+                case = self._cases[self._pipeline.partition_of(id)]
+                header = next(it.header for it in case.runs(id) if it.header.started_offset == run)
+                if header.phase not in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS) and not is_named(id):
+                    yield Violation(1, f"the undo by {by} was accepted, but {id} is {header.phase} without an incident")
+                began_ms, ended_ms = _find_first_undos(case, run, by)
+                if began_ms < newer_ms:
+                    yield Violation(3, f"the undo by {by} began with {id} before it had finished with a newer turn")
+                newer_ms = max(newer_ms, ended_ms)
 
     def _list_bans(self, case: Case, seen: Seen) -> Iterator[str]:
         """Yield why the processor should have ignored a confirmation, whichever client wrote it.
@@ -48,6 +79,8 @@ class UndoChecker:
         if not self._undo_for_ms[id]:
             yield "without consent"
         succeeded = case.succeeded.get(run)
+        if NEWER_TASK in seen.event.attributes:
+            succeeded = None  # an older task follows the newest one, however late
         if succeeded and seen.at_ms > case.ledger[succeeded].appended_at_ms + self._undo_for_ms[id] + JITTER_MS:
             yield "after its window"
         announced = int(seen.event.attributes[INTENT_OFFSET])
@@ -143,6 +176,18 @@ class UndoChecker:
                 for each in self._cases[self._pipeline.partition_of(child)].runs(child):
                     if (each.header.parent_link or ())[:2] == (id, run):
                         yield from self._list_remaining(child, each.header.started_offset, at_ms)
+
+
+def _find_first_undos(case: Case, run: int, by: str) -> tuple[float, int]:
+    """Return when a click began its first and its last undo of the calls that it found in a run."""
+    times = []
+    for seen in (it for it in case.confirmed if (it.header.started_offset, it.event.by) == (run, by)):
+        workflow = next(it for it in case.runs(seen.header.workflow_id) if it.header.started_offset == run)
+        for step in workflow.steps:
+            was_present = any(at < seen.offset for at in case.present[step.step_id])
+            if was_present and not case.was_marked(run, step.step_id, seen.offset):
+                times += [case.ledger[at].appended_at_ms for at, *_ in case.undo_started[step.step_id][:1]]
+    return min(times, default=inf), max(times, default=0)
 
 
 def _has_check_failed(case: Case, step_id: str, seen: Seen) -> bool:
