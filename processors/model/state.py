@@ -308,6 +308,12 @@ class Step(Record, array_like=True, gc=False):
     is_harmless: bool = False  # its job has caught its error, and its effect would need no report (`caught_errors`)
     later_writers: tuple[tuple[str, bool], ...] = ()  # (workflow id, whether it is below the parent); `later_writes`
     is_unclaimed: bool = False  # an agent has begun it after it was replaced (`replaced_agents`)
+    told_wait_ms: int = 0  # the delay that its unavailable service has last asked for (`steps.outages`)
+
+    @property
+    def reported_at_ms(self) -> int:
+        """When its service's outage opens an incident, or 0. A wait that the service has asked for is no outage."""
+        return self.overdue_at_ms and self.overdue_at_ms + self.told_wait_ms
 
     @property
     def awaits_review(self) -> bool:

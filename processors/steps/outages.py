@@ -6,8 +6,8 @@ but does not count against the limit. What was unsafe to repeat still is, and a 
 `retry_within` still apply.
 
 A step is *overdue* from the time at which it would have used up its attempts. Its tool then has a `breaker_open`
-incident (`throttling.tool_outages`). A day later, its failures count again. They always count if the contract sets
-`attempts`.
+incident (`throttling.tool_outages`), which opens later by any delay that the service has asked for. A day later, its
+failures count again. They always count if the contract sets `attempts`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from amends.processors.model.step_queries import find_recheck_ms, is_doubted_ref
 from amends.schemas.attributes.undos import UNAVAILABLE
 from amends.schemas.contract import Contract, ProbeTerms, UndoTerms
 from amends.schemas.rules.late_requests import UNANSWERED_MAX_MS
-from amends.schemas.rules.retries import OUTAGE_MAX_MS, doubled_ms, has_fixed_attempts
+from amends.schemas.rules.retries import OUTAGE_MAX_MS, doubled_ms, has_fixed_attempts, requested_delay_ms
 
 RESENDS_TAKE_MS = 15_000
 """About how long a call's re-sends last without an outage."""
@@ -66,7 +66,8 @@ def end_outage(step: Step) -> Step:
 def _note_answer(step: Step, attributes: Mapping[str, str], overdue_after_ms: int, at_ms: int) -> Step:
     if UNAVAILABLE not in attributes:
         return end_outage(step)
-    return replace(step, overdue_at_ms=step.overdue_at_ms or at_ms + overdue_after_ms)
+    overdue_at_ms = step.overdue_at_ms or at_ms + overdue_after_ms
+    return replace(step, overdue_at_ms=overdue_at_ms, told_wait_ms=requested_delay_ms(attributes))
 
 
 def _is_excused(step: Step, at_ms: int) -> bool:

@@ -132,7 +132,7 @@ class Admission:
 
         That happens under Faust, which sends incidents ahead of its checkpoints, as releases up to 0.8.0 did.
         """
-        due = (step.overdue_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
+        due = (step.reported_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
         if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):
             self._set_breaker(limiter, dataclasses.replace(limiter.breaker, announced=1))
 

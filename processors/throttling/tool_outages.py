@@ -36,8 +36,8 @@ class ToolOutages:
         self.drop(slot)
         steps = (workflow.steps[number] for number in workflow.interrupted - workflow.abandoned)
         waiting = [step for step in steps if _needs_answer(workflow, step)]
-        for step in sorted(waiting, key=lambda step: -step.overdue_at_ms):
-            self.runs[step.tool_name].set(slot, step.overdue_at_ms)
+        for step in sorted(waiting, key=lambda step: -step.reported_at_ms):
+            self.runs[step.tool_name].set(slot, step.reported_at_ms)
             self.tools.setdefault(slot, set()).add(step.tool_name)
         return waiting
 

@@ -42,6 +42,7 @@ _NO_ANSWER = re.compile(
     r"|\.(Timeout|gaierror|IncompleteRead)$|^psycopg2?\.OperationalError$"
 )
 _CONFLICT = re.compile("Exists|Conflict|Duplicate|Unique")
+_AWS_THROTTLING = re.compile("Throttl|ThroughputExceeded|RequestLimitExceeded")  # these can come with a 400
 _OAUTH_OUTAGES = ("server_error", "temporarily_unavailable")  # RFC 6749, 4.1.2.1
 
 
@@ -116,9 +117,7 @@ def _class_names(error: object) -> list[str]:
 def _find_aws_status(error: Any) -> int | None:
     if "botocore.exceptions.ClientError" not in _class_names(error):
         return None
-    is_throttled = re.search(
-        "Throttl|ThroughputExceeded|RequestLimitExceeded", error.response["Error"]["Code"]
-    )  # these come with a 400
+    is_throttled = _AWS_THROTTLING.search(error.response["Error"]["Code"])
     return 429 if is_throttled else int(error.response["ResponseMetadata"]["HTTPStatusCode"])
 
 

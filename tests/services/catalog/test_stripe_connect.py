@@ -1,6 +1,10 @@
 """The refund of a Connect payment takes back the seller's transfer and the platform's fee."""
 
+from contextlib import suppress
+
 import pytest
+
+from amends.producers import workflow
 
 SPLIT = {"transfer_data": {"destination": "acct_seller"}, "application_fee_amount": 100}
 PAYMENT = {"amount": 1000, "currency": "eur", "payment_method": "pm_card_visa", "confirm": True}
@@ -18,8 +22,9 @@ def test_the_double_moves_the_money_late_and_a_plain_refund_leaves_it(shop):
 
 def test_an_early_refund_waits_for_the_transfer_and_the_fee(shop, protected):
     with protected(shop) as sandbox:
-        with sandbox.failing_workflow():
+        with suppress(KeyError), workflow("order"):
             shop.api.payment_intents.create(PAYMENT | SPLIT)
+            raise KeyError
         sandbox.advance("59m")
         assert (shop.double.kept(), sandbox.incidents()) == (1000, [])
         shop.double.finish_captures()
