@@ -15,7 +15,9 @@ from amends.schemas.rules.threads import (
     is_standing,
     order_of,
 )
-from amends.schemas.rules.undo_requests import read_offer
+from amends.schemas.rules.undo_requests import Offer, read_offer
+
+_NO_OFFER = Offer(0, None, 0, thread="", message="", continues="", intent=None, is_edited=False)
 
 
 def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | None, latest_ms: int) -> ThreadHistory:
@@ -23,14 +25,18 @@ def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | No
     turns = [each for each in history.turns if each.workflow_id != task.workflow_id]
     if status is None:  # it was open, so its changes are unknown
         return ThreadHistory(tuple(turns), max(history.forgotten_to, (task.changed_at_ms, task.folded_to)))
-    offer = read_offer(status)
-    until_ms, message, continues = (
-        (min(offer.until_ms, latest_ms), offer.message, offer.continues) if offer else (0, "", "")
-    )
-    is_try = continues or not is_answered(status)  # it links the tries that have changes
+    offer = read_offer(status) or _NO_OFFER
+    is_try = offer.continues or not is_answered(status)  # it links the tries that have changes
     if not status.parent_workflow_id and (has_changes(status) or is_try):
+        until_ms = min(offer.until_ms, latest_ms)
         turn = OlderTurn(
-            order_of(status), task.workflow_id, status.folded_to, is_standing(status), until_ms, message, continues
+            order_of(status),
+            task.workflow_id,
+            status.folded_to,
+            is_standing(status),
+            until_ms,
+            offer.message,
+            offer.continues,
         )
         insort(turns, turn)
     return history._replace(turns=tuple(turns))
