@@ -69,10 +69,9 @@ from amends.schemas.attributes.workflows import TENANT
 from amends.schemas.contract import GUARDED_UNDO, PYTHON, Contract
 from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Resolution, StepEvent
 from amends.schemas.keys import forward_key
-from amends.schemas.payload.codec import SecretDigest, UnreadablePayload, encode_payload
+from amends.schemas.payload.codec import SecretDigest, UnreadablePayload, encode_payload, lacks_undo_value
 from amends.schemas.payload.encrypted import EncryptionContext, encrypted_among, encrypted_parameters
 from amends.schemas.payload.placeholders import EDITED_AT, Reference
-from amends.schemas.rules.truncation import lacks_undo_value
 from amends.schemas.rules.undo_requests import CHANGED, CLEAR, DEPLOYMENT, FINAL, UNCHECKED, DryCheck
 from amends.schemas.serialization.codec import decode_as
 from amends.tools.arguments.expressions import follow_references

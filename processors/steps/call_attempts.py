@@ -51,10 +51,10 @@ from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES, WAS_GONE
 from amends.schemas.contract import COMPARE, Contract, Idempotency, does_calls_later
 from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party, Resolution, StepEvent, StepStatus
+from amends.schemas.payload.codec import lacks_undo_value
 from amends.schemas.payload.placeholders import RESULT_REFERENCE
 from amends.schemas.rules.data_flow import IDS_MAX, RULES, bounded
 from amends.schemas.rules.retries import requested_delay_ms
-from amends.schemas.rules.truncation import lacks_undo_value
 
 _STARTED: Final = StepStatus.STARTED
 _SUCCEEDED: Final = StepStatus.SUCCEEDED
@@ -341,24 +341,19 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         changes["has_lasting_error"] = True
     if succeeded or event.status in (StepStatus.UNKNOWN, _STARTED):  # a new attempt may commit, and leave no outcome
         changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
-    if undo_arguments is not None and _takes_arguments(step, event, contract):
-        changes["undo_arguments"] = undo_arguments
-        changes["generated_id"] = event.generated_id
-    elif RESULT_REFERENCE in (step.undo_arguments or b""):  # they refer to the earlier outcome
+    if RESULT_REFERENCE in (step.undo_arguments or b""):  # the offset must stay with the arguments
         changes.pop("outcome_offset", None)
     if undo_arguments is None:
         return changes
+    reads = contract is not None and contract.captures
+    if step.undo_arguments is None or (succeeded and not (reads and _has_sent_before(step, event))):
+        changes["undo_arguments"] = undo_arguments
+        changes["generated_id"] = event.generated_id
+        if succeeded:
+            changes["outcome_offset"] = offset
     if succeeded and step.outcome_offset != NOWHERE and _names_second_effect(step, event, contract):
         changes["replaced_offset"] = step.outcome_offset
     return changes
-
-
-def _takes_arguments(step: Step, event: StepEvent, contract: Contract | None) -> bool:
-    """Whether an event's undo arguments become the step's. A repeat may have captured the first attempt's write."""
-    if step.undo_arguments is None:
-        return True
-    reads = contract is not None and contract.captures
-    return event.status is _SUCCEEDED and not (reads and _has_sent_before(step, event))
 
 
 def _names_second_effect(step: Step, success: StepEvent, contract: Contract | None) -> bool:

@@ -16,7 +16,15 @@ import msgspec
 
 from amends.schemas._record import Record
 from amends.schemas.payload.canonical import canonical_value, nfc
-from amends.schemas.payload.placeholders import FORM, Cut, NotKept, Opaque, SecretDigest, UnreadablePayload
+from amends.schemas.payload.placeholders import (
+    FORM,
+    RESULT_REFERENCE,
+    Cut,
+    NotKept,
+    Opaque,
+    SecretDigest,
+    UnreadablePayload,
+)
 from amends.schemas.payload.reprs import without_reprs
 from amends.schemas.payload.values import DEPTH_MAX, from_json_value, is_plain, to_json_value
 
@@ -195,6 +203,13 @@ _CUT_BEGINS = encode_payload(Cut(0, "")).partition(b",")[0]  # a unique prefix, 
 def holds_lost_value(payload: bytes) -> bool:
     """Return whether a payload has an `Opaque` or `Cut` placeholder anywhere, without decoding it."""
     return _OPAQUE_BEGINS in payload or _CUT_BEGINS in payload
+
+
+def lacks_undo_value(arguments: bytes, output: bytes | None) -> bool:
+    """Return whether an event's undo arguments have a placeholder, or refer to a result that it does not hold whole."""
+    if RESULT_REFERENCE in arguments and (output is None or is_cut(output)):
+        return True
+    return _OPAQUE_BEGINS in arguments or _CUT_BEGINS in arguments
 
 
 def is_cut(payload: bytes) -> bool:

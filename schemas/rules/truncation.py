@@ -7,8 +7,6 @@ from dataclasses import replace
 
 from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import digest
-from amends.schemas.payload.codec import holds_lost_value, is_cut
-from amends.schemas.payload.placeholders import RESULT_REFERENCE
 from amends.schemas.text import valid_text
 
 RESOURCE_IDS_MAX = 100
@@ -23,11 +21,6 @@ def without_output[Event: Fact](event: Event) -> Event:
             return replace(event, output_payload=None)
         case _:
             return event
-
-
-def lacks_undo_value(arguments: bytes, output: bytes | None) -> bool:
-    """Return whether an event's undo arguments have a placeholder, or refer to a result that it does not hold whole."""
-    return holds_lost_value(arguments) or (RESULT_REFERENCE in arguments and (output is None or is_cut(output)))
 
 
 def text_of(value: object, characters_max: int) -> str:

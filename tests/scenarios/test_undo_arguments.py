@@ -122,7 +122,7 @@ def test_a_deployment_that_renames_a_parameter_of_an_undo_is_refused_first(sandb
     @import_contacts.undo(arguments={"contact_ids": "output.ids"}, key_ttl="24h")
     def delete(contact_ids: list[str], *, key: str = KEY) -> None: ...
 
-    sandbox._tools.note(import_contacts)  # it replaces the old release
+    sandbox._tools.note(import_contacts.tool)  # it replaces the old release
     refused = undo("test")
     assert (refused.refusal, shop.books, sandbox.incidents()) == ("unchecked", (1, 3), [])
     assert "does not accept ids" in refused.cause
