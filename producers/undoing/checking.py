@@ -19,7 +19,8 @@ from amends.producers.model.ledger import HistoryGone
 from amends.producers.undoing.calls import Finding
 from amends.producers.undoing.dry_checks import choose_checks
 from amends.producers.undoing.exchange import Exchange
-from amends.producers.undoing.work import Flow, RefusedError, Work
+from amends.producers.undoing.turns import Flow
+from amends.producers.undoing.work import RefusedError, Work
 from amends.schemas.attributes.undo_requests import CHECKS, CHECKS_JSON, CULPRIT, FINDING, INTENT_OFFSET
 from amends.schemas.attributes.undos import RETRY_AFTER
 from amends.schemas.commands import WorkflowEcho
