@@ -2,6 +2,8 @@
 
 Suppose that a worker stalls, and another takes its job over and books a train. The first one wakes, and books a flight
 before it hears of that. The flight stays, because its worker may have acted on it, and gets an `abandoned_call`.
+
+A replaced agent's failure undoes nothing. It is reported only if the turn then keeps its calls without any success.
 """
 
 from __future__ import annotations

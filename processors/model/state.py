@@ -406,7 +406,7 @@ class UndoOrder(NamedTuple):
     """A task's place among the tasks of the accepted undos that cover it (see `transitions.undo_order`)."""
 
     accepted: tuple[str, ...] = ()  # the `OLDER_TASKS` of each request that was accepted here
-    older: tuple[str, ...] = ()  # the `OLDER_TASKS` of each request that covers it
+    older: tuple[str, ...] = ()  # the first few `OLDER_TASKS` of each request that covers it
     newer: Mapping[str, int] = {}  # by id, the `Progress` of each task that is undone just before it
 
     @property
@@ -515,6 +515,7 @@ class Header(Record, array_like=True, gc=False):
     result_offset: int = NOWHERE  # the SUCCEEDED that has its job's `RESULT`, or `RETURNED_NONE`
     undo_order: UndoOrder | None = None
     withheld_for: str = ""  # why later work may rely on its calls (`Danger.RELIED_ON`)
+    has_ignored_failure: bool = False  # an agent has reported a failure after it was replaced (`replaced_agents`)
 
     @property
     def finishes_calls(self) -> bool:

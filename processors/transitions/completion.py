@@ -34,6 +34,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.facts import Origin, WorkflowEvent
 from amends.schemas.keys import is_attempt_of, retried_step
 from amends.schemas.rules.abandoned_calls import DENIED, steps_in
+from amends.schemas.rules.interrupted_turns import UNCONTINUED
 from amends.schemas.rules.jobs import describe_skipped_work
 from amends.schemas.rules.versions import RULES_OF_1_0
 
@@ -43,6 +44,7 @@ _SIMILAR_CALL = (
     "If such calls are one, give them one call_id, and otherwise give each its own. If the tool declares no resources, "
     "check its later calls too"
 )
+_GIVEN_UP = "an agent failed after it was replaced, and its successor was interrupted. The turn keeps its calls of {}"
 _LOSS: Final = UndoState.LOSS
 _SUCCEEDED: Final = Phase.SUCCEEDED
 _TURNED: Final = Phase.TURNED
@@ -146,6 +148,10 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         workflow.with_incident("failed_after_success", truncate_text(reason), offset, at_ms)
     elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
+    elif header.has_ignored_failure and header.interruption == UNCONTINUED:
+        tools = sorted({step.tool_name for step in workflow.steps if _is_kept(step, workflow)})
+        if tools:
+            workflow.with_incident("failed_after_success", _GIVEN_UP.format(", ".join(tools)), offset, at_ms)
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 

@@ -300,6 +300,8 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         workflow.put_header(replace(workflow.header, child_skips=skips * (len(skips) <= CHILD_SKIPS_CHARACTERS_MAX)))
     found = failure_detection.classify_event(workflow.header, event)
     if found is None:
+        if event.status is WorkflowStatus.FAILED and failure_detection.is_from_other_scope(workflow.header, event):
+            workflow.put_header(replace(workflow.header, has_ignored_failure=workflow.header.rules >= RULES_OF_1_0))
         if _waits_for_its_plan(event):
             workflow.put_header(replace(workflow.header, fenced_offset=offset))
         return

@@ -294,7 +294,8 @@ _KINDS = {
     "abandoned_call": IncidentKind(
         title="A workflow succeeded without a call's result",
         happened="The agent got no result from a call and went on. The call has no undo, a later call depends on it, "
-        "the program caught its error, or what its probe has found may be another call's.",
+        "the program caught its error, or what its probe has found may be another call's. Or another agent made the "
+        "call after it had been replaced.",
         at_stake="The call took effect or may have. The agent does not know, so a later job may make it again.",
         check="Look the call up at the service. If it has had no effect, there is nothing to revert." + _MAY_STILL_LAND,
         press="Revert the effect yourself and use `mark-undone`, or use `accept-loss` to leave it in place. "
@@ -331,7 +332,8 @@ _KINDS = {
         happened="The agent reported a failure after the workflow's success was confirmed. Or a chat or a job has "
         "ended, and a call that got a response has proved to have had no effect. Or a job has succeeded without "
         "redoing work that was undone after its earlier run, such as a payment. "
-        "Or a chat's later call may rely on one that got no result, and whose undo had already begun.",
+        "Or a chat's later call may rely on one that got no result, and whose undo had already begun. "
+        "Or an agent failed after it was replaced, and its successor never finished the turn.",
         at_stake="Work that the user counts on may be missing. This incident undoes nothing.",
         check="Read the error, and decide whether the work should stay. After a refusal, tell the chat's user. For "
         "a job, check whether the skipped work is still needed, and whether the job's own records call it done.",

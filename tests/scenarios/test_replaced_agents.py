@@ -7,7 +7,8 @@ import pytest
 
 from amends.producers import once, workflow
 from amends.producers.execution.scope.heartbeats import Heartbeats
-from amends.testing import Sandbox
+from amends.producers.extension import configure
+from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, AlreadyRunning, compensable
 
 
@@ -28,6 +29,14 @@ class Agency:
 
         book.undo()(lambda key=KEY: None)
         self.book = book
+
+
+def stall(sandbox, monkeypatch):
+    """Let a lease pass without any heartbeat."""
+    with monkeypatch.context() as frozen:
+        frozen.setattr(Heartbeats, "due", lambda *_: [])
+        frozen.setattr(Heartbeats, "of_agent", lambda *_: [])
+        sandbox.advance("2m")
 
 
 @contextmanager
@@ -67,16 +76,52 @@ def test_a_call_that_a_later_owner_has_replayed_is_not_reported(sandbox):
     assert (list(agency.trips.values()), sandbox.incidents()) == (["hotel", "flight"], [])
 
 
+def turn(**options):
+    opened = workflow("trip", undo_abandoned=True, **options)
+    configure(opened, keeps_finished=True)
+    return opened
+
+
+@pytest.mark.parametrize(("is_killed", "reported"), [(True, ["failed_after_success"]), (False, [])])
+def test_a_replaced_agents_failure_is_reported_unless_its_successor_finishes(sandbox, is_killed, reported):
+    agency = Agency()
+    first = turn()
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(first.__enter__).result()
+        thread.submit(agency.book, "hotel").result()
+        with suppress(AgentKilled), turn(on_existing="resume"):
+            thread.submit(first.__exit__, ValueError, ValueError("a guardrail"), None).result()
+            if is_killed:
+                sandbox.kill_in(agency.book, after_effect=False)
+                agency.book("train")
+    sandbox.advance("5m")
+    assert [(each.kind, "agency.book" in each.detail) for each in sandbox.incidents()] == [
+        (it, True) for it in reported
+    ]
+
+
+def test_a_booking_with_the_replaced_workers_own_choice_is_reported(sandbox, monkeypatch):
+    agency = Agency()
+    first = workflow("trip", retry_within="30m")
+    with stalled_agent(first) as wake:
+        offer = wake(lambda: once("offer", lambda: "flight"))
+        with monkeypatch.context() as frozen:
+            frozen.setattr(first._session.scope.status, "admit", lambda _: False)
+            stall(sandbox, monkeypatch)
+            with workflow("trip", retry_within="30m"):
+                agency.book(once("offer", lambda: "train"))
+                wake(lambda: agency.book(offer))
+    assert list(agency.trips.values()) == ["train", "flight"]
+    assert [(each.kind, each.tool_name) for each in sandbox.incidents()] == [("abandoned_call", "agency.book")]
+
+
 def test_a_replaced_worker_does_not_return_its_own_choice(sandbox, monkeypatch):
     agency = Agency()
     first = workflow("trip", retry_within="30m")
     with ThreadPoolExecutor(1) as thread:
         thread.submit(first.__enter__).result()
         thread.submit(once, "offer", lambda: "flight").result()
-        with monkeypatch.context() as frozen:
-            frozen.setattr(Heartbeats, "due", lambda *_: [])
-            frozen.setattr(Heartbeats, "of_agent", lambda *_: [])
-            sandbox.advance("2m")
+        stall(sandbox, monkeypatch)
         with workflow("trip", retry_within="30m"):
             agency.book(once("offer", lambda: "train"))
         with pytest.raises(AlreadyRunning, match="taken it over"):

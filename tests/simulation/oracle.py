@@ -253,7 +253,8 @@ class Oracle:
             if worker.ending is Ending.LOST_WORK and not self._has_lost_work(worker):
                 yield Finding(7, f"{worker.name} was told that some of its work is undone, but none is")
             if worker.has_given_up and phase is Phase.SUCCEEDED and not self._has_failed_too_late(worker):
-                limit = Limit.RACE if self._had_rival(worker) else self._find_limit_of_replaced(worker)
+                is_overruled = self._had_rival(worker) and not self._is_kept_by_interruption(worker.run)
+                limit = Limit.RACE if is_overruled else self._find_limit_of_replaced(worker)
                 if not (self._is_all_work_of_successors(worker) or self._has_left_nothing_loose(worker)):
                     yield Finding(1, f"{worker.name} gave up, but {worker.run} has succeeded", limit)
 
@@ -580,6 +581,10 @@ class Oracle:
     def _has_ever_succeeded(self, workflow_id: str) -> bool:
         workers = (worker for worker in self._diary.workers if worker.workflow_id == workflow_id)
         return any(worker.reported_success_ms or self._setup.keeps_turns for worker in workers)
+
+    def _is_kept_by_interruption(self, run: RunId) -> bool:
+        """Whether a turn of this release has kept its calls although no agent has reported its success."""
+        return self._setup.finishes_calls and not any(each.reported_success_ms for each in self._list_workers(run))
 
     def _had_rival(self, worker: Worker) -> bool:
         """Whether another process of the run was at work before this one had ended."""
