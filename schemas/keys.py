@@ -75,7 +75,7 @@ def _digest(*parts: str) -> str:
     # Prefix each part with its length, so that different lists of parts never give the same input.
     data = b""
     for part in parts:
-        raw = part.encode()
+        raw = part.encode("utf-8", "surrogatepass")
         data += len(raw).to_bytes(4) + raw
     return sha256(data).hexdigest()[:32]
 

@@ -12,7 +12,7 @@ _JOINERS = "\u200c\u200d"  # needed to spell Persian, Indic scripts and many emo
 
 REPLACE_SURROGATES = "amends.replace_surrogates"
 """The `errors` of `str.encode` that turn lone surrogates, such as half an emoji, into U+FFFD. UTF-8 has none."""
-codecs.register_error(REPLACE_SURROGATES, lambda error: ("\ufffd".encode(), error.start + 1))  # type: ignore[attr-defined]
+codecs.register_error(REPLACE_SURROGATES, lambda error: ("\ufffd".encode(), error.start + 1))
 
 
 def valid_text(text: str) -> str:

@@ -245,8 +245,8 @@ class Handlers:
                 return _build_finding(CLEAR)
         error = getattr(answer, "error", None)
         log.warning("the dry check of %s has failed: %s", asked.name, error)
-        finding = _build_finding(UNCHECKED, f"{error.type}: {error.message}" if error else "")
-        return replace(finding, retry_after_ms=getattr(answer, "retry_after_ms", 0))
+        unchecked = _build_finding(UNCHECKED, f"{error.type}: {error.message}" if error else "")
+        return replace(unchecked, retry_after_ms=getattr(answer, "retry_after_ms", 0))
 
     async def call_forward(self, effect: CallForward, source: StepSource) -> CallAnswer:
         command = effect.command

@@ -37,7 +37,8 @@ def shop():
 def test_a_card_shows_it_and_its_undo_gets_the_exact_value(shop):
     _, order, orders = shop
     with answering("m1"), protect([order], chat="keep", undo_for="24h").task(thread=HALF) as task:
-        task.call_tools([("order", json.dumps({"item": HALF}), HALF)])
+        [result] = task.call_tools([("order", json.dumps({"item": HALF}), HALF)])
+        assert json.loads(result.text.encode()) == {"id": HALF}
         task.finish(HALF)
     assert orders == [HALF]
     client = TestClient(UndoRoutes(lambda _: HALF, read_within="60s"))

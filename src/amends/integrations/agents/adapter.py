@@ -138,4 +138,6 @@ class Answer:
             value = str(self.value)
         except ValueError:  # `str` would refuse an integer of thousands of digits too
             value = format_output(self.value)
+        if value is not self.value:  # a model's client cannot send half an emoji, but JSON can spell it
+            value = value.encode(errors="backslashreplace").decode()
         return f"{self.note}\n{value}" if self.note else value
