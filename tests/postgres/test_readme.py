@@ -1,24 +1,41 @@
-"""Runs the README's first program, and judges it by its table."""
+"""Runs the README's first program in a browser, and judges it by its table."""
 
+import logging
 import re
 import runpy
 from unittest.mock import patch
 
-from starlette.testclient import TestClient
+import pytest
+from playwright.sync_api import expect
 from tests.architecture.source_roots import ROOT
 from tests.postgres.databases import column
+from tests.support.browser import open_page
+from tests.support.guarded_app import serving
 
 
-def test_the_button_deletes_the_row(database, sandbox, tmp_path):
+@pytest.fixture
+def page():
+    with open_page() as page:
+        yield page
+
+
+def test_undo_deletes_the_row_and_a_reload_changes_nothing(database, sandbox, page, tmp_path, caplog):
     readme = (ROOT / "README.md").read_text("utf-8")
     database.run(re.search(r'-c "(create table .+)"', readme)[1])
     (tmp_path / "todo.py").write_text(re.search(r"```python server\n(.*?)```", readme, re.DOTALL)[1])
     with patch("amends.integrations.outgoing.intercept"):  # the fixture intercepts, and ends that after the test
-        browser = TestClient(runpy.run_path(str(tmp_path / "todo.py"))["app"])
-    page = browser.post("/").text
-    message = re.search(r'message="(.+?)"', page)[1]
-    assert browser.get(re.search(r'src="(.+?)"', page)[1]).status_code == 200
-    assert "Done: the task milk." in browser.post("/amends/outcomes", json={"messages": [message]}).text
-    assert column(database, "select title from tasks") == ["milk"]
-    browser.post("/amends/undo", json={"message": message})
-    assert column(database, "select title from tasks") == []
+        app = runpy.run_path(str(tmp_path / "todo.py"))["app"]
+    done, undone = "Done: the task milk.", "Undone: the task milk."
+    with serving(app) as url:
+        page.goto(url)
+        for name, cards, titles in [
+            ("Add milk", [done], ["milk"]),
+            ("Undo", [undone], []),
+            ("Add milk", [undone, done], ["milk"]),
+        ]:
+            page.get_by_role("button", name=name).click()
+            expect(page.get_by_role("status")).to_have_text(cards)
+            page.reload()
+            expect(page.get_by_role("status")).to_have_text(cards)
+            assert column(database, "select title from tasks") == titles
+    assert [each.message for each in caplog.records if each.levelno >= logging.WARNING] == []
