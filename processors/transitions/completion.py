@@ -149,9 +149,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
     elif header.has_ignored_failure and header.interruption == UNCONTINUED:
-        tools = sorted({step.tool_name for step in workflow.steps if _is_kept(step, workflow)})
-        if tools:
-            workflow.with_incident("failed_after_success", _GIVEN_UP.format(", ".join(tools)), offset, at_ms)
+        _report_given_up(workflow, offset, at_ms)
     workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
 
 
@@ -202,6 +200,14 @@ def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
         if len(by_owner) > 1 and not named_records(step):
             reason = f"two agents ran the workflow at once, and both made this call (the other is step {first.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
+
+
+def _report_given_up(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Name the effects that an interrupted turn keeps although a replaced agent has failed."""
+    done = (step for step in workflow.steps if step.child is None or step.child.closed_as == _SUCCEEDED)
+    tools = {step.tool_name for step in done if step.effect is not NO_EFFECT and _is_kept(step, workflow)}
+    if tools:
+        workflow.with_incident("failed_after_success", _GIVEN_UP.format(", ".join(sorted(tools))), offset, at_ms)
 
 
 def _find_first_try(step: Step) -> str:
