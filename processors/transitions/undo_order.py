@@ -31,11 +31,13 @@ def note_older_tasks(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep the tasks that an accepted confirmation lists."""
     listed = event.attributes[OLDER_TASKS]
     order = workflow.header.undo_order or UndoOrder()
-    if listed in order.older or not OLDER_TASKS_JSON.decode(listed):
+    tasks = OLDER_TASKS_JSON.decode(listed)
+    named = OLDER_TASKS_JSON.encode([each._replace(attributes={}) for each in tasks[:NAMED_MAX]])
+    if not tasks or named in order.older:  # a second click must not store a long list again
         return
     if NEWER_TASK not in event.attributes:
         order = order._replace(accepted=(*order.accepted, listed))
-    workflow.put_header(replace(workflow.header, undo_order=order._replace(older=(*order.older, listed))))
+    workflow.put_header(replace(workflow.header, undo_order=order._replace(older=(*order.older, named))))
 
 
 def note_progress(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -103,6 +105,6 @@ def build_events(header: Header, notice: Notice, now_ms: int) -> Iterator[Workfl
 def describe_older_tasks(header: Header) -> Iterator[str]:
     """Yield the lines that tell an operator which tasks wait for this one."""
     for listed in header.undo_order.older if header.undo_order else ():
-        tasks = OLDER_TASKS_JSON.decode(listed)[:NAMED_MAX]
+        tasks = OLDER_TASKS_JSON.decode(listed)
         yield f"The same request undoes older turns after this one. They are {tasks[0].number} in all, beginning with:"
         yield from (f"- {task.workflow_id}: {task.tools}" for task in tasks)

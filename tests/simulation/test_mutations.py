@@ -198,6 +198,8 @@ MUTATIONS = (
     Mutation(m.fail_on_is_ignored, 1, "agents", 0, (*JOBS, "continued jobs", "fail_on")),
     Mutation(m.queued_jobs_outlive_their_calls, 1, "agents", 83, (*ABANDONING, "kept turns", "queued jobs")),
     Mutation(m.withdrawals_are_ignored, 4, "mixed", 17, UNDO),
+    Mutation(m.only_the_newest_turn_is_undone, 1, "compensators", 6, ("long undos",)),
+    Mutation(m.older_turns_do_not_wait, 3, "compensators", 9, ("long undos",)),
     Mutation(m.no_call_is_final, 4, "mixed", 24, UNDO),
     Mutation(m.dry_checks_run_own_undos, 4, "mixed", 28, UNDO),
     Mutation(m.pending_undos_are_shown_as_undone, 7, "mixed", 8, UNDO),
