@@ -38,6 +38,19 @@ def test_each_request_checks_one_more_message(slack, protected):
         assert (slack.state(), sandbox.incidents()) == (before, [])
 
 
+def test_an_update_is_restored_with_one_read_a_minute(slack, protected):
+    ts = slack.message()["ts"]
+    before = slack.state()
+    with protected(slack) as sandbox:
+        with workflow("job", undo_for="24h"):
+            slack.api.chat_update(channel=CHANNEL, ts=ts, text="Changed")
+        assert press_undo(slack, sandbox) in ("", "unfinished")
+        for _ in range(4):
+            allow_one_read(slack)
+            sandbox.advance("1m")
+        assert (slack.state(), sandbox.incidents()) == (before, [])
+
+
 def test_a_limit_does_not_hide_a_colleagues_reply(slack, protected):
     with protected(slack) as sandbox:
         with workflow("job", undo_for="24h"):
