@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import json
 import secrets
 import sys
 import time
 from pathlib import Path
 
+from amends.common.http_requests import send_request
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers import ServerUnavailable, servers
 from amends.local.servers.readiness import answers, wait_for
@@ -17,10 +19,18 @@ from amends.local.supervision.components import ManagedProcesses, environment, m
 WAIT_MS = 180_000
 
 
+def is_processing(health_port: int) -> bool:
+    """Return whether the processor has its partition, so that the first message need not wait for it."""
+    try:
+        return bool(json.loads(send_request(f"http://127.0.0.1:{health_port}/healthz", timeout_s=2).body)["partitions"])
+    except (OSError, ValueError, KeyError):
+        return False
+
+
 def serve(kafka: str | None, redis: str | None, folder: Path) -> None:
     """Run amends and the service. Return only if one of them fails."""
     name = f"chat-{secrets.token_hex(4)}"
-    port = free_port()
+    port, health_port = free_port(), free_port()
     with servers(kafka=kafka, redis=redis) as both:
         settings = KafkaSettings(
             bootstrap_servers=both.kafka.bootstrap_servers,
@@ -33,7 +43,7 @@ def serve(kafka: str | None, redis: str | None, folder: Path) -> None:
         variables = {
             **environment(settings, both.redis.url),
             "AMENDS_PROCESSOR__APPLICATION_ID": name,
-            "AMENDS_PRODUCER__STANDING_WITHIN_MS": "60s",  # the first message waits for the processor to start
+            "AMENDS_PROCESSOR__HEALTH_PORT": str(health_port),
             "TRIPS_FILE": str(folder / "trips.sqlite"),
         }
         parts = ManagedProcesses(variables, folder, where=Path(__file__).parent)
@@ -41,7 +51,11 @@ def serve(kafka: str | None, redis: str | None, folder: Path) -> None:
             parts.amends("processor", "processor")
             parts.amends("compensator", "compensator", "support_contracts")
             parts.python("service", "uvicorn", "service:app", "--port", str(port))
-            if wait_for(lambda: answers(port), alive=lambda: not parts.dead(parts.running), deadline_ms=WAIT_MS):
+            if wait_for(
+                lambda: answers(port) and is_processing(health_port),
+                alive=lambda: not parts.dead(parts.running),
+                deadline_ms=WAIT_MS,
+            ):
                 print(f"The airline's database is {variables['TRIPS_FILE']}")
                 print(f"Open http://127.0.0.1:{port} to chat. Ctrl-C stops everything.", flush=True)
                 while not parts.dead(parts.running):

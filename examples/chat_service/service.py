@@ -19,7 +19,7 @@ import amends
 
 agent = amends.chat(graph, contracts=["support_contracts"])
 app = FastAPI()
-app.mount("/amends", amends.UndoRoutes(lambda request: request.cookies.get("customer")))
+app.mount("/amends", amends.UndoRoutes(lambda request: request.cookies.get("customer"), keep_later=True))
 logger = logging.getLogger(__name__)
 
 Customer = Annotated[str, Cookie()]  # It stands in for a login. Each customer has one thread.
@@ -56,9 +56,12 @@ async def read_chat(customer: Customer):
     return {
         "turns": [{"id": id, "text": turn.text, "events": turn.events} for id, turn in chats[customer].items()],
         "waiting": list_waiting(await read_state(customer)),
-        "seat": trips.read_seat(customer),
-        "extras": trips.list_extras(customer),
     }
+
+
+@app.get("/trip")
+def read_trip(customer: Customer):
+    return {"seat": trips.read_seat(customer), "extras": trips.list_extras(customer)}
 
 
 @app.post("/chat")
@@ -73,8 +76,12 @@ async def chat(customer: Customer, request: Request):
         turn = turns.setdefault(request.id, Turn(request.text, before))
         if request.is_retry:
             turn.events.clear()
-            declines = [RemoveMessage(before.values["messages"][-1].id)] if waiting else []  # the model asks again
-        input = {"messages": [*declines, HumanMessage(request.text, id=request.id)]}  # a retry adds no second copy
+            last = before.values.get("messages", [])[-1:]
+            declines = [RemoveMessage(it.id) for it in last if getattr(it, "tool_calls", [])]  # the model asks again
+        if request.is_retry and has_approved_call(before, request.id):
+            input = None  # The graph goes on where it has stopped, so it asks for no approval twice.
+        else:
+            input = {"messages": [*declines, HumanMessage(request.text, id=request.id)]}  # a retry adds no second copy
     elif request.call in waiting:
         turn = next(reversed(turns.values()))
         input = None if request.approve else {"messages": declines}
@@ -98,15 +105,28 @@ def act_as_colleague(customer: Customer):
 async def rewind(customer, id):
     """Undo and remove a turn and all later ones. Return the checkpoint before it."""
     turns = chats[customer]
-    receipt = await amends.undo_async(id, thread=customer, by=customer, later=True)
-    if not receipt.is_undone and receipt.refusal != "unknown":  # amends
-        raise HTTPException(409, f"An edit first undoes this request and all later ones. {receipt}")
+    ids = list(turns)
+    await undo_from(customer, ids[ids.index(id) :] if id in turns else [])
     if id not in turns:
         raise HTTPException(409, "This message was not found. It may have been edited already.")
     before = turns[id].before
     while id in turns:
         turns.popitem()
     return before
+
+
+async def undo_from(customer, ids):
+    """Undo the turns of these messages. amends may have forgotten the first ones, and still know a later one."""
+    for id in ids:
+        try:
+            receipt = await amends.undo_async(id, thread=customer, by=customer, later=True)
+        except amends.AmendsError as error:
+            logger.warning("the edit has failed: %s", error)
+            raise HTTPException(503, "The undo for this edit could not be confirmed. Please save it again.") from error
+        if receipt.is_undone:
+            return
+        if receipt.refusal != "unknown":
+            raise HTTPException(409, f"An edit first undoes this request and all later ones. {receipt}")
 
 
 async def stream(customer, request, input, branch):
@@ -133,5 +153,13 @@ async def read_state(customer):
 
 
 def list_waiting(state):
-    messages = state.values.get("messages")
-    return getattr(messages[-1], "tool_calls", []) if messages else []
+    """Return the calls that wait for the customer's approval."""
+    return state.values["messages"][-1].tool_calls if "approval" in state.next else []
+
+
+def has_approved_call(state, id):
+    """Return whether the turn of this message has stopped between an approval and the end of its call."""
+    messages = amends.without_notes(state.values.get("messages", []))
+    typed = [message.id for message in messages if message.type == "human"]
+    is_paying = any(task.name in ("approval", "paid_tools") for task in state.tasks)
+    return typed[-1:] == [id] and is_paying and not list_waiting(state)

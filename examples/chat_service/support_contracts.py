@@ -3,10 +3,17 @@ import trips
 import amends
 
 CUSTOMER = "input.config.configurable.customer"
+# A resource names what a call changes. With the customer alone, a later hotel would keep a seat from being undone.
+SEAT = f"join('/', ['seat', {CUSTOMER}])"
+EXTRA = f"join('/', ['extra', {CUSTOMER}, input.extra])"
 
-seats = amends.contract("change_seat", effect="reversible", resources=[CUSTOMER], label="the change to seat {seat}")
+seats = amends.contract("change_seat", effect="reversible", resources=[SEAT], label="the change to seat {seat}")
 extras = amends.contract(
-    "book_extra", effect="compensable", refused_when="starts_with(output, 'Sorry')", label="your {extra}"
+    "book_extra",
+    effect="compensable",
+    resources=[EXTRA],
+    refused_when="starts_with(output, 'Sorry')",
+    label="your {extra}",
 )
 
 

@@ -23,15 +23,17 @@ def route(state: MessagesState) -> str:
     names = {call["name"] for call in getattr(state["messages"][-1], "tool_calls", [])}
     if not names:
         return END
-    return "paid_tools" if book_extra.name in names else "free_tools"
+    return "approval" if book_extra.name in names else "free_tools"
 
 
 builder = StateGraph(MessagesState)
 builder.add_node("assistant", assistant)
 builder.add_node("free_tools", ToolNode(FREE_TOOLS))
+builder.add_node("approval", lambda state: {})  # Its checkpoint remembers an approval if the tool is then stopped.
 builder.add_node("paid_tools", ToolNode(TOOLS))
 builder.add_edge(START, "assistant")
 builder.add_conditional_edges("assistant", route)
 builder.add_edge("free_tools", "assistant")
+builder.add_edge("approval", "paid_tools")
 builder.add_edge("paid_tools", "assistant")
-graph = builder.compile(checkpointer=InMemorySaver(), interrupt_before=["paid_tools"])
+graph = builder.compile(checkpointer=InMemorySaver(), interrupt_before=["approval"])

@@ -11,10 +11,13 @@ from collections import Counter
 from contextlib import nullcontext
 from unittest.mock import patch
 
+import httpx
 import pytest
-from tests.applications.conversations import PROSE, Conversation
+from tests.applications.conversations import CUSTOMER, PROSE, Conversation
 from tests.support.repetitions import chosen_in_ci
 
+import amends
+from amends.schemas.rules.threads import CLOSED_TASKS_MAX
 from amends.testing import AgentKilled, Sandbox
 
 FIRST, _, LAST = os.environ.get("CONVERSATION_SEEDS", "0-15").partition("-")
@@ -141,3 +144,23 @@ def test_the_examples_retry_finishes_a_call_that_has_no_result(trips, fault):
         assert chat.send(id="first", text="8A", is_retry=True).reply == {"text": "All done!"}
         sandbox.advance("1h")
         assert chat.read_trip() == ("8A", [])
+
+
+def test_the_examples_edit_of_forgotten_small_talk_undoes_a_later_seat(trips):
+    with Sandbox():
+        app = importlib.import_module("service").app
+        chat = Conversation(0, lambda *_, **__: app, trips)
+        for number, text in enumerate(["Hello", "8A", *["Hello"] * CLOSED_TASKS_MAX]):
+            chat.send(id=str(number), text=text)
+        assert amends.receipt("0", thread=CUSTOMER).refusal == "unknown"
+        assert chat.send(text="Hi", replaces="0").trip == ("unassigned", [])
+
+
+def test_the_examples_edit_can_be_saved_again_after_an_outage(trips):
+    with Sandbox() as sandbox:
+        app = importlib.import_module("service").app
+        chat = Conversation(0, lambda *_, **__: app, trips)
+        chat.send(id="first", text="8A")
+        with sandbox.ledger_down(), pytest.raises(httpx.HTTPStatusError, match="503"):
+            chat.send(text="Hi", replaces="first")
+        assert chat.send(text="Hi", replaces="first").trip == ("unassigned", [])

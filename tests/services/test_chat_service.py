@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import signal
 import sqlite3
 import subprocess
@@ -12,9 +11,8 @@ from pathlib import Path
 
 import httpx
 import pytest
-from playwright.sync_api import expect, sync_playwright
-from tests.console.browser.chromium import FLAGS
-from tests.console.browser.user import DEADLINE_MS
+from playwright.sync_api import expect
+from tests.support.browser import open_page
 from tests.support.processes import left_running, new_mark
 
 RUN = Path(__file__).parents[2] / "examples" / "chat_service" / "run.py"
@@ -44,17 +42,8 @@ def service(kafka, redis_url):
 
 @pytest.fixture
 def page():
-    program = shutil.which("chromium")
-    if program is None:
-        pytest.skip("chromium is not on the PATH")
-    expect.set_options(timeout=DEADLINE_MS)
-    errors = []
-    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=program, args=FLAGS) as browser:
-        page = browser.new_page()
-        page.set_default_timeout(DEADLINE_MS)
-        page.on("pageerror", lambda error: errors.append(str(error)))
+    with open_page() as page:
         yield page
-    assert errors == []
 
 
 def button(place, name):
@@ -75,6 +64,7 @@ def edit(turn, text):
 def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(page, service):
     url, database = service
     turns = page.get_by_role("article")
+    composer = page.get_by_placeholder("Write a message")
 
     def expect_trip(seat, *extras):
         expect(button(page, "Send")).to_be_enabled()
@@ -86,6 +76,7 @@ def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(
     say(page, "Seat 7C, a hotel and a car, <b>please</b>")
     button(page, "Approve").click()
     expect_trip("7C", "hotel")
+    expect(page.locator(":focus")).to_be_visible()
     page.reload()
     button(page, "Decline").click()
     expect_trip("7C", "hotel")
@@ -122,8 +113,6 @@ def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(
     button(page, "6B, slowly").click()
     while database.execute("SELECT seat FROM seats").fetchone() != ("6B",):
         expect(button(page, "Stop")).to_be_visible()
-    while page.request.get(f"{url}/chat").json()["waiting"]:  # The call has not returned yet.
-        expect(button(page, "Stop")).to_be_visible()
     button(page, "Stop").click()
     expect(button(page, "Retry")).to_be_visible()
     page.reload()
@@ -135,18 +124,56 @@ def test_a_customer_undoes_and_edits_turns_until_a_colleague_changes_the_record(
 
     edit(turns.first, "Seat 3A")
     expect_trip("3A")
+    expect(composer).to_be_focused()
     page.reload()
     expect(page.locator(".text")).to_have_text(["Seat 3A"])
 
-    button(page, "Let a colleague move you to 2B").click()
-    expect_trip("2B")
-    for role, take_back in {"status": button(turns, "Undo").click, "alert": lambda: edit(turns, "Seat 8D")}.items():
-        take_back()
-        expect(page.get_by_role(role)).to_contain_text("changed or used since: the change to seat 3A.")
-        expect_trip("2B")
-        expect(page.locator(".text")).to_have_text(["Seat 3A"])
+    # The database is locked, so Stop arrives inside the tool, which books the hotel afterwards.
+    say(page, "A hotel")
+    expect(button(page, "Approve")).to_be_enabled()
+    database.execute("BEGIN IMMEDIATE")
+    button(page, "Approve").click()
+    while page.request.get(f"{url}/chat").json()["waiting"]:
+        expect(button(page, "Stop")).to_be_visible()
+    button(page, "Stop").click()
+    expect_trip("3A")
+    expect(button(page, "Approve")).to_be_hidden()
+    database.rollback()
+    button(page, "Retry").click()
+    expect(turns.last).to_contain_text("All done!")
+    expect(turns.last.get_by_role("status")).to_have_text("Done: your hotel.")
+    expect_trip("3A", "hotel")
 
+    button(turns.first, "Undo").click()
+    expect(turns.first).to_contain_text("Undone: the change to seat 3A.")
+    expect_trip("unassigned", "hotel")
+    say(page, "Seat 8D")
+    expect_trip("8D", "hotel")
+    with database:
+        database.execute("UPDATE seats SET seat = '2C'")
+    expect_trip("2C", "hotel")
+    button(page, "Let a colleague move you to 2B").click()
+    expect_trip("2B", "hotel")
+    button(turns.nth(1), "Undo").click()
+    expect(turns.nth(1)).to_contain_text("Undone: your hotel.")
+    expect_trip("2B")
+
+    refusal = "Not undone, because it has been changed or used since: the change to seat 8D."
+    button(turns.last, "Undo").click()
+    expect(turns.last.get_by_role("status")).to_have_text(refusal)
+    page.reload()
+    expect(turns.last.get_by_role("status")).to_have_text(refusal)
+    edit(turns.last, "Seat 9A")
+    expect(page.get_by_role("alert")).to_contain_text(refusal)
+    expect(turns.last.get_by_label("Edited message")).to_have_value("Seat 9A")
+    button(turns.last, "Cancel").click()
+    expect_trip("2B")
+
+    page.route("**/chat", lambda route: route.abort(), times=1)
     say(page, "Seat 1A")
-    expect(turns.last).to_contain_text("was not done")
+    expect(page.get_by_role("alert")).to_have_text("The service has failed. Please try again.")
+    button(page, "Send").click()
+    expect(turns.last).to_contain_text("The change to seat 1A was not done")
+    expect(composer).to_be_empty()
     edit(turns.last, "Hello")
-    expect(page.locator(".text")).to_have_text(["Seat 3A", "Hello"])
+    expect(page.locator(".text")).to_have_text(["Seat 3A", "A hotel", "Seat 8D", "Hello"])
