@@ -43,9 +43,12 @@ def list_dry_checks(workflow: Workflow, as_of: int, now_ms: int) -> Iterator[Pro
         role, handler = ("verify", undo.verify) if undo.guarded else ("undo", undo.handler)
         kind = undo.kind
         if contract.probe is not None and lacks_undo_arguments(step):
-            role, handler, kind = "probe", contract.probe.handler, contract.probe.kind
+            role = "probe"
+            handler = contract.probe.handler
+            kind = contract.probe.kind
         elif check.asks_only_deployment:
-            role, handler = DEPLOYMENT, undo.handler
+            role = DEPLOYMENT
+            handler = undo.handler
         elif undo.compares:  # a capture that is a request uses the connection of its undo
             role = "capture"
             handler = undo.tool_name if undo.kind == PYTHON else undo.handler

@@ -42,7 +42,7 @@ from amends.integrations.outgoing.boto.records import normalize_attribute
 from amends.schemas.payload.codec import Cut
 from amends.schemas.rules.data_flow import name_change
 from amends.tools import InUse, Present, Step, StillThere, Undone, Unknown, current_step
-from amends.tools._warned_answers import leave_to_operator
+from amends.tools.runner import leave_to_operator
 from amends.tools.step import handled_step
 
 Entry = dict[str, Any]

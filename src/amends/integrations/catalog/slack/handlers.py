@@ -36,9 +36,8 @@ from amends.integrations.catalog.service import (
 )
 from amends.integrations.outgoing.bodies import media_type, parse_request_body
 from amends.schemas.payload.codec import contains_not_kept
-from amends.tools._warned_answers import leave_to_operator
 from amends.tools.answers import Absent, AlreadyUndone, InUse, Present, StillThere, Undone, Unknown
-from amends.tools.runner import current_step, read_dry_check
+from amends.tools.runner import current_step, leave_to_operator, read_dry_check
 from amends.tools.step import Step
 
 SLACK = Service("slack")

@@ -52,9 +52,8 @@ from amends.integrations.catalog.stripe.refunds import (
     charge_of,
     is_paid_or_held,
 )
-from amends.tools._warned_answers import leave_to_operator
 from amends.tools.answers import InUse, NotUndone, StillThere, Undone
-from amends.tools.runner import current_step
+from amends.tools.runner import current_step, leave_to_operator
 from amends.tools.step import Step
 
 UNCONFIRMED = ("requires_payment_method", "requires_confirmation")
