@@ -458,6 +458,8 @@ class CompensatorProcess(Process):
         async def run_handler(asked: Any, source: None) -> object:
             if asked.role is Role.CAPTURE:
                 return self._compare(command, owner)
+            if asked.role is Role.PROBE:
+                return self._probe(command)
             tool, arguments = pipeline.tools[command.tool_name], decode_payload(asked.arguments)
             if asked.role is Role.VERIFY:
                 if not arguments or pipeline.happens(pipeline.mix.query_fails):
@@ -490,7 +492,7 @@ class CompensatorProcess(Process):
         step = step_from_facts(started, outcome, key="")
         tool = pipeline.tools[entry.tool_name]
         if tool.kind.recreates:  # no restore brings the old id back
-            was_deleted = pipeline.world.target(tool, dict(step.input)) is not None
+            was_deleted = pipeline.world.happened(forward_key(entry.step_id), pipeline.schedule.now_ms) is not None
             return compare_with_images(step, started.contract, None if was_deleted else step.captured)
         image = pipeline.world.look(register_of(dict(step.input)), owner, pipeline.schedule.now_ms)
         return compare_with_images(step, started.contract, {"value": image})

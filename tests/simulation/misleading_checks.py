@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
-from tests.simulation.external_services import KEY, NEITHER, Kind, Tool
+from tests.simulation.external_services import NATURAL, NEITHER, Kind, Tool
 from tests.simulation.scripts import Script
 
 CHECK_LAGS_MS = (2_500, 6_000, 60_000)
@@ -15,7 +15,7 @@ CHECK_LAGS_MS = (2_500, 6_000, 60_000)
 NOT_BESIDE_NEW_IDS = ("covering", "agent undos")
 """No read shows that something other than its undo has re-created a record."""
 
-_DELETION = Kind(KEY, NEITHER, from_input=True, probe=True, recreates=True)
+_DELETION = Kind(NATURAL, NEITHER, from_input=True, probe=True, recreates=True)
 
 
 def with_lagging_checks(script: Script, rng: Random) -> Script:
