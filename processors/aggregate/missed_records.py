@@ -15,7 +15,7 @@ from amends.processors.model.state import PRESENT, UNDONE, Step
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import with_incident
-from amends.schemas.contract import PLAIN, may_change_id
+from amends.schemas.contract import PLAIN, Contract, may_change_id
 
 
 def after_nothing_found(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
@@ -42,10 +42,12 @@ def note_new_id(workflow: WorkflowView, deletion: Step) -> None:
             workflow.put(with_notes(step, recreated_by=deletion.tool_name))
 
 
-def after_old_id(step: Step, offset: int, at_ms: int) -> Step:
+def after_old_id(step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step, with an incident if the event at `offset` has closed an undo that used an outdated id."""
     if step.undo is None or step.undo.over_offset != offset:
         return step
+    if step.undo.state is UNDONE and contract is not None and contract.restores != PLAIN:  # it has read its record
+        return with_notes(step, recreated_by=None)
     reason = (
         f"the undo of {step.notes.recreated_by} has re-created the record, and the old id no longer finds it. If the "
         f"undo of {step.tool_name} has used that id, the effect remains under the new one"

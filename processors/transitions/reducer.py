@@ -349,7 +349,7 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
     if NEW_ID in event.attributes:
         missed_records.note_new_id(workflow, step)
     if step.notes.recreated_by:
-        after = missed_records.after_old_id(after, offset, at_ms)
+        after = missed_records.after_old_id(after, contract, offset, at_ms)
     elif MAY_HAVE_MISSED in event.attributes:
         after = missed_records.after_nothing_found(workflow, after, offset, at_ms)
     if PROVISIONAL in event.attributes:
