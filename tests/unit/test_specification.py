@@ -33,7 +33,7 @@ from amends.integrations.tool_loop import protect
 from amends.processors.planning.compensation_plan import plan
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.model import effects as agent
-from amends.schemas.attributes.undos import UNAVAILABLE
+from amends.schemas.attributes.undos import REPORTED_DONE, UNAVAILABLE
 from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
@@ -326,7 +326,8 @@ def play_compensator(seed: int) -> Case:
     real = []
     for effect in harness.effects:
         if isinstance(effect, compensator.Write | compensator.Send):
-            real += [translate(event) for event in effect.facts]
+            # The specification has no check after an undo, and so no record of the success that precedes one.
+            real += [translate(event) for event in effect.facts if REPORTED_DONE not in event.attributes]
         elif isinstance(effect, compensator.CallUndo):
             real.append(spec.Event("request", effect.entry.key))
 
