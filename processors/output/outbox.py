@@ -111,7 +111,9 @@ class Outbox:
 
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
-        sent = SentRecords(echo=status_signature(workflow), notices=undo_order.list_notices(workflow))
+        sent = SentRecords(echo=status_signature(workflow))
+        if workflow.header.undo_order is not None:
+            sent.notices = undo_order.list_notices(workflow)
         parent_link = workflow.header.parent_link
         if parent_link is not None:
             sent.asks = {ask.announced: ask for ask in parent_link.asks}
