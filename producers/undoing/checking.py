@@ -5,8 +5,8 @@ just passed, unless one has found an obstacle. If a service's error has refused 
 database's joint check is repeated too.
 
 A rate limit may allow fewer reads than a request needs, as Slack's one a minute does. So the next request leaves out
-that service's checks that have passed, however long ago, or it would spend its reads on the same ones every time. Any
-other request has everything checked again, because a colleague may have edited between two clicks.
+that service's checks that have just passed, or it would spend its reads on the same ones every time. Any other request
+has everything checked again, because a colleague may have edited between two clicks.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ from amends.schemas.rules.undo_requests import (
     INTEND,
     RELIED_ON,
     UNCHECKED,
-    UNDO_FOR_MAX_MS,
     DryCheck,
     Intent,
     read_offer,
@@ -41,7 +40,7 @@ from amends.schemas.rules.undo_requests import (
 BULK_CALLS = 50
 """A request that checks more calls than this is bulk work."""
 PASSED_FOR_MS = 5 * 60_000
-"""How long a passed check of bulk work counts, from the request that asked for it."""
+"""How long a passed check can count, from the request that asked for it."""
 
 
 class Checking:
@@ -72,12 +71,12 @@ class Checking:
         for id, task in tasks.items():
             encoded = {step: it.encode() for step, it in checks.get(id, {}).items()}
             if is_bulk and earlier.isdisjoint((CHANGED, FINAL)):
-                passed = yield from _read_passed(task, PASSED_FOR_MS)
+                passed = yield from _read_passed(task)
                 if UNCHECKED in earlier:
                     passed = {step: it for step, it in passed.items() if not DryCheck.decode(it or "").later_tags}
                 encoded = {step: check for step, check in encoded.items() if passed.get(step) != check}
             if limited:
-                passed = yield from _read_passed(task, UNDO_FOR_MAX_MS)
+                passed = yield from _read_passed(task)
                 encoded = {step: it for step, it in encoded.items() if step not in limited or passed.get(step) != it}
             asked[id] = encoded
             self.intents[id] = yield from self._exchange.write(task, INTEND, {CHECKS: CHECKS_JSON.encode(encoded)})
@@ -146,10 +145,10 @@ def _read_answers(status: WorkflowEcho, intent: Intent) -> Flow[dict[str | None,
     return {it.step_id: it for it in reversed(answers) if it.attributes.get(INTENT_OFFSET) == str(intent.offset)}
 
 
-def _read_passed(status: WorkflowEcho, within_ms: int) -> Flow[dict[str | None, str | None]]:
+def _read_passed(status: WorkflowEcho) -> Flow[dict[str | None, str | None]]:
     """Return the encoded checks that have recently passed, by step."""
     intent = _find_intent(status)
-    since_ms = (yield ReadClock()).wall_ms - within_ms
+    since_ms = (yield ReadClock()).wall_ms - PASSED_FOR_MS
     if intent is None or intent.at_ms < since_ms:
         return {}
     asked = {}

@@ -20,7 +20,7 @@ def allow_one_read(slack):
 def press_undo(slack, sandbox):
     allow_one_read(slack)
     refusal = undo("job").refusal
-    sandbox.advance("10m")
+    sandbox.advance("1m")
     return refusal
 
 
@@ -60,3 +60,16 @@ def test_a_limit_does_not_hide_a_colleagues_reply(slack, protected):
         before = slack.state()
         assert {press_undo(slack, sandbox) for _ in range(4)} - {"unchecked"} == {"changed"}
         assert slack.state() == before
+
+
+def test_a_check_that_passed_before_a_limit_does_not_count_an_hour_later(slack, protected):
+    with protected(slack) as sandbox:
+        with workflow("job", undo_for="24h"):
+            posts = [slack.api.chat_postMessage(channel=CHANNEL, text=text)["ts"] for text in ("One", "Two")]
+        assert press_undo(slack, sandbox) == "unchecked"
+        slack.front.answer = slack.mock
+        sandbox.advance("1h")
+        with workflow("colleague"):
+            slack.api.chat_postMessage(channel=CHANNEL, thread_ts=posts[0], text="On it")
+        before = slack.state()
+        assert (undo("job").refusal, slack.state(), sandbox.incidents()) == ("changed", before, [])
