@@ -50,6 +50,7 @@ def test_an_undo_waits(pipeline, status, headers):
 LIMITS = {
     "hourly": reply(403, date=DATES["date"], x_ratelimit_remaining="0", x_ratelimit_reset="784111837"),
     "secondary": reply(403, {"message": "You have exceeded a secondary rate limit."}),
+    "told": reply(429, retry_after="60", x_ratelimit_remaining="0", x_ratelimit_reset="1800000000000"),
     "slack": reply(200, {"ok": False, "error": "ratelimited"}),
 }
 

@@ -57,8 +57,8 @@ def rate_limit_ms(status: int | None, headers: Mapping[str, str], body: object, 
         return 0
     sent = _http_date(headers.get("date", "")) or now
     wait_ms = delay_ms(headers.get("retry-after"), sent)
-    if is_used_up:  # the reset is a Unix time
-        wait_ms = max(wait_ms, delay_ms(_seconds(headers.get("x-ratelimit-reset"), sent) - sent.timestamp(), sent))
+    if is_used_up and not wait_ms:  # GitHub's reset is a Unix time in seconds, but other vendors' units differ
+        wait_ms = delay_ms(_seconds(headers.get("x-ratelimit-reset"), sent) - sent.timestamp(), sent)
     return wait_ms or (_UNSTATED_WAIT_MS if is_named else 1)
 
 
