@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from amends.producers import workflow
+from amends.producers import undo, workflow
 
 SPLIT = {"transfer_data": {"destination": "acct_seller"}, "application_fee_amount": 100}
 PAYMENT = {"amount": 1000, "currency": "eur", "payment_method": "pm_card_visa", "confirm": True}
@@ -29,6 +29,16 @@ def test_an_early_refund_waits_for_the_transfer_and_the_fee(shop, protected):
         assert (shop.double.kept(), sandbox.incidents()) == (1000, [])
         shop.double.finish_captures()
         sandbox.advance("1h")
+        assert (shop.double.kept(), shop.double.shared(), sandbox.incidents()) == (0, (0, 0), [])
+
+
+def test_an_early_undo_is_accepted_and_waits_too(shop, protected):
+    with protected(shop) as sandbox:
+        with workflow("order", undo_for="1h"):
+            shop.api.payment_intents.create(PAYMENT | SPLIT)
+        assert (undo("order").refusal, shop.double.kept()) == ("", 1000)
+        shop.double.finish_captures()
+        sandbox.advance("10m")
         assert (shop.double.kept(), shop.double.shared(), sandbox.incidents()) == (0, (0, 0), [])
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from amends.integrations.catalog.service import Json, NoEffectError, Service
 from amends.integrations.catalog.stripe.api import UNDO_FIELD, error_field, id_of, list_all, retrieve
 from amends.tools.answers import Accepted, InUse, NotUndone, StillThere, Undone, Unknown
-from amends.tools.runner import current_step
+from amends.tools.runner import current_step, is_dry_check
 
 Reversal = Undone | Accepted | NotUndone | InUse
 Check = Undone | StillThere | Unknown
@@ -92,7 +92,7 @@ class Share:
             return InUse(use)
         if charge["status"] == "pending":
             return NotUndone(f"{charge['id']} is pending and cannot be refunded yet", retry_after=PROCESSING_RETRY)
-        if _is_being_split(charge):
+        if _is_being_split(charge) and not is_dry_check():  # a wait is no conflict
             wait_s = _CAPTURE_WAIT_S * 2 ** int(current_step().attempt)
             return NotUndone(f"the transfer or fee of {charge['id']} does not exist yet", retry_after=wait_s)
         fields: Json = {"charge": charge["id"], "metadata": {UNDO_FIELD: self.mark}}
