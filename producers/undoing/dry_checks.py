@@ -9,7 +9,8 @@ exceptions:
 - A guard is always asked, and is told of the later calls on its record. Only it can tell an issue with the turn's own
   comment from a shipped order with the turn's own payment.
 
-Every contract also gets a check that its undo is deployed, and takes the recorded arguments.
+Every contract also gets a check that its undo is deployed, and takes the recorded arguments. A running job gets
+none, because it would go on while a stopped compensator leaves that check unanswered.
 """
 
 from __future__ import annotations
@@ -57,8 +58,9 @@ def choose_checks(calls: list[Call], kept: DryCheck, *, has_open_job: bool) -> d
     checks: dict[str, dict[str, DryCheck]] = defaultdict(dict)
     for each, check in chosen.items():
         checks[each.step.workflow_id][each.step.step_id] = check
-    for call in _choose_for_deployment(calls):
-        checks[call.started.workflow_id].setdefault(call.started.step_id, DryCheck(asks_only_deployment=True))
+    if not has_open_job:
+        for call in _choose_for_deployment(calls):
+            checks[call.started.workflow_id].setdefault(call.started.step_id, DryCheck(asks_only_deployment=True))
     return checks
 
 

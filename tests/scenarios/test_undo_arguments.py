@@ -8,6 +8,7 @@ import pytest
 from amends.producers import receipt, undo, workflow
 from amends.testing import Sandbox
 from amends.tools import KEY, Present, compensable
+from amends.tools.errors import WorkflowTurned
 
 
 class Shop:
@@ -126,3 +127,20 @@ def test_a_deployment_that_renames_a_parameter_of_an_undo_is_refused_first(sandb
     refused = undo("test")
     assert (refused.refusal, shop.books, sandbox.incidents()) == ("unchecked", (1, 3), [])
     assert "does not accept ids" in refused.cause
+
+
+def test_a_running_job_is_stopped_without_a_compensator(sandbox):
+    shop = Shop()
+    processor = sandbox._parts.processor
+    submit = processor.on_command
+    held = []
+    with suppress(WorkflowTurned), workflow("test", undo_for="1h"):
+        shop.charge()
+        processor.on_command = held.append
+        refusal = undo("test", within="1s").refusal
+        processor.on_command = submit
+        for command in held:
+            submit(command)
+        shop.import_contacts(3)
+    sandbox.advance("1m")
+    assert (refusal, shop.books) == ("", (0, 0))
