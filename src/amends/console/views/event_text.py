@@ -10,6 +10,7 @@ from amends.schemas.attributes.decisions import ACCEPTED_RISK
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN
 from amends.schemas.attributes.lanes import UNSERVED, WITHDRAWN
 from amends.schemas.attributes.undo_requests import FINDING, UNDO_REQUEST
+from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.facts import (
     Carry,
@@ -173,6 +174,8 @@ def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
 def _undo(event: UndoEvent) -> str:
     line = _UNDO[event.status]
     if event.status is UndoStatus.STARTED:
+        if REPORTED_DONE in event.attributes:
+            return "reported success, which is checked next"
         line += f", attempt {event.attempt + 1}" + (f", key version {event.generation}" if event.generation > 0 else "")
     if event.status is UndoStatus.FAILED:
         line += ", retryable" if event.retryable else " permanently"

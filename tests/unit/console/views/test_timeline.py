@@ -14,6 +14,7 @@ from amends.console.views import event_text
 from amends.console.views.steps import LedgerEntry
 from amends.console.views.timeline import WorkflowReport, build_workflow_report
 from amends.schemas.attributes.decisions import BEFORE_UNDO
+from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.commands import EndedEpoch, Incident, IncidentState, Phase, WorkflowEcho
 from amends.schemas.contract import Contract, Effect, UndoTerms
 from amends.schemas.facts import (
@@ -158,6 +159,12 @@ def test_steps_that_a_rollback_kept_are_not_open_and_a_workflow_without_an_agent
     told = story(*facts, status=status)
     assert [line.partition(" ")[0] for line in told.open] == ["payments.late"]
     assert "on_existing" in told.to_do[0]
+
+
+def test_an_undos_success_is_not_shown_as_a_second_start() -> None:
+    success = undo(UndoStatus.STARTED, attributes={REPORTED_DONE: "true"})
+    _, text = event_text.describe_ledger_event(success, {"charge-step": "charge"})
+    assert text == "undo of charge: reported success, which is checked next"
 
 
 def test_a_late_end_of_an_older_attempt_does_not_reopen_an_undo() -> None:
