@@ -148,7 +148,8 @@ _KINDS = {
     "changed_since": IncidentKind(
         title="The data changed after the call",
         happened="The undo would restore an old value or remove an object, but something else has changed or used it "
-        "since the call, so amends left it alone.",
+        "since the call, so amends left it alone. Or amends cannot rule that out, as with a table's constraint "
+        "trigger, and the incident says why.",
         at_stake="Running the undo could destroy that newer work.",
         check="Find out what has changed, and how much of the call's effect is still there.",
         press="If the change has been reverted, use `retry`. If the data is right as it is, use `accept-loss`. If "
