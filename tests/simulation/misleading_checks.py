@@ -12,10 +12,8 @@ from tests.simulation.scripts import Script
 CHECK_LAGS_MS = (2_500, 6_000, 60_000)
 """Each exceeds the declared `settle_ms`, and the last outlasts all attempts."""
 
-NOT_BESIDE_NEW_IDS = ("covering", "agent undos", "undo")
-"""No read shows that something other than its undo has re-created a record, and the simulated application does not
-expect a receipt that says `missed`.
-"""
+NOT_BESIDE_NEW_IDS = ("covering", "agent undos")
+"""No read shows that something other than its undo has re-created a record."""
 
 _DELETION = Kind(NATURAL, NEITHER, from_input=True, probe=True, recreates=True)
 

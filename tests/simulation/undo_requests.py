@@ -9,6 +9,7 @@ rollback has therefore changed nothing.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import dropwhile, islice
 from math import inf
 
 from tests.simulation.application import Application
@@ -21,11 +22,12 @@ from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
 from tests.simulation.violation import Violation
 
+from amends.producers.undoing.calls import Call
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import FINDING, INTENT_OFFSET, NEWER_TASK, UNDO_REQUEST
 from amends.schemas.commands import Phase
 from amends.schemas.payload.codec import decode_payload
-from amends.schemas.rules.undo_requests import INTEND, UNCHECKED, WITHDRAW
+from amends.schemas.rules.undo_requests import INTEND, UNCHECKED, WITHDRAW, CallState
 
 
 class UndoChecker:
@@ -122,6 +124,8 @@ class UndoChecker:
             refusals.append("cancelled")
         if any(call.is_unconfirmed and call.cause and not call.was_found for call in click.work.calls):
             refusals.append("missed")  # nothing shows whether it never landed, or is back under a new id
+        if self._has_recreated_after_missed_call(click.work.calls):
+            refusals.append("missed")  # an undo by the old id reports success, whether or not it finds the record
         if click.receipt and click.receipt.refusal not in refusals:
             yield f"and was told that it is refused as {click.receipt.refusal}"
         for task, name, answered_ms in self._application.relied_on:
@@ -148,6 +152,12 @@ class UndoChecker:
             was_newest = step_id in newest and not self._was_named_by_open_call(effect, click.began_ms)
             if effect.number in click.overwritten and was_newest and was_known and not is_excused:
                 yield f"although effect {effect.number} had been overwritten"
+
+    def _has_recreated_after_missed_call(self, calls: Sequence[Call]) -> bool:
+        """Whether a deletion has been undone under a new id, after a call that the receipt reports as not found."""
+        later = dropwhile(lambda call: call.was_found, calls)
+        undone = (call for call in islice(later, 1, None) if call.state is CallState.UNDONE)
+        return any(self._pipeline.tools[call.started.tool_name].kind.recreates for call in undone)
 
     def _was_named_by_open_call(self, effect: AppliedEffect, at_ms: int) -> bool:
         """Whether a later call had an effect's id among its arguments, and proved to be absent only after this time.
