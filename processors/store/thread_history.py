@@ -14,6 +14,7 @@ from amends.schemas.rules.threads import (
     has_changes,
     is_standing,
     order_of,
+    read_user,
 )
 from amends.schemas.rules.undo_requests import Offer, read_offer
 
@@ -37,20 +38,28 @@ def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | No
             until_ms,
             offer.message,
             offer.continues,
+            read_user(status),
         )
         insort(turns, turn)
     return history._replace(turns=tuple(turns))
 
 
-def without_oldest(history: ThreadHistory, listed: set[str], now_ms: int) -> ThreadHistory:
+def without_oldest(history: ThreadHistory, listed: list[WorkflowEcho], now_ms: int) -> ThreadHistory:
     """Drop the turns that have expired or exceed the limit. One stays while it can be in an earlier turn's way.
 
     Args:
-        listed: The ids in the index. An undo brings turns back there, which must not push others over the limit.
+        listed: The statuses in the index. An undo brings turns back there, which must not push others over the limit.
     """
     turns, forgotten_to = history
-    count_max = OLDER_TURNS_MAX + sum(each.workflow_id in listed for each in turns)
-    while turns and (turns[0].until_ms < now_ms or len(turns) > count_max):
+    ids = {each.workflow_id for each in listed}
+    count_max = OLDER_TURNS_MAX + sum(each.workflow_id in ids for each in turns)
+    while turns and (len(turns) > count_max or _is_spent(turns[0], listed, now_ms)):
         forgotten_to = max(forgotten_to, turns[0].order)
         turns = turns[1:]
     return ThreadHistory(turns, forgotten_to)
+
+
+def _is_spent(oldest: OlderTurn, listed: list[WorkflowEcho], now_ms: int) -> bool:
+    """Return whether the time to undo has passed for a turn, and for each earlier one in the index."""
+    earlier = (read_offer(each) for each in listed if order_of(each) < oldest.order)
+    return oldest.until_ms < now_ms and all(offer.until_ms < now_ms for offer in earlier if offer)

@@ -114,7 +114,7 @@ class ThreadIndex:
         history = decode_history(data) if data else ThreadHistory()
         for each in displaced:
             history = with_displaced(history, each, _read_status(each), each.changed_at_ms + self._kept_ms)
-        history = without_oldest(history, {each.workflow_id for each in kept}, kept[-1].changed_at_ms)
+        history = without_oldest(history, list(filter(None, map(_read_status, kept))), kept[-1].changed_at_ms)
         self._put_history(thread, encode_history(history))
 
     def _put_history(self, thread: str, data: bytes | None) -> None:

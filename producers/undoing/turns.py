@@ -48,7 +48,7 @@ class Turns:
     ) -> None:
         turns, self.forgotten_to = history or ThreadHistory()
         self.is_full = len(turns) >= OLDER_TURNS_MAX
-        self.older = {each.workflow_id: each for each in turns}
+        self.older = {each.workflow_id: each for each in turns if access.includes(each.user)}
         self.listed: dict[str, WorkflowEcho] = {}
         self._access = access
         self._add(tasks)

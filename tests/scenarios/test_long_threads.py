@@ -8,7 +8,7 @@ import pytest
 from amends.integrations import answering, read_outcome
 from amends.integrations.tool_loop import protect
 from amends.producers import receipt, undo
-from amends.schemas.rules.threads import CLOSED_TASKS_MAX
+from amends.schemas.rules.threads import CLOSED_TASKS_MAX, Access, UsersThread, name_user
 from amends.testing import Sandbox
 from amends.tools import compensable
 
@@ -65,6 +65,28 @@ def test_a_later_turn_is_in_the_way_although_it_has_left_the_index_and_expired(a
     agency.sandbox.advance("12h")  # the processor evicts the second turn
     refusals = [undo("first", thread="ada", **{option: True}).refusal for option in ("later", "keep_later")]
     assert (refusals, agency.books) == (["later"] * 2, ["Rome", "Rome", *cities])
+
+
+def test_a_failed_turn_that_has_expired_does_not_hide_an_earlier_booking(agency):
+    agency.say("first", "Rome")
+    agency.say("second", error=ConnectionError, undo_for="1m")
+    agency.sandbox.advance("5m")
+    for number in range(LONG):
+        agency.say(f"small talk {number}")
+    assert (undo("first", thread="ada").is_undone, agency.books) == (True, [])
+
+
+def test_the_older_turns_of_another_user_of_the_same_thread_id_are_not_in_the_way(agency, monkeypatch):
+    def act_as(user):
+        access = Access(name_user(user), name_user(user))
+        monkeypatch.setattr("amends.integrations.agents.run.context.Access", lambda: access)
+        return UsersThread("ada", access)
+
+    thread = act_as("ada")
+    agency.say("first", "Rome")
+    act_as("bob")
+    cities = agency.book_many()
+    assert (undo("first", thread=thread).refusal, agency.books) == ("", cities)
 
 
 def test_undo_of_an_old_retry_takes_back_its_interrupted_try(agency):
