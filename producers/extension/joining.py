@@ -29,6 +29,7 @@ def configure(
     thread: str = "",
     keeps_answer: bool = False,
     keeps_finished: bool = False,
+    has_replicas: bool = False,
     attributes: tuple[tuple[str, str], ...] = (),
     around_late_start: Callable[[], AbstractContextManager[None]] | None = None,
     remembered_ms: int | None = None,
@@ -45,6 +46,7 @@ def configure(
         thread: The key of the thread whose index lists the workflow (`schemas.rules.threads`).
         keeps_answer: Lets the workflow succeed although a service refuses a call that it had accepted for later.
         keeps_finished: Keeps its finished calls if its lease expires (`schemas.rules.interrupted_turns`).
+        has_replicas: Other scopes may make calls for the same client, so its success includes theirs.
         attributes: Further ones for its STARTED.
         around_late_start: Puts the workflow's start off until its first side effect, and wraps that start. An error
             from it refuses this and every later side effect.
@@ -53,6 +55,7 @@ def configure(
     new._session.thread = thread or new._session.thread
     new._session.keeps_answer |= keeps_answer
     new._session.keeps_finished |= keeps_finished
+    new._session.has_replicas |= has_replicas
     new._session.attributes += attributes
     new._session.around_late_start = around_late_start
     new._session.shortens_waits |= shortens_waits

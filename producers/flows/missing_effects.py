@@ -41,26 +41,28 @@ from amends.tools.step import step_from_facts
 
 logger = logging.getLogger(__name__)
 
-ASK_AGAIN_MS = 5_000
-"""How often a retry asks for an effect that is missing while its call's `settles_in` lasts."""
+SETTLING_WAIT_MS = 10_000
+"""The longest that a retry waits for an effect that is missing while its call's `settles_in` lasts."""
 
 _GONE = Undone | AlreadyUndone | NothingToUndo
 
 
-def is_gone_flow(call: Call, made: Write) -> Generator[Effect, Any, bool]:
-    """Return whether `verify` finds that `made`, which `call` repeats, has no effect any more."""
+def is_gone_flow(call: Call, made: Write) -> Generator[Effect, Any, bool | None]:
+    """Return whether `verify` finds that `made`, which `call` repeats, has no effect any more.
+
+    None means that the effect is missing, but may yet appear.
+    """
     verify = _find_verify(call)
     if verify is None or made.outcome is None or not made.has_succeeded:
         return False
     ask = partial(_ask, call, made, "verify", partial(_run_verify, verify, made))
-    settled_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms
-    while True:
-        now: Instant = yield ReadClock()
-        if not isinstance((yield from ask()), _GONE):
-            return False
-        if now.wall_ms >= settled_ms:
-            return True
-        yield AwaitReport(0, lambda _: False, min(settled_ms - now.wall_ms, ASK_AGAIN_MS))
+    now: Instant = yield ReadClock()
+    settling_ms = made.outcome.timestamp_ms + call.contract.call.settle_ms - now.wall_ms
+    is_missing = isinstance((yield from ask()), _GONE)
+    if is_missing and settling_ms > 0:
+        yield AwaitReport(0, lambda _: False, min(settling_ms, SETTLING_WAIT_MS))
+        is_missing = isinstance((yield from ask()), _GONE)
+    return None if is_missing and settling_ms > SETTLING_WAIT_MS else is_missing
 
 
 def is_cancelled_flow(call: Call, sent: Write, limits: Limits) -> Generator[Effect, Any, bool]:

@@ -14,7 +14,18 @@ from amends.producers import workflow
 from amends.producers.execution import clock
 from amends.producers.flows import missing_effects
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, Absent, OutcomeUnknown, Present, Step, StillThere, Undone, compensable, current_step
+from amends.tools import (
+    KEY,
+    Absent,
+    AlreadyRunning,
+    OutcomeUnknown,
+    Present,
+    Step,
+    StillThere,
+    Undone,
+    compensable,
+    current_step,
+)
 
 
 class Theatre:
@@ -333,25 +344,24 @@ def test_only_the_jobs_own_thread_finds_an_effect_gone(sandbox, has_lapsed, requ
     assert (len(sent), len(tenant.holds), sandbox.incidents()) == (requests, 1, [])
 
 
-@pytest.mark.parametrize(("shows_after_s", "requests"), [(12, 1), (None, 2)])
-def test_a_retry_waits_for_a_missing_effect_until_its_call_has_settled(sandbox, monkeypatch, shows_after_s, requests):
-    sent, reads = [], []
-    began_ms = clock.wall_ms()
-    monkeypatch.setattr(missing_effects, "ASK_AGAIN_MS", 1)
-    monkeypatch.setattr(clock, "wall_ms", lambda: began_ms + 6_000 * len(reads))  # each read takes six seconds
+@pytest.mark.parametrize(("has_lapsed", "requests"), [(False, 1), (True, 2)])
+def test_a_retry_is_put_off_while_a_missing_effect_may_yet_appear(sandbox, monkeypatch, has_lapsed, requests):
+    sent, shown = [], []
+    monkeypatch.setattr(missing_effects, "SETTLING_WAIT_MS", 1)
 
-    @compensable("seats.hold", settles_in="1m")
+    @compensable("seats.hold", settles_in="10m")
     def hold(key: str = KEY) -> None:
         sent.append(key)
 
-    def check():
-        is_shown = len(sent) == 2 or (shows_after_s and 6 * len(reads) >= shows_after_s)
-        reads.append(is_shown)
-        return StillThere() if is_shown else Undone()
-
     hold.undo()(lambda key=KEY: None)
-    hold.verify(check)
+    hold.verify(lambda: StillThere() if len(sent) in shown else Undone())
     fail_after(sandbox, hold)
+    with pytest.raises(AlreadyRunning, match="may yet appear"), job():
+        hold()
+    shown.append(requests)
+    if has_lapsed:
+        wall_ms = clock.wall_ms
+        monkeypatch.setattr(clock, "wall_ms", lambda: wall_ms() + 600_000)
     with job():
         hold()
-    assert (len(sent), reads[-1], sandbox.incidents()) == (requests, True, [])
+    assert (len(sent), sandbox.incidents()) == (requests, [])

@@ -1,15 +1,18 @@
 """An agent goes on after another has taken its workflow over. The agency's books must hold no unreported trip."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
 
+from amends import job
+from amends.integrations.mcp_proxy.workflows import Client, Workflows
 from amends.producers import once, workflow
 from amends.producers.execution.scope.heartbeats import Heartbeats
 from amends.producers.extension import configure
 from amends.testing import AgentKilled, Sandbox
-from amends.tools import KEY, AlreadyRunning, compensable
+from amends.tools import KEY, AlreadyEnded, AlreadyRunning, compensable
 
 
 @pytest.fixture
@@ -33,10 +36,9 @@ class Agency:
 
 def stall(sandbox, monkeypatch):
     """Let a lease pass without any heartbeat."""
-    with monkeypatch.context() as frozen:
-        frozen.setattr(Heartbeats, "due", lambda *_: [])
-        frozen.setattr(Heartbeats, "of_agent", lambda *_: [])
-        sandbox.advance("2m")
+    monkeypatch.setattr(Heartbeats, "due", lambda *_: [])
+    monkeypatch.setattr(Heartbeats, "of_agent", lambda *_: [])
+    sandbox.advance("2m")
 
 
 @contextmanager
@@ -124,6 +126,40 @@ def test_a_replaced_worker_does_not_return_its_own_choice(sandbox, monkeypatch):
         stall(sandbox, monkeypatch)
         with workflow("trip", retry_within="30m"):
             agency.book(once("offer", lambda: "train"))
-        with pytest.raises(AlreadyRunning, match="taken it over"):
+        with pytest.raises(AlreadyEnded, match="succeeded"):
             thread.submit(first.__exit__, None, None, None).result()
     assert (list(agency.trips.values()), sandbox.incidents()) == (["train"], [])
+
+
+def test_a_replaced_worker_returns_the_result_of_its_successor(sandbox, monkeypatch):
+    agency = Agency()
+    offers = ["flight", "train"]
+
+    @job(id="trip-{user}")
+    def plan(user: str) -> str:
+        offer = once("offer", lambda: offers.pop(0))
+        if offers:
+            stall(sandbox, monkeypatch)
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(plan, user).result()
+            return offer
+        return agency.book(offer)
+
+    assert (plan("ada"), list(agency.trips.values()), sandbox.incidents()) == ("train", ["train"], [])
+
+
+def test_a_clients_success_includes_its_calls_through_every_replica_of_the_proxy(sandbox):
+    agency = Agency()
+
+    async def use_replicas():
+        first, second = (Workflows(sandbox.runtime, "agency", undo_on_disconnect=False) for _ in range(2))
+        client = Client(has_own_workflow=False)
+        for replica, offer in ((first, "hotel"), (second, "train"), (first, "taxi")):
+            async with replica.calling(client, "trip", "") as opened:
+                await asyncio.to_thread(opened.bind(agency.book), offer)
+        assert await second.report(client, "trip", failed=False) == ""
+        await first.disconnect(client)
+
+    asyncio.run(use_replicas())
+    sandbox.advance("5m")
+    assert (list(agency.trips.values()), sandbox.incidents()) == (["hotel", "train", "taxi"], [])

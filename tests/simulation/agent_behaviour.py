@@ -218,7 +218,7 @@ class Agent:
                 undo_abandoned=script.abandons,
                 is_prompt=True,
                 unanswered=unanswered if scope.terms.retry_within_ms else "",
-                replayed=scope.events.call_log.describe_replayed(),
+                replayed=scope.events.call_log.describe_replayed() if scope.status.is_resumed() else None,
             )
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
 
