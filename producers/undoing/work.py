@@ -112,7 +112,7 @@ class Work:
             refusal = "unfinished"
         if (self._missed or "missed" in self._hidden) and not refusal:
             refusal = "missed"
-        needs_operator = any(each.state is CallState.PENDING and each.task.dead_undos for each in self.calls)
+        needs_operator = any(each.state is CallState.PENDING and _awaits_operator(each.task) for each in self.calls)
         is_from_undo = request.within_ms > 0
         return Receipt(
             request.id, request.run, changes, self.until_ms, self._reason, refusal, is_from_undo, needs_operator
@@ -398,6 +398,11 @@ def require_offer(task: WorkflowEcho) -> Offer:
     if (offer := read_offer(task)) is None:
         raise RefusedError("busy" if task.phase in _OPEN else "no_consent")
     return offer
+
+
+def _awaits_operator(task: WorkflowEcho) -> bool:
+    """Return whether a rollback needs a decision. It may be one about a newer turn, whose undo comes first."""
+    return bool(task.dead_undos) or (task.phase is Phase.TURNED and not task.open_undos)
 
 
 def _may_go_on(task: WorkflowEcho) -> bool:

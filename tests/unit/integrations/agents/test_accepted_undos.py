@@ -98,6 +98,7 @@ def stall(shop, sandbox, tool="charge"):
 def test_older_turns_are_named_and_follow_an_operator_after_their_window(shop, sandbox):
     first, incident = stall(shop, sandbox)
     assert f"- {first}: pay.charge" in incident.detail
+    assert (receipt(first).needs_operator, undo(first, later=True).needs_operator) == (True, True)
     shop.say("charge", "another order")
     sandbox.advance("3h")
     assert (shop.undone, receipt(first).can_undo) == (["parcel"], False)
