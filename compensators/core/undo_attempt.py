@@ -259,7 +259,7 @@ def _outcome_without_restore(
 
 
 def _not_yet(member: ClaimedAttempt, evidence: str, cause: IsStillThere | None = None) -> UndoEvent:
-    message = "the undo may have been sent earlier, but the service does not show it yet"
+    message = "the service does not show the undo yet"
     if evidence:
         message += f": {evidence}"
     return member.event(UndoStatus.UNKNOWN, evidence=message, error=Failure("amends.NotYet", message), cause=cause)

@@ -221,6 +221,7 @@ class Notes(NamedTuple):
     unresolved: str | None = None  # why the agent could not resolve its undo's arguments, until an incident quotes that
     maybe_reverted_by: str | None = None  # an operator who may have reverted it by hand (`manual_reverts`)
     recreated_by: str | None = None  # the later tool whose undo has given its record a new id (`missed_records`)
+    has_new_id: bool = False  # its own undo has done that
 
 
 NO_NOTES: Final = Notes()

@@ -22,7 +22,7 @@ from amends.schemas.attributes.jobs import (
     UNDONE_TOOLS,
     WITH_PARENT,
 )
-from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, UNDONE_BY
+from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, RECREATED, UNDONE_BY
 from amends.schemas.attributes.undos import PROVISIONAL, UNCHANGED
 from amends.schemas.attributes.workflows import BLOCKED, OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL, RULES
 from amends.schemas.commands import Phase
@@ -75,6 +75,8 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
         ]
         if names := " ".join(shorten(step.step_id) for step in idle[:CALLS_MAX]):
             found[NOT_FOUND] = names
+        if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.notes.has_new_id):
+            found[RECREATED] = names
     if header.objection:
         found[OBJECTION] = header.objection
     if header.is_revoked:

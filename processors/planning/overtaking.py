@@ -2,7 +2,8 @@
 
 Suppose that a workflow takes a payment and prints a label, and the label service is down for hours. In reverse order,
 the refund would wait as long. Once that outage has been reported, the label's step is *stalled*, and the refund
-overtakes it, as it would a step that waits for an operator.
+overtakes it, as it would a step that waits for an operator. A step is also stalled if its service asks for a wait that
+lasts beyond the time of that report.
 
 No operator checks the result here, so a step stays behind one that it could interfere with:
 
@@ -25,6 +26,7 @@ from amends.processors.model.same_record import may_be_same_record, may_touch_th
 from amends.processors.model.state import Step
 from amends.processors.model.undo_window import warning
 from amends.schemas.contract import GUARDED_UNDO
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 
 def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_ms: int) -> list[Step]:
@@ -49,7 +51,8 @@ def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_m
         is_free = not any(_must_follow(workflow, step, later, is_failing=is_failing) for later in passed)
         if is_free and passed and order.held_by(number):
             overtaking.append(step)
-        is_stalled = is_down or 0 < step.overdue_at_ms <= now_ms
+        told_wait_ms = step.told_wait_ms if workflow.header.rules >= RULES_OF_1_0 else 0
+        is_stalled = is_down or 0 < step.overdue_at_ms <= now_ms + told_wait_ms
         if (is_free and not is_stalled) or step.child is not None or workflow.halts_around(step):
             break
         passed += [step, *covered]

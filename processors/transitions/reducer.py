@@ -348,6 +348,7 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
     after = undo_attempts.apply_undo_event(step, event, contract, offset, at_ms)
     if NEW_ID in event.attributes:
         missed_records.note_new_id(workflow, step)
+        after = with_notes(after, has_new_id=True)
     if step.notes.recreated_by:
         after = missed_records.after_old_id(after, contract, offset, at_ms)
     elif MAY_HAVE_MISSED in event.attributes:

@@ -106,5 +106,5 @@ def describe_older_tasks(header: Header) -> Iterator[str]:
     """Yield the lines that tell an operator which tasks wait for this one."""
     for listed in header.undo_order.older if header.undo_order else ():
         tasks = OLDER_TASKS_JSON.decode(listed)
-        yield f"The same request undoes older turns after this one. They are {tasks[0].number} in all, beginning with:"
+        yield f"The same request then undoes earlier tries or turns ({tasks[0].number} in all), beginning with:"
         yield from (f"- {task.workflow_id}: {task.tools}" for task in tasks)

@@ -7,10 +7,11 @@ from typing import NamedTuple
 from amends.producers.model.error_messages import TURNED_PHASES
 from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
 from amends.schemas.attributes.calls import UNDO_UNRESOLVED
+from amends.schemas.attributes.undo_requests import RECREATED
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Resolution, StepEvent
-from amends.schemas.rules.undo_requests import CallState
+from amends.schemas.rules.undo_requests import CallState, shorten
 from amends.schemas.serialization.codec import decode_as
 
 
@@ -24,6 +25,11 @@ class Call(NamedTuple):
     is_unconfirmed: bool = False
     was_found: bool = True
     cause: str = ""
+
+    @property
+    def has_new_id(self) -> bool:
+        """Whether its undo has re-created a record under a new id."""
+        return shorten(self.started.step_id) in self.task.attributes.get(RECREATED, "")
 
     @property
     def is_left_for_good(self) -> bool:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from amends.producers.undoing.calls import Call, Finding
 from amends.producers.undoing.footprints import NO_IDS, Footprint
 from amends.schemas.commands import WorkflowEcho
-from amends.schemas.contract import POSTGRES_TRANSACTION, may_change_id
+from amends.schemas.contract import PLAIN, POSTGRES_TRANSACTION, may_change_id
 from amends.schemas.rules.data_flow import UNKNOWN_ID, id_digest, id_fields, list_values, newly_made
 from amends.schemas.rules.threads import OlderTurn
 from amends.schemas.rules.undo_requests import CallState, DryCheck
@@ -105,13 +105,16 @@ def describe_kept(calls: list[Call], kept: list[Reach]) -> DryCheck:
 
 
 def find_missed(calls: list[Call], newer: Iterable[Call]) -> dict[str, Finding]:
-    """Return the steps whose undos have found nothing, after the undo of a later call on the same record.
+    """Return the steps whose undos may have found nothing, after the undo of a later call on the same record.
 
     One turn creates a meeting, and the next deletes it. The deletion's undo creates it again, under a new id, which the
-    first undo does not know. `newer` has the calls of the later turns that other requests have undone.
+    first undo does not know. If the new id is on record, only an undo that reads its record is believed, because a
+    deletion by id also succeeds when it finds nothing. `newer` has the calls of the later turns that other requests
+    have undone.
     """
     missed: dict[str, Finding] = {}
     sought: list[Footprint] = []
+    blind: list[Footprint] = []
     for number, call in enumerate((*calls, *newer)):
         if call.state is not CallState.UNDONE:
             continue
@@ -123,13 +126,15 @@ def find_missed(calls: list[Call], newer: Iterable[Call]) -> dict[str, Finding]:
         elif call.was_found and not later.is_new_record:
             cause = f"its record was not found, and the undo of {later.step.tool_name} may have given it a new id"
             has_own_id = call.outcome and call.outcome.generated_id
-            for each in sought:
+            for each in sought + blind if call.has_new_id else sought:
                 # As in the processor's `works_on_record_of`, two creations share only their collection.
                 is_sibling = has_own_id or later.step.tool_name == each.step.tool_name
                 resources = set() if is_sibling else each.targets
                 is_on_record = (each.made & later.arguments) | (resources & later.targets)
                 if is_on_record and may_change_id(later.contract, each.step.tool_name):
                     missed[each.step.step_id] = Finding("missed", cause)
+        if later.contract.restores == PLAIN and number < len(calls):
+            blind.append(later)
     return missed
 
 

@@ -77,7 +77,7 @@ class Receipt:
             `too_large`, `final`, `later`, `changed` and `replaced`. Ask again after `busy` and `unchecked`, and after
             `unfinished`, when a rollback is under way or about to begin. After `missed`, the undo has run,
             but something may remain, such as a record with a new id. After `cancelled`, `again` has come too late.
-        needs_operator: Whether a `pending` call waits for an operator's decision, so that asking again is useless.
+        needs_operator: Whether a `pending` or missed call waits for an operator, so that asking again is useless.
     """
 
     id: str
@@ -112,7 +112,10 @@ class Receipt:
         listed = _merge_repeats(self.changes)
         sentences = [self._explain()] if is_explained and not is_stuck else []
         total = sum(each.label == notices.TRANSACTION for each in self.changes)
-        for state, heading in (notices.AFTER_REFUSAL if is_explained else notices.HEADINGS).items():
+        headings = notices.AFTER_REFUSAL if is_explained else notices.HEADINGS
+        if CallState.UNDONE in (each.state for each in listed):
+            headings = headings | notices.BESIDE_UNDONE
+        for state, heading in headings.items():
             changes = [each for each in listed if _choose_heading(each) == state]
             if named := _list_labels(changes, labels or {}):
                 count = sum(each.label == notices.TRANSACTION for each in changes)

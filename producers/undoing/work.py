@@ -19,7 +19,7 @@ from amends.producers.undoing.later_calls import NAMES_MAX, Reach, ReachCache, d
 from amends.producers.undoing.receipts import Receipt
 from amends.producers.undoing.turns import Flow, ListThread, LookUp, Turns, find_tries
 from amends.schemas.attributes.calls import OPEN_LABEL
-from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, UNDONE_BY
+from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, RECREATED, UNDONE_BY
 from amends.schemas.attributes.workflows import PAUSE_KIND, PAUSED
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Resolution, StepEvent
@@ -113,6 +113,7 @@ class Work:
         if (self._missed or "missed" in self._hidden) and not refusal:
             refusal = "missed"
         needs_operator = any(each.state is CallState.PENDING and _awaits_operator(each.task) for each in self.calls)
+        needs_operator |= any(each.task.incidents_open for each in self.calls if not each.was_found and each.cause)
         is_from_undo = request.within_ms > 0
         return Receipt(
             request.id, request.run, changes, self.until_ms, self._reason, refusal, is_from_undo, needs_operator
@@ -283,7 +284,8 @@ class Work:
             calls += yield from self._list_calls(task)
         self.tasks = tasks
         self.calls = calls
-        if not all(each.was_found for each in calls):
+        has_new_id = any(RECREATED in each.attributes for each in (*tasks, *self._undone_later))
+        if has_new_id or not all(each.was_found for each in calls):
             ids = {each.workflow_id for each in tasks}
             newer: list[Call] = []
             older = self._turns.list_older_after(self._first)
@@ -300,6 +302,8 @@ class Work:
         offer = require_offer(task)
         if offer.entries is None:
             raise RefusedError("too_large")
+        if task.workflow_id == self.request.id:
+            self._reason = task.attributes.get(OBJECTION, "")
         is_job = bool(task.parent_workflow_id or not offer.thread)
         self.has_open_job |= is_job and _may_go_on(task)
         not_found = set(task.attributes.get(NOT_FOUND, "").split())

@@ -81,4 +81,7 @@ UNDONE_BY = declare("undone_by", "WorkflowEcho WorkflowEvent", TEXT, "0.8.0")
 NOT_FOUND = declare("not_found", "WorkflowEcho", LIST, "0.9.0")
 """The digests of the steps whose undos have found nothing to undo."""
 
+RECREATED = declare("recreated", "WorkflowEcho", LIST, "1.0.0")
+"""The digests of the steps whose undos have re-created a record under a new id."""
+
 CHECKS_JSON = Json(dict[str, str])

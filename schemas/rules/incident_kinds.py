@@ -62,7 +62,8 @@ _KINDS = {
         check="Read the last error, and check that the service works again. If the incident says that an attempt may "
         "have taken effect, look for that attempt at the service.",
         press="Use `mark-undone` if the service shows that the undo went through. If it did not, use `retry` once "
-        "the cause is fixed. If its arguments are wrong, use `edit-args`. If the service will never accept it, "
+        "the cause is fixed. Add `--no-effect` if the incident names that option, or the retry may send nothing new. "
+        "If its arguments are wrong, use `edit-args`. If the service will never accept it, "
         "revert the call in another way and use `mark-undone`, or use `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
     ),
@@ -146,7 +147,7 @@ _KINDS = {
         decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND, Decision.RETRY),
     ),
     "changed_since": IncidentKind(
-        title="The data changed after the call",
+        title="The data may have changed after the call",
         happened="The undo would restore an old value or remove an object, but something else has changed or used it "
         "since the call, so amends left it alone. Or amends cannot rule that out, as with a table's constraint "
         "trigger, and the incident says why.",
@@ -157,7 +158,7 @@ _KINDS = {
         "`accept-loss` ends a queued job permanently, whereas `mark-undone` lets it run again.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),
         risk_if_forced="The undo may overwrite or remove someone else's work, which amends cannot bring back.",
-        not_retried_in_bulk="The data changed after the call. Check who changed it, and decide this incident on its "
+        not_retried_in_bulk="The data may have changed after the call. Check that, and decide this incident on its "
         "own.",
     ),
     "undo_withheld": IncidentKind(

@@ -294,7 +294,7 @@ def test_another_actors_version_in_a_bucket_is_kept_without_an_operator(world, s
 @pytest.mark.parametrize(
     ("scene", "row", "status", "note"),
     [
-        ("same", ("v1", None), "stuck", "The data changed after the call"),
+        ("same", ("v1", None), "stuck", "The data may have changed after the call"),
         ("other", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of other"),
         ("earlier", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of earlier"),
     ],

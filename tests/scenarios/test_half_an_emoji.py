@@ -6,11 +6,13 @@ import pytest
 from starlette.testclient import TestClient
 
 from amends.integrations import answering
+from amends.integrations.agents.adapter import Answer
 from amends.integrations.tool_loop import protect
 from amends.integrations.web import UndoRoutes
 from amends.producers import undo, workflow
 from amends.testing import Sandbox
 from amends.tools import NotUndone, compensable
+from amends.tools.errors import AmendsError
 
 HALF = "cake \ud83c"
 
@@ -63,3 +65,18 @@ def test_an_error_and_an_operators_note_are_recorded(shop):
     assert "cake \ufffd is in the oven" in repr(incident)
     sandbox.decide(incident, "mark_undone", by=HALF, reason=HALF)
     assert sandbox.incidents() == []
+
+
+def test_the_note_after_an_undo_can_be_sent_to_a_model(shop):
+    _, order, _ = shop
+    agent = protect([order], chat="keep", undo_for="24h")
+    with answering("m1"), agent.task(thread="ada") as task:
+        task.call_tools([("order", json.dumps({"item": HALF}), "c1")])
+        task.finish("Ordered.")
+    assert undo("m1", "wrong order", thread="ada").reason == "wrong order"
+    with answering("m2"), agent.task(thread="ada") as task:
+        assert json.dumps({"item": HALF}).encode() in task.note.encode()
+
+
+def test_an_error_is_valid_text():
+    assert str(AmendsError(HALF)) == Answer(note=HALF, is_error=True).text == "cake \ufffd"

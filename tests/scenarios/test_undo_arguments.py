@@ -127,6 +127,7 @@ def test_a_deployment_that_renames_a_parameter_of_an_undo_is_refused_first(sandb
     refused = undo("test")
     assert (refused.refusal, shop.books, sandbox.incidents()) == ("unchecked", (1, 3), [])
     assert "does not accept ids" in refused.cause
+    assert "Deploy a handler that accepts these arguments" in refused.cause
 
 
 def test_a_running_job_is_stopped_without_a_compensator(sandbox):

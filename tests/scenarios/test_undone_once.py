@@ -72,7 +72,8 @@ def test_only_an_operator_who_denies_the_success_sends_the_undo_again(sandbox):
         pay()
     (incident,) = sandbox.incidents()
     assert "has run and reported success" in incident.detail
-    assert "--no-effect" in incident.detail
+    assert "--no-effect" in incident.detail.partition("To do:")[2]
+    assert "may have been sent" not in incident.detail
     sandbox.decide(incident, "retry")
     sandbox.advance("1h")
     assert (len(refunds), kinds(sandbox)) == (1, ["undo_failed"])

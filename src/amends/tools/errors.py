@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, ClassVar
 
+from amends.schemas.text import valid_text
+
 
 class Fault(StrEnum):
     """The party that must act on an error."""
@@ -59,7 +61,7 @@ class AmendsError(Exception):
     @property
     def message(self) -> str:
         """The message without the `what_to_do` advice."""
-        return str(self.args[0])
+        return valid_text(str(self.args[0]))
 
     def __str__(self) -> str:
         separator = "\n" if "\n" in self.message else " "  # a report's last line is not a sentence
@@ -272,7 +274,7 @@ class ArgumentsDoNotFit(AmendsError):
 
     whose_fault = Fault.DEVELOPER
     effect = CallEffect.NOT_CALLED
-    what_to_do = "Nothing was sent. Have an operator supply the arguments, or change the handler to accept these."
+    what_to_do = "Nothing was sent. Deploy a handler that accepts these arguments, or edit them if an incident is open."
 
 
 class CannotResend(AmendsError):

@@ -32,6 +32,10 @@ NOT_UNDONE = "not undone"
 LASTING = "cannot be undone, so it stays if it took effect"
 CALL_ID = " (call {})"
 OPERATOR = "An operator will decide on what is not undone. Do not assume that it is present or gone."
+MAY_BE_MORE = (
+    "This list may be incomplete, and other tasks in this conversation may have been undone too. Look up the work of "
+    "any earlier task before you rely on it."
+)
 RETRY_NOTE = f"{NOTE_MARK} An earlier try at this request has failed, and what it had changed was undone."
 
 

@@ -72,6 +72,8 @@ HEADINGS = {
 }
 """By the state of a `Change`, in the order in which a receipt lists them."""
 AFTER_REFUSAL = {**HEADINGS, "undoable": "Not undone"}  # someone may have overwritten it
+BESIDE_UNDONE = {"final": "Not undone, and stays in effect"}
+"""Replaces a heading once a part of the request has been undone, as after an operator has accepted a loss."""
 REFUSALS = {
     "unknown": "This request was not found. It has not begun yet, or is too old to undo.",
     "no_consent": "Undo is not available for this request.",

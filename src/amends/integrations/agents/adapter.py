@@ -10,6 +10,8 @@ from typing import Any
 
 from pydantic_core import to_json
 
+from amends.schemas.text import valid_text
+
 
 class Verdict(Enum):
     """What a framework's result or exception means. Only `ERROR` is a failure."""
@@ -131,7 +133,7 @@ class Answer:
     def text(self) -> str:
         """The note and the value as one string."""
         if self.is_error:
-            return self.note
+            return valid_text(self.note)
         try:
             value = self.value if isinstance(self.value, str) else json.dumps(self.value, ensure_ascii=False)
         except TypeError:

@@ -11,7 +11,7 @@ Elsewhere, all calls of an interrupted turn count as lost. A provider that reuse
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -126,8 +126,8 @@ def describe_foreign_rollbacks(tasks: list[WorkflowEcho], toolbox: Toolbox) -> s
 
 def describe_standing(calls: list[StepEvent], toolbox: Toolbox) -> str:
     """List the calls that were not undone although the conversation does not show them."""
-    lines = [f"- {_name_call(it, toolbox)}{quote_arguments(it, toolbox)}" for it in calls[-CALLS_MAX:]]
-    return "\n".join([notes.OTHER_VERSION, *lines]) if calls else ""
+    lines = [f"- {_name_call(it, toolbox)}{quote_arguments(it, toolbox)}" for it in calls]
+    return "\n".join([notes.OTHER_VERSION, *shorten_list(lines)]) if calls else ""
 
 
 def _name_call(call: StepEvent, toolbox: Toolbox) -> str:
@@ -150,4 +150,15 @@ def quote_arguments(call: StepEvent | None, toolbox: Toolbox) -> str:
         with suppress(UnreadablePayload):
             recorded = decode_payload(call.input_payload or b"{}")
             given = {name: recorded[name] for name in toolbox.list_parameters(call.tool_name, recorded)}
-    return f" {json.dumps(given, ensure_ascii=False, default=str)[:ARGUMENTS_CHARACTERS_MAX]}" if given else ""
+    return f" {quote(json.dumps(given, ensure_ascii=False, default=str))}" if given else ""
+
+
+def quote(text: str) -> str:
+    """Return the start of a call's arguments or result. A model's client cannot send half an emoji, so it is spelt."""
+    return text[:ARGUMENTS_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
+
+
+def shorten_list(calls: Sequence[str]) -> list[str]:
+    """Return the last calls, and how many are left out."""
+    left_out = len(calls) - CALLS_MAX
+    return [questions.LEFT_OUT.format(left_out), *calls[left_out:]] if left_out > 0 else list(calls)

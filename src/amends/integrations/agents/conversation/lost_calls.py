@@ -19,16 +19,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 from amends.common.wording import notes, questions
 from amends.integrations.agents.conversation.differences import (
-    ARGUMENTS_CHARACTERS_MAX,
     Shown,
     is_lasting,
     name_tool,
+    quote,
+    shorten_list,
 )
 from amends.integrations.agents.conversation.models_calls import (
     group_by_call,
     may_quote_result,
     quote_call,
-    shorten_list,
 )
 from amends.integrations.agents.conversation.task_calls import is_cut_short, read_doubtful_result, read_maker_result
 from amends.integrations.agents.task_writes import LostWrite, RunWrite, TaskWrites
@@ -210,5 +210,5 @@ def _describe_state(steps: list[LostWrite], toolbox: Toolbox) -> str:
         result = (event.output_payload or b"").decode() if stays else read_doubtful_result(event)
     state = questions.DONE if stays else questions.UNKNOWN
     if result and may_quote_result(event, toolbox):
-        state += questions.RETURNED.format(result[:ARGUMENTS_CHARACTERS_MAX])
+        state += questions.RETURNED.format(quote(result))
     return state

@@ -7,10 +7,9 @@ step for each of those. Its own arguments are not on the ledger, so its label na
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
-from amends.common.wording import questions
-from amends.integrations.agents.conversation.differences import CALLS_MAX, name_tool, quote_arguments
+from amends.integrations.agents.conversation.differences import name_tool, quote_arguments
 from amends.integrations.agents.conversation.task_calls import is_of_same_call
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension.model import read_label
@@ -49,9 +48,3 @@ def may_quote_result(step: StepEvent, toolbox: Toolbox) -> bool:
 
 def _name_models_tool(step: StepEvent, toolbox: Toolbox) -> str:
     return step.attributes.get(MADE_BY, "").partition(" ")[0] or name_tool(step.tool_name, toolbox)
-
-
-def shorten_list(calls: Sequence[str]) -> list[str]:
-    """Return the last calls, and how many are left out."""
-    left_out = len(calls) - CALLS_MAX
-    return [questions.LEFT_OUT.format(left_out), *calls[left_out:]] if left_out > 0 else list(calls)

@@ -13,11 +13,11 @@ from typing import Any, NoReturn
 
 from amends.common.wording import questions
 from amends.integrations._changed_rows import find_changed
+from amends.integrations.agents.conversation.differences import shorten_list
 from amends.integrations.agents.conversation.models_calls import (
     group_by_call,
     may_quote_result,
     quote_call,
-    shorten_list,
 )
 from amends.integrations.agents.conversation.task_calls import is_of_same_call, read_maker_result
 from amends.integrations.agents.declarations import called_as
