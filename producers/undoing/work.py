@@ -125,7 +125,9 @@ class Work:
             finding = findings.get(call.started.step_id)
             if finding is not None and not finding.is_vague:
                 state = CallState(finding.refusal) if finding.refusal in (CHANGED, FINAL) else call.state
-                self.calls[number] = call._replace(state=state, cause=finding.cause)
+                self.calls[number] = call._replace(
+                    state=state, cause=finding.cause, was_found=finding.refusal != "missed"
+                )
 
     def read(self, *, is_for_card: bool = False) -> Flow[None]:
         """Read the tasks and their calls. A card leaves those of a further message to that message's own card."""

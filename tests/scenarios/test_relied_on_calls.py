@@ -158,7 +158,7 @@ def test_a_users_undo_does_not_refund_a_parcel_that_has_left(sandbox, shop):
     assert "Not undone yet: the invoice, the payment, the parcel." in undo("test").text()
     assert shop.books == HELD
     sandbox.decide(*sandbox.incidents(), "accept-loss")
-    assert "this request cannot be undone: the invoice, the payment, the parcel." in undo("test").text()
+    assert "stays in effect: the invoice, the payment, the parcel." in undo("test").text()
     assert shop.books == HELD
 
 

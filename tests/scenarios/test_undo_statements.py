@@ -111,6 +111,7 @@ def test_a_record_that_a_later_turns_undo_has_given_a_new_id_is_reported(sandbox
     receipt = amends.undo("m0", thread="ada", later=is_one_request)
     card = amends.read_outcome("m0", thread="ada")
     assert bool(tasks) == (receipt.refusal == "missed") == ("may still be in place" in card.text()) != keeps_ids
+    assert ("Undone" in card.text()) == keeps_ids
 
 
 def test_an_incident_about_a_new_id_agrees_with_the_receipt(sandbox):
@@ -120,3 +121,10 @@ def test_an_incident_about_a_new_id_agrees_with_the_receipt(sandbox):
     assert "todo.create: its undo has run, but the effect may remain" in incident.detail
     sandbox.decide(incident, "mark-undone")
     assert not amends.receipt("m0", thread="ada").needs_operator
+
+
+def test_an_incident_counts_the_work_that_waits_for_it(sandbox):
+    pay = declare("pay", [], NotUndone("it has been paid out", retryable=False))
+    run_turns([pay], [("add", {"item": "rent"})], [("add", {"item": "milk"})])
+    amends.undo("m0", thread="ada", later=True)
+    assert "earlier tries or turns (1 in all)" in sandbox.incidents()[0].detail
