@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import struct
 
-VERSION = 10
+VERSION = 11
 """Increase this when the tables or the meaning of their rows change, and add the step to `MIGRATIONS`."""
 INTEGER_MAX = 2**63 - 1
 SHARED_ROWS = "shared rows"
@@ -128,6 +128,7 @@ UPDATE audit SET version = 0 WHERE note = 'the ledger holds no such workflow run
 INSERT INTO meta VALUES ('results after', '00')
 """
 _OLD_LINKS = "INSERT INTO meta VALUES ('links after', '00')"  # for `runs/old_links.py`
+_OLD_SEARCH_TERMS = "INSERT INTO meta VALUES ('search terms after', '00')"  # for `runs/old_terms.py`
 
 # A run is paused while its `last_offset` is the one here.
 _PAUSED_RUNS = "CREATE TABLE paused_runs (workflow_id TEXT, run INT, last_offset INT, PRIMARY KEY (workflow_id, run))"
@@ -165,6 +166,7 @@ MIGRATIONS = {
     7: _INHERITED_AGENTS,
     8: f"{_RESTORES}; {_AUDIT_FACTS}; {_PAUSED_RUNS}; {_OLD_PAUSES}",
     9: _LASTING_WRITES,
+    10: _OLD_SEARCH_TERMS,
 }
 """The statements that bring a database from a version to the next. Versions before 4 existed only for SQLite."""
 
