@@ -344,9 +344,9 @@ def test_there_is_no_reference_outside_a_workflow(monkeypatch):
     assert current_reference() == ""
 
 
-def test_an_undo_that_gets_no_answer_does_not_claim_that_nothing_has_happened(sandbox):
+def test_an_undo_that_cannot_reach_the_ledger_says_that_it_was_not_accepted(sandbox):
     Shop().turn()
-    with sandbox.ledger_down(), pytest.raises(LedgerUnavailable, match="If the undo has begun"):
+    with sandbox.ledger_down(), pytest.raises(LedgerUnavailable, match="was not accepted, and undoes nothing"):
         undo("first", thread="chat")
 
 
