@@ -44,6 +44,7 @@ from amends.schemas.attributes.undos import AFTER_REFUSAL, AFTER_UNDO, DOUBTED, 
 from amends.schemas.commands import ProbeCommand, ResendCommand
 from amends.schemas.facts import CHANGED_SINCE, Decision, Failure, Origin, Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules.data_flow import RULES, ids_recorded
+from amends.schemas.rules.record_names import declared_ids
 
 _OF_BOTH_COMMANDS = set(ProbeCommand.__struct_fields__) & set(ResendCommand.__struct_fields__)
 
@@ -185,4 +186,4 @@ def _made(answer: ProbeAnswer | Succeeded) -> tuple[str, ...]:
     """Return digests of the ids that the call produced, which later steps may depend on."""
     if answer.output_payload is None:
         return ()
-    return ids_recorded(answer.output_payload, answer.external_resource_ids)
+    return ids_recorded(answer.output_payload, declared_ids(answer.external_resource_ids))

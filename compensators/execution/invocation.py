@@ -43,9 +43,10 @@ from amends.schemas.payload.codec import decode_payload
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.answers import Accepted, NotUndone, Present, Unknown
 from amends.tools.arguments.call_conditions import find_origin, find_probed_origin
-from amends.tools.arguments.credentials import hide_in_result
+from amends.tools.arguments.credentials import hide_in_result, list_texts
 from amends.tools.arguments.expressions import Resolved, is_accepted, resolve
 from amends.tools.arguments.generated_ids import find_generated_id
+from amends.tools.arguments.record_names import name_output
 from amends.tools.arguments.refusals import REFUSAL, is_refused
 from amends.tools.arguments.secrets import has_secret
 from amends.tools.definition.handlers import Role
@@ -200,7 +201,9 @@ def _with_arguments(asked: Invocation, answer: Answer, output: object) -> Answer
     found = resolve(contract, input=step.input, output=output, captured=step.captured, external_resource_ids=ids)
     if isinstance(found, Resolved):
         generated_id = find_generated_id(contract, found.arguments, step.input, output, ids)
-        return replace(answer, undo_arguments=found.data, generated_id=generated_id)
+        names = name_output(contract, found.arguments, output, list_texts([step.input, output]))
+        ids = {**names, **answer.external_resource_ids}
+        return replace(answer, undo_arguments=found.data, generated_id=generated_id, external_resource_ids=ids)
     return answer if contract.undo is None else replace(answer, evidence=f"{answer.evidence} ({found.reason})".strip())
 
 

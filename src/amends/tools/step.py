@@ -11,6 +11,7 @@ from amends.schemas.attributes.calls import OWN_KEY, UNSET
 from amends.schemas.attributes.jobs import CAPTURED_ROW, ROLLED_BACK_TO
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.payload.codec import decode_payload, is_cut
+from amends.schemas.rules.record_names import declared_ids
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +82,9 @@ def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, 
         output=decode_payload(output) if output is not None else None,
         output_known=output is not None,
         captured=decode_payload(started.captured) if started.captured is not None else None,
-        external_resource_ids={
-            **started.external_resource_ids,
-            **(outcome.external_resource_ids if outcome is not None else {}),
-        },
+        external_resource_ids=declared_ids(
+            {**started.external_resource_ids, **(outcome.external_resource_ids if outcome is not None else {})}
+        ),
         written=decode_payload(written) if written is not None else None,
         written_known=written is not None,
         unset=started.attributes.get(UNSET, ""),

@@ -41,6 +41,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Origin
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
+from amends.schemas.rules.record_names import declared_ids
 
 _IDS_MAX = 5
 
@@ -138,8 +139,9 @@ def build_footprint(
     for step in workflow.steps:
         if step.child is not None or step.effect is NO_EFFECT:
             continue
+        ids = declared_ids(resources.get(step.step_id, {})).values()
         if step.origin is Origin.EXISTED:
-            used = list_claims(step, workflow.contract_of(step), resources.get(step.step_id, {}).values(), ())
+            used = list_claims(step, workflow.contract_of(step), ids, ())
             found.append(
                 Call(
                     number=step.number,
@@ -163,7 +165,6 @@ def build_footprint(
             step.undo is not None and step.undo.state in CLOSED_UNDO and step.number not in workflow.outstanding
         )
         fate = _find_fate(step, contract, is_settled=is_settled)
-        ids = resources.get(step.step_id, {}).values()
         path = (paths or {}).get(step.step_id, {}).values()
         claims = tuple(list_claims(step, contract, ids, rows, row_claims.get(step.step_id, ()), path))
         if step.number in workflow.outstanding and not header.observe:
