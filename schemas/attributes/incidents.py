@@ -1,6 +1,6 @@
 """Incidents and dead letters."""
 
-from amends.schemas.attributes.declaration import FLAG, LIST, NUMBER, TEXT, declare
+from amends.schemas.attributes.declaration import FLAG, JSON, LIST, NUMBER, TEXT, declare
 
 ACKNOWLEDGED_BY = declare("acknowledged_by", "Incident", TEXT, "0.3.0")
 """The operator who has acknowledged the open incident's page."""
@@ -32,8 +32,8 @@ APPROVAL_VERSION = declare("version", "Incident", NUMBER, "0.2.0")
 ARGUMENT_DIGEST = declare("argument_digest", "Incident", TEXT, "0.2.0")
 """On `approval`, the digest of the tool's name and arguments."""
 
-REQUESTED_BY = declare("requested_by", "Incident", TEXT, "0.2.0")
-"""On `approval`, the user or agent who has asked, and who cannot approve."""
+REQUESTED_BY = declare("requested_by", "Incident WorkflowEvent", TEXT, "0.2.0")
+"""On `approval`, the user or agent who has asked, and who cannot approve. On STARTED, the user, if any."""
 
 REQUESTED_OFFSET = declare("requested_offset", "Incident", NUMBER, "0.2.0")
 """On `approval`, the offset of the call's REQUESTED."""
@@ -55,3 +55,6 @@ CLAIMED_BY = declare("claimed_by", "Incident", TEXT, "0.3.0")
 
 AGENT_ID = declare("agent_id", "DeadLetter", TEXT, "0.6.0")
 """The agent of the dead letter's workflow."""
+
+RECORDS = declare("records", "Incident DeadLetter", JSON, "1.0.0")
+"""An object with up to ten of the `input:` and `output:` entries of the step's `external_resource_ids`."""

@@ -36,7 +36,8 @@ class Selection(Read):
 
 @with_filter(
     WorkflowQuery,
-    text="The start of an id, or a whole agent, tool, tenant or resource id.",
+    text="A part of a workflow id, of a record id or of `requested_by`, or a whole agent, tool, tenant or release.",
+    id_prefix="The start of a workflow id, in its exact letter case.",
     resource="An external resource id.",
     started_until_ms="Started before this time.",
 )
@@ -77,7 +78,8 @@ def search_workflows(console: Console, query: Annotated[SearchParameters, Query(
     """Search all workflow runs in the ledger, by default newest first."""
     state = query.state(console)
     order = parse_order(query.sort, WORKFLOW_KEYS)
-    return to_page(console.store.workflows(query.to_query(), query.after, query.limit, order), state)
+    page = console.store.workflows(query.to_query(), query.after, query.limit, order)
+    return to_page(console.store.with_outcomes(page, query.to_query().text), state)
 
 
 @router.get("/workflows.csv", **CSV_ROUTE)

@@ -121,10 +121,12 @@ class KafkaBackend(Backend):
 
     def find_runs(self, query: WorkflowQuery, limit: int) -> Listing[WorkflowRow]:
         records = read_since(self._settings, self.ledger_topic, query.started_since_ms)
-        prefix = query.text.encode()
+        prefix = query.id_prefix.encode()
         with Store.temporary(self._settings.topics, load_keyring(self._settings)) as store:
             store.ingest(record for record in records if (record.key or b"").startswith(prefix))
-            page = store.workflows(query, limit=limit)
+            if query.text:
+                store.ingest(read_topics(self._settings, [self._settings.topics.incidents]))
+            page = store.with_outcomes(store.workflows(query, limit=limit), query.text)
         return Listing(list(page.rows), None if page.next else len(page.rows))
 
     def workflow_status(self, workflow_id: str) -> WorkflowEcho | None:

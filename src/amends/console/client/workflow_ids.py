@@ -36,8 +36,8 @@ def complete_id(backend: Backend, prefix: str) -> str | None:
     """Return the only workflow id that starts with `prefix`, or None if none does. Raises Stop if several do."""
     if not prefix.strip():
         return None
-    runs = backend.find_runs(WorkflowQuery(text=prefix), RUNS_MAX)
-    found = list(dict.fromkeys(row.workflow_id for row in runs.rows if row.workflow_id.startswith(prefix)))
+    runs = backend.find_runs(WorkflowQuery(id_prefix=prefix), RUNS_MAX)
+    found = list(dict.fromkeys(row.workflow_id for row in runs.rows))
     if prefix in found:
         return prefix
     if len(found) > 1 or runs.total is None:

@@ -1,4 +1,4 @@
-"""`amends workflows list|show|undo|retry`: inspects workflows and requests rollbacks and retries.
+"""`amends workflows list|search|show|undo|retry`: inspects workflows and requests rollbacks and retries.
 
 `amends workflows undo` rolls the named workflows back together, in no order, and a child does not wait for a parent
 that stays. `amends contain` includes the steps of other agents in a workflow, and its `--json` lists under `forced` the
@@ -59,6 +59,7 @@ from amends.console.decisions.rollback import (
     delegate_to_ancestors,
 )
 from amends.console.operations.write_decision import AcceptRisk, By, DryRun, Reason, Yes, require_reason
+from amends.console.store.filters import WorkflowQuery
 from amends.console.store.rows import Case, CaseAmounts
 from amends.console.views.causes import CHILD_DECISIONS, find_awaited_child, simplify_error
 from amends.console.views.event_text import CLOSED_AS
@@ -148,6 +149,34 @@ def _show_rows(rows: list[WorkflowEcho]) -> None:
         ],
         none="no matching workflows",
     )
+
+
+@app.command("search")
+def search_workflows(
+    text: Annotated[str, typer.Argument(help="A part of a workflow id, of a record id or of `requested_by`.")],
+    since: Since = None,
+    limit: Limit = 100,
+    as_json: AsJson = False,
+    kafka: Kafka = None,
+) -> None:
+    """Find workflows as the console's search does, and say what became of their calls.
+
+    Without a console, this reads the whole ledger, unless you give --since.
+    """
+    if not text.strip():
+        raise Stop("give a text to search for, such as an order's id", USAGE)
+    with open_backend(kafka) as backend:
+        rows = backend.find_runs(WorkflowQuery(text, started_since_ms=since_ms(since)), limit).shown()
+    if as_json:
+        show_json(rows)
+        return
+    lines: list[tuple[object, ...]] = []
+    for row in rows:
+        calls = [(call.tool, call.outcome, call.amount or "", ", ".join(call.records)) for call in row.calls]
+        if omitted := row.steps - len(calls):
+            calls.append((format_count(omitted, "more step"), "", "", ""))
+        lines += [(row.workflow_id, format_timestamp(row.started_at_ms), *call) for call in calls or [("",) * 4]]
+    show_table(["workflow", "started (UTC)", "call", "outcome", "amount", "records"], lines, none="no workflow matches")
 
 
 @app.command("show")

@@ -16,6 +16,7 @@ from amends.console.decisions.model import Activity
 from amends.console.store import Store
 from amends.console.store.database import StoreError
 from amends.console.store.database.expiring_values import delete_expired_values
+from amends.console.store.runs.old_terms import index_old_runs
 
 RESUME_EVERY_S = 2
 ADVANCE_EVERY_S = 0.5
@@ -47,8 +48,11 @@ def running_upkeep(services: Services, access: Access, *, can_decide: bool) -> I
     def rewind() -> bool:
         return services.rewinds.advance(access.may_still_operate)
 
+    def index() -> bool:
+        return services.store.freshness().connected and index_old_runs(services.store)
+
     deciding: list[tuple[Callable[[], bool | None], float]] = [(resume, RESUME_EVERY_S), (rewind, ADVANCE_EVERY_S)]
-    tasks = [(clean, CLEAN_EVERY_S), *(deciding if can_decide else [])]
+    tasks = [(clean, CLEAN_EVERY_S), (index, RESUME_EVERY_S), *(deciding if can_decide else [])]
     threads = [threading.Thread(target=_repeat, args=(*task, stopping), daemon=True) for task in tasks]
     for thread in threads:
         thread.start()

@@ -16,7 +16,7 @@ class InvalidCursorError(ValueError):
 class WorkflowQuery:
     """Selects workflow runs."""
 
-    text: str = ""  # the start of a workflow id, or a whole agent, tool, tenant or external resource id
+    text: str = ""  # a part of a workflow id, of a record id or of `requested_by`, or a whole name
     agent: str | None = None  # started or resumed the run
     tool: str | None = None
     tenant: str | None = None
@@ -29,6 +29,7 @@ class WorkflowQuery:
     release: str | None = None
     started_until_ms: int | None = None  # exclusive
     interrupted: bool = False
+    id_prefix: str = ""
 
 
 IncidentQuery = IncidentFilter

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from amends.console.views.call_outcomes import CallOutcome
 from amends.console.views.causes import Cause
 from amends.console.views.changed_values import Comparison
 from amends.console.views.money import Money
@@ -58,6 +59,7 @@ class WorkflowRow:
     release: str = ""
     is_vacant: bool = False  # it waits for an agent to resume it
     is_superseded: bool = False  # a newer run has the same id
+    calls: tuple[CallOutcome, ...] = ()  # only in the result of a search by text, and at most twenty
     is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
     is_interrupted: bool = field(default=False, metadata=_NOT_IN_JSON)
 

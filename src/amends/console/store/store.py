@@ -77,6 +77,7 @@ from amends.console.store.runs.cases import CaseReader
 from amends.console.store.runs.footprints import RunReader
 from amends.console.store.runs.history import list_offsets, read_history, replay_run
 from amends.console.store.runs.old_links import link_old_runs
+from amends.console.store.search_results import add_outcomes
 from amends.console.store.writer import StoreResetError, Writer, skipped_note
 from amends.console.views.changed_values import find_comparison
 from amends.console.views.lists.order import NEWEST_FIRST, Order
@@ -399,6 +400,13 @@ class Store:
         order: Order = NEWEST_FIRST,
     ) -> Page[WorkflowRow]:
         return self._read(workflow_queries.list_workflows, query or WorkflowQuery(), after, limit, order)
+
+    def with_outcomes(self, page: Page[WorkflowRow], text: str) -> Page[WorkflowRow]:
+        """Add what became of the calls to the result of a search by `text`."""
+        if not text.strip():
+            return page
+        with self.database.reading() as db:
+            return replace(page, rows=tuple(add_outcomes(db, self._config, row, text) for row in page.rows))
 
     def workflow_shares(self, rows: Iterable[WorkflowRow]) -> list[tuple[Money, ...]]:
         """Return the rows' amounts at risk, with each call in only one row, so that they can be added up."""

@@ -35,6 +35,7 @@ from amends.console.store.rows import CallSummary, IncidentRow, Page, TimelineEv
 from amends.console.store.runs.archive import Archive, PayloadsUnavailableError
 from amends.console.store.runs.history import list_offsets, replay_run
 from amends.console.store.runs.parent_links import select_steps_at_risk
+from amends.console.store.runs.search_terms import fold_case, mark_words
 from amends.console.store.runs.summaries import parse_calls
 from amends.console.store.runs.tracker import RunTracker
 from amends.console.views.event_text import classify_event, describe_ledger_event
@@ -108,9 +109,30 @@ def _term(kind: str, value: str) -> _Condition:
     return _Condition(source, f"EXISTS ({source} AND sort = t.sort)", (kind, truncate_text(value)))
 
 
+def _term_prefix(kind: str, prefix: str) -> _Condition:
+    where = "WHERE kind = ? AND value BETWEEN ? AND ?"
+    test = f"EXISTS (SELECT 1 FROM terms INDEXED BY terms_by_run {where} AND sort = t.sort)"
+    return _Condition(f"SELECT sort FROM terms {where}", test, (kind, *prefix_range(prefix)), is_ordered=False)
+
+
+def _id_prefix(prefix: str) -> _Condition:
+    source = "SELECT sort FROM runs WHERE workflow_id BETWEEN ? AND ?"
+    return _Condition(source, "+t.workflow_id BETWEEN ? AND ?", prefix_range(prefix), is_ordered=False)
+
+
+def _search(text: str) -> list[_Condition]:
+    """Return the conditions of which a run must meet one. Those on `text` also find runs that lack search terms."""
+    folded = fold_case(text)
+    words = mark_words(folded)
+    whole = [_term(kind, value) for kind in (*SEARCHED, "name") for value in {text, folded}]
+    return [_id_prefix(text), _term_prefix("id", words.rstrip()), _term_prefix("record", words), *whole]
+
+
 def _alternatives(query: WorkflowQuery) -> list[list[_Condition]]:
     """Return the query as lists of conditions. A run matches if it meets all conditions of any list."""
     common = [_term(kind, value) for kind in SEARCHED if (value := getattr(query, kind)) is not None]
+    if query.id_prefix:
+        common.append(_id_prefix(query.id_prefix))
     if query.open_only or query.vacant:
         test = "t.is_open AND t.is_vacant" if query.vacant else "t.is_open"
         common.append(_Condition(f"SELECT sort FROM runs t INDEXED BY runs_open WHERE {test}", test))
@@ -124,12 +146,8 @@ def _alternatives(query: WorkflowQuery) -> list[list[_Condition]]:
         test = "EXISTS (SELECT 1 FROM incidents i WHERE i.workflow_id = t.workflow_id AND i.run = t.run AND i.is_open)"
         common.append(_Condition(source, test, is_ordered=False))
     by_phase = [[_Condition("SELECT sort FROM runs WHERE phase = ?", "+t.phase = ?", (p.value,))] for p in query.phases]
-    by_text: list[list[_Condition]] = []
-    if text := query.text.strip():
-        source = "SELECT sort FROM runs WHERE workflow_id BETWEEN ? AND ?"
-        test = "+t.workflow_id BETWEEN ? AND ?"
-        by_text = [[_Condition(source, test, prefix_range(text), is_ordered=False)]]
-        by_text += [[_term(kind, text)] for kind in SEARCHED]
+    text = query.text.strip()
+    by_text = [[condition] for condition in _search(text)] if text else []
     return [[*common, *phase, *found] for phase in by_phase or [[]] for found in by_text or [[]]]
 
 
@@ -163,7 +181,8 @@ def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -
     table = "runs t"
     sort = "t.sort"
     if driver is not _ALL:
-        table = f"({driver.source}) d CROSS JOIN runs t ON t.sort = d.sort"
+        source = driver.source if driver.is_ordered else f"SELECT DISTINCT sort FROM ({driver.source}) s"
+        table = f"({source}) d CROSS JOIN runs t ON t.sort = d.sort"
         sort = "d.sort" if driver.is_ordered else "+d.sort"
     where.add("+t.phase != ?", Phase.NONE.value)
     for condition in conditions:

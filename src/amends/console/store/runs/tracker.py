@@ -19,6 +19,7 @@ from amends.console.store.audit.results import Moment, ResultTracker, may_have_r
 from amends.console.store.database import sort_key
 from amends.console.store.runs.parent_links import PARENT, format_parent_term
 from amends.console.store.runs.row_batch import Row, RowBatch, StoredRun
+from amends.console.store.runs.search_terms import add_search_terms, find_requester
 from amends.console.store.runs.step_rows import build_step_row
 from amends.console.store.runs.summaries import StoredSummary, pack_calls, pack_offsets
 from amends.console.views.effects.footprint import Footprint, build_footprint, has_own_incident
@@ -30,9 +31,22 @@ from amends.console.views.run_detail import RESOURCES_MAX, CallSummary
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncate_text
 from amends.schemas.attributes.chats import INTERRUPTION
+from amends.schemas.attributes.workflows import RULES
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import ALREADY_RESTORED, Carry, Fact, Resolution, StepEvent, StepStatus, UndoEvent
+from amends.schemas.facts import (
+    ALREADY_RESTORED,
+    Carry,
+    Fact,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    WorkflowEvent,
+    WorkflowStatus,
+)
+from amends.schemas.rules.record_names import NAMES_MAX, declared_ids
+from amends.tools.arguments.record_names import name_records
 
 TOOLS_LISTED = 10
 TABLES_MAX = 1_000
@@ -54,9 +68,9 @@ class RunTracker:
     """
 
     __slots__ = (
-        "_already_restored", "_changed", "_contexts", "_is_exceptional", "_offsets", "_resources", "_results",
-        "_row_claims", "_started", "_state", "_steps_basis", "_tables", "_terms", "_times", "_tools", "_values",
-        "_waiting", "_with_rows", "is_stored", "partition", "run",
+        "_already_restored", "_changed", "_contexts", "_is_exceptional", "_is_named", "_offsets", "_resources",
+        "_results", "_row_claims", "_started", "_state", "_steps_basis", "_tables", "_times", "_tools", "_unnamed",
+        "_values", "_waiting", "_with_rows", "is_stored", "partition", "run", "terms",
     )  # fmt: skip
 
     def __init__(self, partition: int, run: int, *, is_stored: bool) -> None:
@@ -73,7 +87,9 @@ class RunTracker:
         self._started: dict[str, StepEvent] = {}  # of the calls with a before-image that have not succeeded yet
         self._already_restored: dict[str, None] = {}  # the steps whose undo's output has `ALREADY_RESTORED`
         self._is_exceptional = False
-        self._terms: list[tuple[str, str]] = []  # not written yet
+        self._is_named = False  # whether its agent names the records of each step, as those since 1.0 do
+        self._unnamed: dict[str, StepEvent] = {}  # otherwise, the STARTED of each call that has no result yet
+        self.terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
         self._state: Row = ()
         self._steps_basis: Row = ()  # what every step's rows depend on
@@ -92,12 +108,14 @@ class RunTracker:
         self._times.append(at_ms)
         if context is not None:
             self._contexts[offset] = context
+        if requester := find_requester(event):
+            self.terms.append(("record", requester))
         if type(event) is StepEvent:
-            if event.external_resource_ids:
+            if event.external_resource_ids or not self._is_named:
                 self._note_resources(event)
             self._note_values(event)
             if event.touches:
-                self._terms += (("touches", truncate_text(each)) for each in event.touches)
+                self.terms += (("touches", truncate_text(each)) for each in event.touches)
             if event.tool_name == POSTGRES_TRANSACTION and (tables := read_row_counts(event)):
                 self._tables[event.step_id] = tables[:TABLES_MAX]
                 self._row_claims[event.step_id] = read_row_claims(event)
@@ -107,6 +125,8 @@ class RunTracker:
                 self._already_restored[event.step_id] = None
         elif type(event) is Resolution:
             self._note_resources(event)
+        elif type(event) is WorkflowEvent and event.status is WorkflowStatus.STARTED:
+            self._is_named = RULES in event.attributes
         elif event is None or type(event) is Carry:
             self._is_exceptional = True
 
@@ -135,10 +155,19 @@ class RunTracker:
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
-        for name, resource in event.external_resource_ids.items():
-            self._terms.append(("resource", short := truncate_text(resource)))
-            if len(known) < RESOURCES_MAX:
+        ids = event.external_resource_ids if self._is_named else self._derive_names(event) | event.external_resource_ids
+        declared = declared_ids(ids)
+        for name, resource in ids.items():
+            self.terms.append(("resource" if name in declared else "record", short := truncate_text(resource)))
+            if len(known) < RESOURCES_MAX + 2 * NAMES_MAX:
                 known[truncate_text(name)] = short
+
+    def _derive_names(self, event: StepEvent | Resolution) -> dict[str, str]:
+        if type(event) is StepEvent and event.contract is not None:
+            self._unnamed[event.step_id] = event
+            return name_records(event)
+        started = self._unnamed.pop(event.step_id or "", None) if event.output_payload else None
+        return {} if started is None else name_records(started, event)
 
     def add_changes(self, batch: RowBatch, replay: WorkflowReplay) -> None:
         """Add the rows that have changed since the last call."""
@@ -157,10 +186,12 @@ class RunTracker:
         basis = (header.phase, header.rollbacks, header.observe, tenant, has_own_incident(workflow))
         is_first = not self._steps_basis
         steps = self._take_changed_steps(workflow, basis)
+        if is_first:
+            self.terms.append(("id", replay.workflow_id))
         for step in steps:
             if step.child is None and step.tool_name not in self._tools:
                 self._tools[step.tool_name] = None
-                self._terms.append(("tool", step.tool_name))
+                self.terms.append(("tool", step.tool_name))
         sort = sort_key(header.started_at_ms, self.partition, self.run)
         state = build_row(
             sort,
@@ -177,11 +208,11 @@ class RunTracker:
         if indexed != self._state:
             self._state = indexed
             rows = batch.changed_runs
-            self._terms += [("tenant", tenant), ("agent", header.agent_id), (INTERRUPTION, header.interruption)]
-            self._terms += (("release", release) for release in releases)
-            self._terms += (("agent", agent) for agent, _ in header.resumptions)
+            self.terms += [("tenant", tenant), ("agent", header.agent_id), (INTERRUPTION, header.interruption)]
+            self.terms += (("release", release) for release in releases)
+            self.terms += (("agent", agent) for agent, _ in header.resumptions)
             if (link := header.parent_link) is not None:
-                self._terms.append((PARENT, format_parent_term(link.parent_id, link.parent_offset)))
+                self.terms.append((PARENT, format_parent_term(link.parent_id, link.parent_offset)))
         row = state._replace(
             last_offset=offset,
             updated_at_ms=at_ms,
@@ -192,10 +223,10 @@ class RunTracker:
         (rows if was_stored else batch.new_runs).append(row)
         if header.stop is not None and header.stop.kind is StopKind.PAUSE:
             batch.paused_runs.append((replay.workflow_id, self.run, offset))
-        if self._terms:
+        if self.terms:
             terms = batch.terms if was_stored else batch.new_terms
-            terms += [(kind, value, sort) for kind, value in set(self._terms) if value]
-            self._terms.clear()
+            terms += [(kind, value, sort) for kind, value in add_search_terms(self.terms)]
+            self.terms.clear()
         if workflow.marked or workflow.with_incidents or header.incidents:
             if is_first and was_stored:
                 batch.without_steps.append((replay.workflow_id, self.run))

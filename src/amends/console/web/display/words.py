@@ -30,6 +30,12 @@ CALLS: Mapping[str, Label] = {
     "absent": ("Had no effect", "plain"),
     "requested": ("Awaiting approval", "warn"),
 }
+CALL_OUTCOMES: Mapping[str, Label] = {
+    "undone": ("Undone", "good"),
+    "being undone": ("Being undone", "warn"),
+    "waits for an operator": ("Waits for an operator", "bad"),
+    "unknown": ("Unknown", "warn"),
+}
 EFFECTS: Mapping[str, str] = {
     "none": "read-only",
     "reversible": "can be undone without a trace",
@@ -65,7 +71,7 @@ MEMBERS: Mapping[str, Label] = {
     MemberState.FAILED: ("Failed again", "bad"),
 }
 OUTCOMES: Mapping[Outcome, Label] = {
-    Outcome.WRITTEN: ("Decision recorded.", "good"),
+    Outcome.WRITTEN: ("Decision recorded.", "info"),  # what it has started may still fail
     Outcome.NEEDS_SECOND: ("A second person must confirm.", "warn"),
     Outcome.CONFLICT: ("This press changed nothing.", "warn"),
     Outcome.MAYBE_WRITTEN: ("Not confirmed.", "warn"),

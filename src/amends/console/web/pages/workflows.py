@@ -47,7 +47,7 @@ def list_workflows(request: Request, listed: Listed, q: str = "", state: str = "
     query = replace(_STATES[state][1], text=text, started_since_ms=period.since_ms, started_until_ms=period.until_ms)
     if listed.is_download:
         return workflows_csv(store, query, sorting.order)
-    page = store.workflows(query, listed.after, order=sorting.order)
+    page = store.with_outcomes(store.workflows(query, listed.after, order=sorting.order), text)
     return render_page(
         request,
         "workflows.html",

@@ -1,0 +1,39 @@
+"""Adds to the runs that a search has found what became of their calls. This never needs Kafka."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from amends.console.store.database import Reader
+from amends.console.store.rows import WorkflowRow
+from amends.console.store.runs.search_terms import matches
+from amends.console.store.workflow_queries import list_calls
+from amends.console.views.call_outcomes import CallOutcome, describe_outcome
+from amends.console.views.run_detail import CallSummary
+from amends.processors.model.config import PartitionConfig
+from amends.schemas.commands import Phase
+
+CALLS_MAX = 20
+
+
+def add_outcomes(db: Reader, config: PartitionConfig, row: WorkflowRow, text: str) -> WorkflowRow:
+    """Return a run with its calls. Of too many, those whose records match `text` come first."""
+    run = row.workflow_id, row.workflow_offset
+    states = dict(db.all("SELECT step_id, state FROM steps WHERE workflow_id = ? AND run = ?", *run))
+    sql = "SELECT step_id FROM incidents WHERE workflow_id = ? AND run = ? AND +is_open"
+    with_incidents = {step_id for (step_id,) in db.all(sql, *run)}
+    # A child's calls are in its own run, and its parent does not learn of its failure.
+    calls = [call for call in list_calls(db, config, *run) if not call.step_id.startswith("child/")]
+    if len(calls) > CALLS_MAX:
+        calls.sort(key=lambda call: not any(matches(text, each) for _, each in call.resources))
+
+    def describe(call: CallSummary) -> CallOutcome:
+        outcome = describe_outcome(
+            call,
+            states.get(call.step_id, ""),
+            has_incident=call.step_id in with_incidents,
+            is_running=row.phase in (Phase.RUNNING, Phase.FINISHING),
+        )
+        return CallOutcome(call.tool, outcome, call.amount, tuple(dict.fromkeys(each for _, each in call.resources)))
+
+    return replace(row, calls=tuple(map(describe, calls[:CALLS_MAX])))
