@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from amends.processors.model.edited_undos import describe_rest
 from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_OPEN,
@@ -283,8 +284,7 @@ def find_residue(step: Step, contract: Contract | None) -> str:
     reported = "" if step.undo is None else step.undo.residue
     if step.child is not None or contract is None or contract.undo is None:
         return reported
-    declared = contract.undo.residue
-    return f"{declared}; {reported}" if declared and reported else declared or reported
+    return "; ".join(filter(None, (describe_rest(step, contract), contract.undo.residue, reported)))
 
 
 def has_undone_any(step: Step) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from amends.processors.aggregate import cut_off_calls
 from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_items, list_undone_tools
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.edited_undos import describe_rest
 from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step, UndoState
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
@@ -22,7 +23,7 @@ from amends.schemas.attributes.jobs import (
     UNDONE_TOOLS,
     WITH_PARENT,
 )
-from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, RECREATED, UNDONE_BY
+from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, OFFER, PARTLY_UNDONE, RECREATED, UNDONE_BY
 from amends.schemas.attributes.undos import PROVISIONAL, UNCHANGED
 from amends.schemas.attributes.workflows import BLOCKED, OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL, RULES
 from amends.schemas.commands import Phase
@@ -77,6 +78,10 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
             found[NOT_FOUND] = names
         if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.notes.has_new_id):
             found[RECREATED] = names
+    if header.undo_for_ms and header.rollbacks:
+        partial = [step for step in workflow.steps if describe_rest(step, workflow.contract_of(step))]
+        if partial:
+            found[PARTLY_UNDONE] = " ".join(shorten(step.step_id) for step in partial[:CALLS_MAX])
     if header.objection:
         found[OBJECTION] = header.objection
     if header.is_revoked:

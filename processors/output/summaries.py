@@ -7,6 +7,7 @@ from amends.processors.aggregate.covered_steps import may_be_undone_late
 from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.undo_rechecks import can_recheck, may_land_after_undo
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.edited_undos import describe_edit, find_share
 from amends.processors.model.state import (
     ABSENT,
     ATTEMPT_UNKNOWN,
@@ -36,12 +37,14 @@ from amends.processors.model.step_queries import (
 )
 from amends.processors.steps.undo_attempts import shows_whether_undone
 from amends.processors.transitions.undo_order import describe_older_tasks
+from amends.schemas.attributes.contracts import WHOLE_STEP
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Contract, Effect, Idempotency
+from amends.schemas.contract import Contract, Effect, Idempotency, find_reads
 from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import CREDIT_PREFIX, MCP_CALL_MARK, undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
+from amends.schemas.rules.record_names import describe_records
 from amends.schemas.text import escape_line
 
 LINES_MAX = 40
@@ -234,12 +237,19 @@ def fate(workflow: Workflow, step: Step) -> str:
         outcome += ", but a request that got no answer may have landed since"
     elif step.notes.recreated_by and find_open_incident(step.incidents, "contradiction"):
         outcome = "its undo has run, but the effect may remain under a new id"
+    outcome += describe_share(workflow, step)
     later_update, recount = find_undo_warnings(step)
     if undo.state is UndoState.LOSS and (later_update or recount):
         outcome += ". A part was undone"
     if later_update:
         outcome += ", but needs a check: another writer may have set the same rows"
     return outcome + (". A counter is wrong if another writer had set it to an absolute value" if recount else "")
+
+
+def describe_share(workflow: Workflow, step: Step) -> str:
+    """Return the words that follow "undone" if an operator's edit has changed how much was undone, or ""."""
+    share = find_share(step, workflow.contract_of(step))
+    return "" if share is None else f" for {share.sent or 'an unknown amount'} instead of {step.amount}"
 
 
 def _may_miss_late_request(step: Step, contract: Contract | None) -> bool:
@@ -292,12 +302,35 @@ def incident_summary(header: Header, step: Step | None, incident: StoredIncident
     return escape_line(f"{subject} of {header.workflow_id}: {what}")
 
 
+WHOLE_RESULT = "output"
+"""The name under which an operator gives the result itself, for an undo that takes only the `Step`."""
+
+
+def list_lost_values(step: Step, contract: Contract | None) -> dict[str, str]:
+    """Return the undo's arguments that the call's outcome should have supplied, each with its source."""
+    if step.undo_arguments is not None or contract is None or contract.undo is None:
+        return {}
+    if not contract.undo.arguments and contract.attributes.get(WHOLE_STEP) == "yes":
+        return {WHOLE_RESULT: "the call's whole result"}
+    sources = contract.undo.arguments.items()
+    return {name: text for name, text in sources if find_reads(contract, text).output or "external_resource_ids" in text}
+
+
+def describe_values(sources: dict[str, str]) -> str:
+    """Return a list such as `"id" (output.id)`."""
+    return ", ".join(f'"{name}" ({source})' for name, source in sources.items())
+
+
 def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncident, incident_id: str) -> str:
     """Return an incident's text for operators: what happened, what was undone, what is open, and what to do."""
     header = workflow.header
     parts = [f"Why: {incident.reason.removesuffix('.')}."]
     if step is not None:
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
+        if step.records:
+            parts.append(f"Records: {describe_records(step.records)}.")
+        if edit := describe_edit(step, workflow.contract_of(step)):
+            parts.append(edit)
         if step.undo is not None and step.undo.started:
             last = "" if step.undo.last_error in incident.reason else f"; last error: {step.undo.last_error}"
             parts.append(f"Undo attempts used: {step.undo.spent}{last}.")
@@ -320,6 +353,8 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     if incident.closed_at_ms is None:
         if step is not None and step.number in workflow.abandoned and (kept := describe_kept(workflow, step)):
             parts.append(f"{kept} To leave only this call in effect, use `accept-harmless`.")
+        if step is not None and (lost := list_lost_values(step, workflow.contract_of(step))):
+            parts.append(f"From the call's result, its undo needs {describe_values(lost)}.")
         parts += describe_older_tasks(header)
         parts += f"To do: {what_to_do(incident.kind, incident_id)}".split("\n")
     return "\n".join(map(escape_line, parts))

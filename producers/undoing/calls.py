@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from amends.producers.model.error_messages import TURNED_PHASES
-from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
+from amends.producers.undoing.receipts import PARTIAL, UNCONFIRMED, Change, read_label
 from amends.schemas.attributes.calls import UNDO_UNRESOLVED
-from amends.schemas.attributes.undo_requests import RECREATED
+from amends.schemas.attributes.undo_requests import PARTLY_UNDONE, RECREATED
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Resolution, StepEvent
@@ -46,6 +46,8 @@ class Call(NamedTuple):
     def as_change(self) -> Change:
         started = self.started
         state = UNCONFIRMED if self.is_unconfirmed and self.state is CallState.UNDOABLE else self.state.value
+        if self.state is CallState.UNDONE and shorten(started.step_id) in self.task.attributes.get(PARTLY_UNDONE, ""):
+            state = PARTIAL
         call_id = started.call_id.partition("#")[0]
         label = read_label(started)
         is_in_rollback = self.state is CallState.PENDING and self.task.phase in TURNED_PHASES

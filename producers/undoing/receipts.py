@@ -19,6 +19,8 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 UNCONFIRMED = "unconfirmed"
 """The state of a `Change` that could be undone, but may not have happened."""
+PARTIAL = "partial"
+"""The state of a `Change` whose undo an operator has edited, so that a part of its amount may remain."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +31,8 @@ class Change:
         tool: The tool's name.
         state: `undoable`, or `unconfirmed` while such a call has no answer, or `stays` like an email, or `final` if it
             prevents the undo. After `undo`, it can also be `undone`, `pending` while its undo waits, or `changed` if
-            someone has changed or used its effect.
+            someone has changed or used its effect, or `partial` if a part of its amount may remain because an operator
+            has edited its undo.
         label: The contract's label with the call's values, or else the tool's name. Show it as text, not as HTML.
         call_id: The id of the model's tool call.
         was_found: False if it counts as `undone` because its undo has found nothing to do.
@@ -113,7 +116,7 @@ class Receipt:
         sentences = [self._explain()] if is_explained and not is_stuck else []
         total = sum(each.label == notices.TRANSACTION for each in self.changes)
         headings = notices.AFTER_REFUSAL if is_explained else notices.HEADINGS
-        if CallState.UNDONE in (each.state for each in listed):
+        if any(each.state in (CallState.UNDONE, PARTIAL) for each in listed):
             headings = headings | notices.BESIDE_UNDONE
         for state, heading in headings.items():
             changes = [each for each in listed if _choose_heading(each) == state]

@@ -84,4 +84,7 @@ NOT_FOUND = declare("not_found", "WorkflowEcho", LIST, "0.9.0")
 RECREATED = declare("recreated", "WorkflowEcho", LIST, "1.0.0")
 """The digests of the steps whose undos have re-created a record under a new id."""
 
+PARTLY_UNDONE = declare("partly_undone", "WorkflowEcho", LIST, "1.0.0")
+"""The digests of the steps whose undos may leave a part of the amount, because an operator has edited them."""
+
 CHECKS_JSON = Json(dict[str, str])

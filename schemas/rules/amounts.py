@@ -5,12 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from decimal import Decimal
+from decimal import Context, Decimal, InvalidOperation
 
 from amends.schemas.attributes.calls import AMOUNT, CURRENCY
+from amends.schemas.attributes.contracts import AMOUNT_UNIT
 
 TENANT_CHARACTERS_MAX = 256
+MAJOR = "major"
+MINOR = "minor"
 
+_DIGITS_MAX = 40
+_EXACT = Context(prec=2 * _DIGITS_MAX)  # the thread's own context may round
 _AMOUNT = re.compile(r"-?[0-9]{1,20}(\.[0-9]{1,18})?")
 _CURRENCY = re.compile(r"[A-Z][A-Z0-9]{1,11}")
 _ISO_4217_DECIMALS = {
@@ -62,6 +67,27 @@ def money_of(attributes: Mapping[str, str]) -> Money | None:
     if _AMOUNT.fullmatch(amount) is None:
         return None
     return Money(Decimal(amount), currency if is_currency(currency) else "")
+
+
+def parse_amount(value: object, currency: str, declared: Mapping[str, str]) -> Money | None:
+    """Return a value as money, in the unit that a contract's attributes declare, or None if it is not an amount."""
+    amount = _number(value)
+    unit = declared.get(AMOUNT_UNIT, MAJOR)
+    if amount is None or (unit == MINOR and not is_currency(currency)):
+        return None
+    decimal_places = minor_digits(currency) if unit == MINOR else 0 if unit == MAJOR else int(unit)
+    return money_of(money_attributes(Money(amount.scaleb(-decimal_places, _EXACT), currency)))
+
+
+def _number(value: object) -> Decimal | None:
+    if isinstance(value, bool) or not isinstance(value, int | float | str | Decimal):
+        return None
+    try:
+        number = Decimal(str(value))  # for a float, the shortest text that gives it back: 19.99, not 19.9899...
+    except InvalidOperation:
+        return None
+    exponent = number.as_tuple().exponent
+    return number if isinstance(exponent, int) and max(abs(exponent), number.adjusted()) <= _DIGITS_MAX else None
 
 
 def money_attributes(money: Money | None) -> dict[str, str]:

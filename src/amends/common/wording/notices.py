@@ -61,6 +61,7 @@ NOT_FOUND = "not found"
 NOT_AUTOMATIC = "not automatic"
 HEADINGS = {
     "undone": "Undone",
+    "partial": "Undone with changes by our staff, so a part may remain",
     NOT_FOUND: "Nothing was found to undo for",
     "pending": "Not undone yet",
     "changed": "Not undone, because it has been changed or used since",

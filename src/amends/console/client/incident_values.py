@@ -9,9 +9,14 @@ from amends.console.client.interface import Backend
 from amends.console.decisions.planning.history import RunHistory, replay_run
 from amends.console.views.changed_values import Comparison, find_comparison
 from amends.console.views.prevention import find_prevention
-from amends.console.views.run_detail import StepValues, Value, WaitingStep, find_steps_behind, shorten_value
+from amends.console.views.run_detail import (
+    StepValues,
+    Value,
+    WaitingStep,
+    find_steps_behind,
+    show_undo_arguments,
+)
 from amends.kafka.errors import AccessRefused
-from amends.processors.model.step_queries import undo_arguments_for
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.rules.incident_decisions import DECISIONS
@@ -69,7 +74,7 @@ def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
     for entry in history.entries:
         if isinstance(entry.fact, (StepEvent, Resolution)) and entry.fact.step_id == step_id:
             values.add(entry.fact, entry.appended_at_ms)
-    undo_arguments = None if step is None else shorten_value(undo_arguments_for(step))
+    undo_arguments = None if step is None else show_undo_arguments(step)
     error = next(reversed(values.errors.values()), "")
     return RecordedCall(values.arguments, values.result, undo_arguments, values.resources, error, values.probe_error)
 

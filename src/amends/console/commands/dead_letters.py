@@ -32,6 +32,7 @@ from amends.console.commands.actions.bulk import add_bulk_command
 from amends.console.decisions.model import Action
 from amends.console.views.causes import simplify_error
 from amends.console.views.read_model import DeadLetterRow
+from amends.console.views.undo_arguments import explain_references
 
 app = typer.Typer(no_args_is_help=True, help="Inspect, export and redrive given-up undos and unreadable records.")
 
@@ -117,7 +118,7 @@ def show_dead_letter(
         letter = row.letter
         fields += [("workflow", letter.workflow_id), ("step", letter.step_id), ("tool", letter.tool_name)]
         fields += [("lane", letter.lane), ("attempts", letter.attempts_spent)]
-        fields += [("key", letter.key), ("arguments", letter.arguments.decode(errors="replace"))]
+        fields += [("key", letter.key), ("arguments", explain_references(letter.arguments).decode(errors="replace"))]
         fields += [("last error", "" if letter.last_error in row.reason else simplify_error(letter.last_error))]
     fields += [("incident", row.incident_id), ("incident state", _STATES[row.incident_open])]
     fields += [("closed (UTC)", format_timestamp(row.closed_at_ms)), ("closed by", row.closed_by)]

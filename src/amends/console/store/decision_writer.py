@@ -132,7 +132,7 @@ class DecisionWriter:
         undo = None if step is None else step.undo
         if outcome.name == APPLIED and undo is not None and undo.pending == action:
             outcome = _Outcome(APPLIED, WAITS_FOR_ATTEMPT, was_deferred=True)
-        amounts, children = list_stakes(after, step_id)
+        amounts, children = list_stakes(after, step_id, event)
         identity = f"{record.partition}:{record.offset}:{event.timestamp_ms}"  # a recreated ledger repeats offsets
         total = None if children else pack_amounts(add_money(amounts))
         self._insert(identity, record, event, action, (run, step_id, tool, lane), outcome, "", total)

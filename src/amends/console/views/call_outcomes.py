@@ -28,7 +28,7 @@ def describe_outcome(call: CallSummary, waiting_state: str, *, has_incident: boo
     if waiting_state:
         return "being undone"
     if call.status != "absent" and call.undo_state in _OF_UNDO:
-        return _OF_UNDO[call.undo_state]
+        return _OF_UNDO[call.undo_state] + call.share
     if call.status == "present" and is_running:
         return "done so far"
     return _OF_CALL.get(call.status, "unknown")

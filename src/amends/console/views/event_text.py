@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import assert_never
 
+from amends.console.views.undo_arguments import explain_references
+from amends.processors.model.state import truncate_text
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.decisions import ACCEPTED_RISK
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN
@@ -95,7 +97,7 @@ _DECISION: Mapping[str, str] = {
     Decision.UNKNOWN: "outcome still unknown",
     Decision.RETRY: "retry the undo",
     Decision.MARK_UNDONE: "marked as undone",
-    "accept_harmless": "accepted as a loss that destroyed no data",
+    "accept_harmless": "left in effect as a call that destroyed no data",
     Decision.MARK_ABSENT: "the call had no effect",
     Decision.ACCEPT_LOSS: "loss accepted",
     Decision.APPROVE: "call approved",
@@ -213,6 +215,8 @@ def _resolution(event: Resolution) -> str:
     line = _DECISION.get(name) or _ACTION.get(name) or name.replace("_", " ")
     if is_probe_request(event):
         line = "ask the probe again"
+    if event.decision is Decision.EDIT_ARGS and event.undo_arguments:
+        line += f" {truncate_text(explain_references(event.undo_arguments).decode(errors='replace'))}"
     for text in (event.evidence, event.reason):
         line += f" ({text})" if text else ""
     return line + (", accepting the risk" if ACCEPTED_RISK in event.attributes else "") + _because(event.error)

@@ -32,8 +32,9 @@ from amends.console.views.step_description import StepDescription
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.safeguards.withholding import is_withheld
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.edited_undos import find_latest_arguments
 from amends.processors.model.state import CallStatus, Step, UndoState
-from amends.processors.model.step_queries import call_status, find_open_incident, undo_arguments_for
+from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.output.summaries import describe_awaited
 from amends.schemas.attributes.calls import OWN_KEY
 from amends.schemas.attributes.jobs import REWRITTEN
@@ -167,7 +168,7 @@ def describe_calls(events: Iterable[Fact], context: RunContext) -> list[Exported
                 call.outcome,
                 progress,
                 note,
-                (None if step is None else undo_arguments_for(step)) or call.undo_arguments,
+                (None if step is None else find_latest_arguments(step)) or call.undo_arguments,
                 "" if terms is None else terms.handler,
                 "" if terms is None else terms.lane,
                 call.own_key or forward_key(step_id),
@@ -211,7 +212,7 @@ def _collect_calls(events: Iterable[Fact], context: RunContext) -> dict[str, _Ca
 
 
 def _restore_call(step: Step, snapshot: Workflow) -> _Call:
-    call = _Call(step.tool_name, snapshot.contract_of(step), step.origin, undo_arguments=undo_arguments_for(step))
+    call = _Call(step.tool_name, snapshot.contract_of(step), step.origin, undo_arguments=find_latest_arguments(step))
     status = call_status(step)
     call.attempts[""] = CallStatus.UNKNOWN if status is CallStatus.OPEN else status
     if (undo := step.undo) is not None and (undo.started or undo.doubt or undo.state is not UndoState.DUE):

@@ -13,17 +13,19 @@ from typing import Any, Self
 from amends.console.views.money import Money
 from amends.console.views.row_counts import RowCounts, read_row_counts
 from amends.console.views.step_description import StepDescription
+from amends.console.views.undo_arguments import explain_references
 from amends.console.views.waits import Obstacles, describe_step_wait, find_next_retry_ms
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.edited_undos import describe_edit, find_latest_arguments
 from amends.processors.model.state import (
     CLOSED_UNDO,
     UNDO_OPEN,
     Step,
     truncate_text,
 )
-from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings, undo_arguments_for
+from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.model.undo_window import closes_at_ms
-from amends.processors.output.summaries import fate, find_awaited_step, find_sent_key
+from amends.processors.output.summaries import describe_share, fate, find_awaited_step, find_sent_key
 from amends.schemas.attributes.undos import AFTER_UNDO
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
@@ -64,6 +66,7 @@ class CallSummary(StepDescription):
     amount: Money | None
     resources: tuple[tuple[str, str], ...]
     tables: tuple[RowCounts, ...]
+    share: str = ""  # such as " for 10.00 EUR instead of 100.00 EUR", if an operator has edited its undo's amount
 
     @classmethod
     def from_step(
@@ -121,6 +124,7 @@ class StepDetail(CallSummary):
     later_update: str = ""  # a warning that its undo may have taken back another writer's value, or a kept one
     recount: str = ""  # its undo's report that another writer had written a row with a counter
     probe_error: str = ""  # "" unless its last probe failed
+    edit: str = ""  # who has edited its undo's arguments, and what that means for its amount
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +182,12 @@ def shorten_value(data: bytes | None) -> Value | None:
     return Value(data[:VALUE_BYTES_MAX].decode(errors="replace"), len(data), len(data) > VALUE_BYTES_MAX)
 
 
+def show_undo_arguments(step: Step) -> Value | None:
+    """Return the arguments with which a step's undo was last sent, or will be."""
+    arguments = find_latest_arguments(step)
+    return shorten_value(arguments and explain_references(arguments))
+
+
 def describe_step(
     workflow: Workflow, step: Step, values: StepValues, amount: Money | None, obstacles: Obstacles
 ) -> StepDetail:
@@ -211,7 +221,9 @@ def describe_step(
         )[-ATTEMPTS_MAX:],
         marked=step.number in workflow.marked,
         outstanding=step.number in workflow.outstanding,
-        undo_arguments=shorten_value(undo_arguments_for(step)),
+        undo_arguments=show_undo_arguments(step),
+        edit=describe_edit(step, contract),
+        share=describe_share(workflow, step),
         undo_attempts=tuple(  # an attempt that never reported an outcome has lost its lease
             replace(each, status="unknown") if each.status == "started" and key != running else each
             for key, each in sorted(values.undo_attempts.items())

@@ -14,7 +14,7 @@ from amends.console.views.step_description import StepDescription
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import BLANK_STEP, CLOSED_UNDO, AttemptState, CallStatus, ClosedBy, Step, UndoState
 from amends.processors.model.step_queries import call_status, find_undo_warnings
-from amends.processors.output.summaries import fate, find_awaited_step
+from amends.processors.output.summaries import describe_share, fate, find_awaited_step
 from amends.processors.steps import call_attempts
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import (
@@ -134,6 +134,7 @@ def _with_undo(row: StepRow, workflow: Workflow, needs_check: Container[str]) ->
         if undo.state is UndoState.UNDONE and undo.closed_by is ClosedBy.OPERATOR
         else _CLOSED[undo.state]
     )
+    text += describe_share(workflow, step)
     if row.step_id in needs_check or find_undo_warnings(step)[0]:
         text += ", needs a check"
     elif row.verified:

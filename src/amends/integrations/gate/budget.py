@@ -14,8 +14,8 @@ from amends.integrations.gate.plan import PlannedCall
 from amends.schemas.attributes.calls import AMOUNT, CURRENCY
 from amends.schemas.attributes.contracts import AMOUNT_UNIT
 from amends.schemas.contract import Contract, Effect
-from amends.schemas.rules.amounts import Money, money_of
-from amends.tools.arguments.amounts import MAJOR, is_fixed_currency, recorded_amount
+from amends.schemas.rules.amounts import MAJOR, Money, money_of
+from amends.tools.arguments.amounts import is_fixed_currency, recorded_amount
 from amends.tools.overrides.checks import AMOUNT_LEFT, ANY_CURRENCY, CALLS_LEFT, Limits
 from amends.tools.overrides.request_spec import BODY
 

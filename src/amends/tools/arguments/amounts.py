@@ -12,22 +12,14 @@ Amounts are exact decimals. Prefer the input, which is known even if the call ti
 
 from __future__ import annotations
 
-from decimal import Context, Decimal
-from typing import Any
-
 from amends.schemas.attributes.calls import AMOUNT, CURRENCY
 from amends.schemas.attributes.contracts import AMOUNT_UNIT
 from amends.schemas.contract import Contract
-from amends.schemas.rules.amounts import Money, is_currency, minor_digits, money_attributes, money_of
+from amends.schemas.rules.amounts import Money, is_currency, money_attributes, parse_amount
 from amends.tools.arguments.expressions import MISSING, needs_outcome_for, search
 from amends.tools.arguments.live_objects import searchable
 
-MAJOR = "major"
-MINOR = "minor"
 AMOUNT_OPTIONS = (AMOUNT, CURRENCY, AMOUNT_UNIT)
-
-_DIGITS_MAX = 40
-_EXACT = Context(prec=2 * _DIGITS_MAX)  # the thread's own context may round
 
 
 def amount_expressions(contract: Contract) -> dict[str, str]:
@@ -46,7 +38,7 @@ def recorded_amount(contract: Contract, input: object, output: object = MISSING)
     if AMOUNT not in contract.attributes:
         return {}
     try:
-        return money_attributes(money_of(money_attributes(_read(contract, input, output))))
+        return money_attributes(_read(contract, input, output))
     except Exception:  # an expression, or an object's own code, may raise anything
         return {}
 
@@ -56,22 +48,8 @@ def _read(contract: Contract, input: object, output: object) -> Money | None:
     if output is MISSING and needs_outcome_for(declared[AMOUNT]):
         return None
     root = {"input": searchable(input), "output": None if output is MISSING else searchable(output)}
-    amount = _number(search(declared[AMOUNT], root))
     currency = declared.get(CURRENCY, "")
     if currency and not is_fixed_currency(currency):
         found = search(currency, root)
         currency = found if isinstance(found, str) else ""
-    currency = currency.strip().upper()
-    unit = declared.get(AMOUNT_UNIT, MAJOR)
-    if amount is None or (unit == MINOR and not is_currency(currency)):
-        return None
-    decimal_places = minor_digits(currency) if unit == MINOR else 0 if unit == MAJOR else int(unit)
-    return Money(amount.scaleb(-decimal_places, _EXACT), currency)
-
-
-def _number(value: Any) -> Decimal | None:
-    if isinstance(value, bool) or not isinstance(value, int | float | str | Decimal):
-        return None
-    number = Decimal(str(value))  # for a float, the shortest text that gives it back: 19.99, not 19.9899...
-    exponent = number.as_tuple().exponent
-    return number if isinstance(exponent, int) and max(abs(exponent), number.adjusted()) <= _DIGITS_MAX else None
+    return parse_amount(search(declared[AMOUNT], root), currency.strip().upper(), declared)

@@ -7,7 +7,8 @@ from typing import Any
 
 from amends.schemas.attributes.calls import AMOUNT, CURRENCY
 from amends.schemas.attributes.contracts import AMOUNT_UNIT
-from amends.tools.arguments.amounts import AMOUNT_OPTIONS, MAJOR, MINOR
+from amends.schemas.rules.amounts import MAJOR, MINOR
+from amends.tools.arguments.amounts import AMOUNT_OPTIONS
 from amends.tools.errors import ContractError
 
 DECIMAL_PLACES_MAX = 18

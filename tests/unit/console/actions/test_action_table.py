@@ -23,7 +23,7 @@ def test_every_decision_of_a_kind_is_an_action_with_a_consequence(kind):
     incident = Incident("id", kind, IncidentState.OPEN, 1, "", "")
     for action in map(Action, decision_names(kind)):
         assert ACTIONS[action].on_incident is not None
-        assert describe_consequence(action, incident)
+        assert describe_consequence(action, incident, context=None)
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))

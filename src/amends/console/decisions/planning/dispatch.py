@@ -62,7 +62,9 @@ def plan_on_incident(request: ActionRequest, incident: Incident, context: Contex
 
 def _complete(plan: Plan, request: ActionRequest, incident: Incident | None, context: Context) -> Plan:
     if not plan.consequence and incident is not None:
-        plan = replace(plan, consequence=f"{describe_consequence(request.action, incident)} {plan.warning}".strip())
+        plan = replace(
+            plan, consequence=f"{describe_consequence(request.action, incident, context)} {plan.warning}".strip()
+        )
     elif plan.step is not None:
         consequence = ACTIONS[request.action].consequence.format(call=plan.step.tool_name)
         plan = replace(plan, consequence=f"{consequence} {plan.warning}".strip())

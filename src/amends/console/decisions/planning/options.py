@@ -21,6 +21,7 @@ from amends.console.decisions.planning.plan import NO_EFFECT_SUFFIX, Plan
 from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.planning.step_plans import STEP_ACTIONS, find_waiting_steps
 from amends.console.decisions.retry import find_retryable_incidents
+from amends.console.views.undo_arguments import explain_references
 from amends.processors.model.state import Step
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output.summaries import find_sent_key
@@ -33,6 +34,7 @@ from amends.schemas.rules.incident_decisions import BREAKER_OPEN, decision_names
 STEPS_MAX = 20
 
 _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the undo must run", "checkbox", True)
+_ACCEPT_NAME = replace(_ACCEPT_RISK, label="The name is right, although amends has no record of it")
 _NO_EFFECT = ActionInput(
     "no_effect", "The service shows that no earlier attempt took effect or still can: send it anew", "checkbox"
 )
@@ -107,7 +109,7 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
         request.version,
         request.step_id,
         find_label(action, incident.kind if incident else ""),
-        describe_consequence(action, incident) if incident else "",
+        describe_consequence(action, incident, context) if incident else "",
         row.role,
         row.inputs,
     )
@@ -131,10 +133,13 @@ def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[Actio
     step = None if plan.incident is None else history.step(plan.incident.step_id)
     if action is Action.EDIT_ARGS:
         arguments = (None if step is None else undo_arguments_for(step)) or b"{}"
-        yield ActionInput("arguments", _label_arguments(step, history), "json", True, _editable(arguments))
+        label = _label_arguments(step, history)
+        if explain_references(arguments) != arguments:
+            label += ' (an "amends" entry refers to a large recorded value, and is not the value)'
+        yield ActionInput("arguments", label, "json", True, _editable(arguments))
         yield _OTHER_NAMES
     if plan.risk:
-        yield _ACCEPT_RISK
+        yield _ACCEPT_NAME if action in (Action.PAUSE, Action.BLOCK) else _ACCEPT_RISK
     is_one_retry = isinstance(plan.events[0], Resolution) and plan.events[0].step_id is not None
     if action is Action.RETRY and is_one_retry and step is not None and _may_need_new_key(step, history):
         yield _NO_EFFECT

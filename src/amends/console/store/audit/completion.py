@@ -111,11 +111,11 @@ def derive_amounts(
     latest: list[Workflow] = []
     stakes: list[Stakes] = []
 
-    def visit(record: StoredRecord, _: Fact | None, workflow: Workflow | None) -> None:
+    def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
         if workflow is not None and workflow.header.started_offset == run:
             latest[:] = [workflow]
         if record.offset == offset and latest:
-            stakes.append(list_stakes(latest[0], step_id))
+            stakes.append(list_stakes(latest[0], step_id, event))
 
     _replay(batch, workflow_id, run, visit)
     amounts, children = stakes[0] if stakes else ([], [])

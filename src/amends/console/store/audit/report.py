@@ -4,10 +4,10 @@ An operator asks for a report on a period. `report_queries.py` reads the calls, 
 
 - Recovered: Undone by amends, the agent or an operator. The time to undo runs from the start of the rollback.
 - Lost: An operator accepted that the effect remains. Keeping a failed workflow or shared work counts all its calls, and
-  its children's.
+  its children's. If an operator has lowered an undo's amount, the rest is lost, and the call is in both columns.
 - At risk: Still waiting, also in the children of a failed parent. Dated by the start of the rollback.
-- Unconfirmed: Undone, but the call may never have happened, its refund went unconfirmed, or a covering call has an
-  amount too.
+- Unconfirmed: Undone, but the call may never have happened, its refund went unconfirmed, a covering call has an
+  amount too, or an operator has edited the undo and its amount is not known.
 - Nothing to undo: The undo found no effect.
 
 A row is partial if the period cuts it, or if entries may be missing. A child workflow without an agent of its own
@@ -94,7 +94,7 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class CurrencyFigures:
-    """The calls in one currency. A call is in only one figure.
+    """The calls in one currency. Only a call that was partly undone is in two figures.
 
     Attributes:
         currency: "" for amounts without a currency, and None for the calls without an amount.

@@ -21,6 +21,7 @@ from amends.console.store.runs.step_rows import find_marked_at_ms
 from amends.console.views.effects.footprint import has_remaining_effect, is_at_risk
 from amends.processors.aggregate.covered_steps import may_cover
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.edited_undos import find_share
 from amends.processors.model.state import (
     ABSENT,
     CLOSED_UNDO,
@@ -129,7 +130,9 @@ class ResultTracker:
             return
         self._last[step.number] = undo.floor, result
         if result is not Result.WITHDRAWN or before is not None:
-            self.results.append(_build(now, step, result, is_restored=is_restored, is_timed=before is None))
+            self.results += _divide(
+                now, step, _build(now, step, result, is_restored=is_restored, is_timed=before is None)
+            )
         if undo.pending_by:
             header = now.workflow.header
             decision = "mark_undone" if undo.state is UNDONE else "accept_loss"
@@ -153,7 +156,7 @@ class ResultTracker:
             self.results.append(_build(now, step, result, effect=_DUPLICATE))
         elif kind == _CONTRADICTION and step.undo is not None and _overrules(result, step.undo):
             self._last[step.number] = step.undo.floor, judge_undo(workflow, step, step.undo)
-            self.results.append(_build(now, step, result))
+            self.results += _divide(now, step, _build(now, step, result))
         elif result is Result.LOST and step.undo is None and has_remaining_effect(step):
             self._accepted.setdefault(step.number, False)
         self._review_accepted(now)
@@ -198,17 +201,27 @@ def judge_undo(workflow: Workflow, step: Step, undo: Undo) -> Result:
     if find_open_incident(step.incidents, _CONTRADICTION) is not None:
         return Result.WITHDRAWN  # the amount is at risk again
     if undo.state is UndoState.LOSS:
-        return Result.LOST
+        return Result.WITHDRAWN if _is_harmless(workflow, step) else Result.LOST
     if undo.state is UndoState.NOTHING:
         if not undo.started:
             return Result.WITHDRAWN
         return Result.UNCONFIRMED if undo.doubt and undo.spent else Result.NOTHING_TO_UNDO  # after a lost answer
     if any(each.kind == _CONTRADICTION and each.opened_offset > undo.over_offset for each in step.incidents):
         return Result.UNCONFIRMED
+    share = find_share(step, workflow.contract_of(step))
+    if share is not None and share.sent is None:
+        return Result.UNCONFIRMED
     is_certain = undo.closed_by is ClosedBy.OPERATOR or (
         status is PRESENT and not _may_be_part_of_another(workflow, step, undo)
     )
     return Result.RECOVERED if is_certain else Result.UNCONFIRMED
+
+
+def _is_harmless(workflow: Workflow, step: Step) -> bool:
+    """Whether a call has no undo and no amount, and has destroyed nothing, as with an email."""
+    contract = workflow.contract_of(step)
+    has_undo = contract is not None and contract.undo is not None
+    return step.destroys is False and step.amount is None and not has_undo
 
 
 def _overrules(result: Result, undo: Undo) -> bool:
@@ -247,6 +260,24 @@ def _build(
         shared_effect=_name((step.tool_name, step.generated_id, step.undo_arguments)) if is_shared else "",
         child=format_parent_term(header.workflow_id, header.started_offset) if inherits_agent else "",
     )
+
+
+def _divide(now: Moment, step: Step, entry: ResultEntry) -> list[ResultEntry]:
+    """Return an undo's result as the part that an operator's edit has sent, and the part that remains in effect."""
+    if step.undo is None or not step.undo.edited_arguments:
+        return [entry]
+    entry = replace(entry, version=entry.version + 1)  # it replaces the undivided entry of an older console
+    share = find_share(step, now.workflow.contract_of(step))
+    if share is None or share.sent is None:
+        return [entry]
+    is_divided = entry.result in (Result.RECOVERED, Result.UNCONFIRMED)
+    parts = [replace(entry, amount=f"{share.sent.amount.copy_abs():f}") if is_divided else entry]
+    if share.rest is not None:
+        rest = _build(now, step, Result.LOST if is_divided else Result.WITHDRAWN, effect=f"rest {step.undo.floor}")
+        parts.append(
+            replace(rest, version=entry.version, at_ms=entry.at_ms, amount=f"{share.rest.amount.copy_abs():f}")
+        )
+    return parts
 
 
 def _name(parts: tuple[object, ...]) -> str:

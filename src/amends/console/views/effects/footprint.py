@@ -24,6 +24,7 @@ from amends.console.views.money import Money, parse_money
 from amends.console.views.row_counts import RowCounts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
+from amends.processors.model.edited_undos import Share, find_share
 from amends.processors.model.same_record import record_address
 from amends.processors.model.state import (
     ABSENT,
@@ -181,7 +182,7 @@ def build_footprint(
             is_settled=is_settled,
             at_ms=step.first_at_ms,
             closes_at_ms=undo_window.closes_at_ms(step, contract),
-            amount=None if money is None else (f"{money.amount.copy_abs():f}", money.currency),
+            amount=_pack(money),
             tables=tuple((each.table, each.inserted, each.updated, each.deleted) for each in rows),
             claims=() if fate in GONE else claims,
             is_at_risk=is_at_risk(workflow, step),
@@ -197,7 +198,7 @@ def build_footprint(
             else tuple(islice(ids or sorted(record_address(step, contract, "output")), _IDS_MAX)),
             is_manual=fate is Fate.UNDONE and step.undo is not None and step.undo.closed_by is ClosedBy.OPERATOR,
         )
-        calls.append(call)
+        calls += _divide(call, find_share(step, contract))
     link = header.parent_link
     return Footprint(
         phase=Phase.NONE if link is not None and link.unborn else header.phase,
@@ -211,6 +212,20 @@ def build_footprint(
         found=tuple(found),
         reversals=tuple(reversals),
     )
+
+
+def _pack(money: Money | None) -> tuple[str, str] | None:
+    return None if money is None else (f"{money.amount.copy_abs():f}", money.currency)
+
+
+def _divide(call: Call, share: Share | None) -> list[Call]:
+    """Return a call as the part that its edited undo takes back, and the part that remains in effect, if any."""
+    if share is None or not (share.rest or call.is_settled):
+        return [call]
+    sent = structs.replace(call, amount=_pack(share.sent))
+    if share.rest is None:
+        return [sent]
+    return [sent, structs.replace(call, fate=Fate.LOST, amount=_pack(share.rest), tables=())]
 
 
 def _is_superseded(step: Step, fate: Fate) -> bool:

@@ -148,6 +148,8 @@ def label_undo(step: StepDetail) -> Label | None:
         return UNDOS["backoff"]
     if step.undo_state == "undone" and step.later_update:
         return ("Undone, needs a check", "bad")
+    if step.undo_state == "undone" and step.share:
+        return ("Undone with changes", "warn")
     if step.undo_state == "nothing" and step.later_update:
         return ("Unchanged, needs a check", "bad")
     if step.undo_state:

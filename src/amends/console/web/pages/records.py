@@ -9,6 +9,7 @@ from amends.console.api.services import services_of
 from amends.console.decisions.model import Target
 from amends.console.store import DeadLetterQuery
 from amends.console.views.lists.order import DEAD_LETTER_KEYS
+from amends.console.views.undo_arguments import explain_references
 from amends.console.web.listing import Listed, Sorting
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import has_safe_retry
@@ -48,4 +49,4 @@ def show_dead_letter(request: Request, dead_letter_id: str) -> Response:
     if row is None:
         raise HTTPException(404, f"There is no dead letter {dead_letter_id!r}. It may have expired.")
     options = offered_actions(request, Target.DEAD_LETTER, row.id)
-    return render_page(request, "dead_letter.html", row=row, options=options)
+    return render_page(request, "dead_letter.html", row=row, options=options, explain_references=explain_references)
