@@ -310,6 +310,7 @@ class Step(Record, array_like=True, gc=False):
     later_writers: tuple[tuple[str, bool], ...] = ()  # (workflow id, whether it is below the parent); `later_writes`
     is_unclaimed: bool = False  # an agent has begun it after it was replaced (`replaced_agents`)
     told_wait_ms: int = 0  # the delay that its unavailable service has last asked for (`steps.outages`)
+    records: tuple[tuple[str, str], ...] = ()  # only for its incidents and dead letters (`rules.record_names`)
 
     @property
     def reported_at_ms(self) -> int:

@@ -22,7 +22,7 @@ from amends.processors.model.state import (
     StoredIncident,
     UndoState,
 )
-from amends.processors.model.step_notes import amount_attributes
+from amends.processors.model.step_notes import step_attributes
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output import summaries
 from amends.processors.output.status import StatusSignature, build_status_record, status_signature
@@ -239,7 +239,7 @@ class Outbox:
             opened_at_ms=incident.opened_at_ms,
             closed_at_ms=incident.closed_at_ms,
             closed_by=_closed_by(incident, by),
-            attributes={**asked, **two_person_rule.attributes_of(waiting), **amount_attributes(step)},
+            attributes={**asked, **two_person_rule.attributes_of(waiting), **step_attributes(step)},
         )
         self._send(self.config.topics.incidents, record, name, now_ms, None)
 
@@ -287,7 +287,7 @@ class Outbox:
                 KIND: incident.kind,
                 AGENT_ID: header.agent_id,
                 TENANT: header.tenant,
-                **amount_attributes(step),
+                **step_attributes(step),
             },
         )
         topic = self.config.topics.undo_dead_letters(lane) if lane in self.config.lanes else ""

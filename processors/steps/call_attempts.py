@@ -54,6 +54,7 @@ from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Origin, Party,
 from amends.schemas.payload.codec import lacks_undo_value
 from amends.schemas.payload.placeholders import RESULT_REFERENCE
 from amends.schemas.rules.data_flow import IDS_MAX, RULES, bounded
+from amends.schemas.rules.record_names import merge_names
 from amends.schemas.rules.retries import requested_delay_ms
 
 _STARTED: Final = StepStatus.STARTED
@@ -105,6 +106,8 @@ def apply_step_event(step: Step, event: StepEvent, contract: Contract | None, of
     index, attempt = _find(step, event.attempt)
     # Collect the changes and apply them together with the attempt, because copying the step dominates the cost.
     changes = _description(step, event, contract, offset, at_ms)
+    if event.external_resource_ids:
+        changes["records"] = merge_names(step.records, event.external_resource_ids)
     if status is _STARTED:
         started = _apply_started(attempt, event, contract, offset, at_ms)
         if attempt is None:
@@ -162,6 +165,7 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
                 undo_arguments=arguments,
                 generated_id=event.generated_id if arguments is event.undo_arguments else step.generated_id,
                 origin=_found_origin(step, event),
+                records=merge_names(step.records, event.external_resource_ids),
             )
         attempts = tuple(_seen(a, step.undo) if a.name in named else a for a in step.attempts)
         step = replace(step, present=True, attempts=attempts, flow=_with_makes(step.flow, event))

@@ -16,13 +16,27 @@ FROM_OUTPUT = "output:"
 NAMES_MAX = 20
 """How many names a step has from its input, and how many from its result."""
 CHARACTERS_MAX = 200
+_KEPT_MAX = 10
+_PREFIXES = (FROM_INPUT, FROM_OUTPUT)
+
+Names = tuple[tuple[str, str], ...]
 
 
 def declared_ids(ids: Mapping[str, str]) -> dict[str, str]:
     """Return an event's `external_resource_ids` without the names that amends has added."""
-    return {name: id for name, id in ids.items() if not name.startswith((FROM_INPUT, FROM_OUTPUT))}
+    return {name: id for name, id in ids.items() if not name.startswith(_PREFIXES)}
 
 
-def describe_records(ids: Mapping[str, str]) -> str:
-    """Return a step's `external_resource_ids` for a person, such as "order_id ORD-555, charge ch_1042"."""
-    return ", ".join(f"{name.removeprefix(FROM_INPUT).removeprefix(FROM_OUTPUT)} {id}" for name, id in ids.items())
+def merge_names(known: Names, ids: Mapping[str, str]) -> Names:
+    """Return the few names that a processor keeps for a step's incidents, after an event with these ids."""
+    names = dict(known)
+    for key, id in ids.items():
+        if key.startswith(_PREFIXES) and len(key) + len(id) <= 2 * CHARACTERS_MAX:
+            names[key] = id
+    kept = tuple(names.items())
+    return kept if len(kept) <= _KEPT_MAX else kept[: _KEPT_MAX // 2] + kept[-_KEPT_MAX // 2 :]
+
+
+def describe_records(names: Names) -> str:
+    """Return names for a person, such as "order_id ORD-555, charge ch_1042"."""
+    return ", ".join(f"{name.removeprefix(FROM_INPUT).removeprefix(FROM_OUTPUT)} {id}" for name, id in names)

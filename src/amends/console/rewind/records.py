@@ -14,6 +14,9 @@ from amends.console.store import PayloadsUnavailableError, Store
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import record_address
 from amends.processors.model.state import Step
+from amends.schemas.payload.codec import decode_payload
+from amends.schemas.rules.data_flow import is_id_name
+from amends.schemas.rules.record_names import describe_records
 
 NAMED_MAX = 100
 _RECORDS_MAX = 3
@@ -23,6 +26,16 @@ _CHARACTERS_MAX = 60
 def name_record(workflow: Workflow, step: Step) -> str:
     """Return the arguments by which a call's undo finds its record, or "" if it takes none from the call."""
     return ", ".join(sorted(record_address(step, workflow.contract_of(step))))[:_CHARACTERS_MAX]
+
+
+def describe_record(workflow: Workflow, step: Step) -> str:
+    """Return a step's records for its incident. If it names none, return the values that its undo finds it by."""
+    address = record_address(step, workflow.contract_of(step))
+    if step.records or not address or step.undo_arguments is None:
+        return describe_records(step.records)
+    given = ((name, str(value).rstrip("/")) for name, value in decode_payload(step.undo_arguments).items())
+    names = tuple((name, value) for name, value in given if value in address)
+    return describe_records(tuple(each for each in names if is_id_name(each[0])) or names)
 
 
 def with_record_names(store: Store, member: Member) -> Member:

@@ -14,7 +14,7 @@ from amends.console.decisions.model import Target
 from amends.console.decisions.recommendation import can_retry_help, choose_leading
 from amends.console.decisions.runbook import RUNBOOK
 from amends.console.rewind.model import RewindStatus
-from amends.console.rewind.records import name_record
+from amends.console.rewind.records import describe_record
 from amends.console.store import IncidentDetail, Store
 from amends.console.views.incident_versions import is_open
 from amends.console.views.lists.order import INCIDENT_KEYS
@@ -153,7 +153,7 @@ def _read_step(
     if workflow is None or (step := workflow.find(step_id)) is None:
         return "", None, ()
     writers = find_later_writers(store, (workflow_id, start), step) if ledger_ends else None
-    return name_record(workflow, step), writers, find_prevention(kind, workflow, step)
+    return describe_record(workflow, step), writers, find_prevention(kind, workflow, step)
 
 
 def _find_requested_arguments(request: Request, approval: PendingApproval) -> bytes | None:
