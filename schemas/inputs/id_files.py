@@ -1,6 +1,9 @@
 """Parses a file of workflow ids: one id on each line, or a table with a `workflow_id` column. No I/O.
 
 A column named `id` is used only with a note, and any other never, because it may hold the ids of other workflows.
+
+Spaces around an id are ignored. An id that really begins or ends with one has it spelt out, which also survives a
+spreadsheet and an editor.
 """
 
 from __future__ import annotations
@@ -17,14 +20,15 @@ from amends.schemas.inputs.text_files import UnreadableFileError, decode_text
 from amends.schemas.text import format_count
 
 ID_FILE_BYTES_MAX = 32 * 1024 * 1024
+SPACES = " \t\r\n\u00a0\u200b\u202f\u3000\ufeff"
 
 _HEADERS = ("workflowid", "workflowids", "workflow", "workflows", "id", "ids")  # the first that a row has is used
 _HEADER_ROWS_MAX = 20
 _DELIMITERS = ",;\t|"
-_SPACE = " \t\u00a0\u200b\u202f\u3000\ufeff"
 _WORKBOOK_MARKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _SEPARATOR_LINE = re.compile(r'\A"?sep=(.)"?\n')  # Excel's way to name the delimiter
 _FORMULA_GUARD = re.compile(r"(?:^|(?<=;))'(?=[\s\"]*[-+=@\uff0b\uff0d\uff1d\uff20])")  # as in the console's downloads
+_SPELT_SPACE = re.compile(r"^\\u[0-9a-f]{4}|\\u[0-9a-f]{4}$")
 _FENCE = re.compile(r"^[ \t]*(?:```|~~~).*", re.MULTILINE)  # around a list that was copied from Markdown
 _TOTAL = re.compile(r"(?:grand |sub)?totals?:?(?: \d+)?", re.IGNORECASE)
 _ROUNDED_NUMBER = re.compile(r"\d[.,]\d+E\+\d\d")
@@ -76,6 +80,11 @@ def parse_id_file(data: bytes, name: str) -> IdList:
     return IdList(ids, tuple(notes))
 
 
+def spell_outer_spaces(workflow_id: str) -> str:
+    """Return an id as a file must have it, so that `parse_id_file` does not trim it."""
+    return re.sub(rf"^[{SPACES}]|[{SPACES}]\Z", lambda space: f"\\u{ord(space[0]):04x}", workflow_id)
+
+
 def _find_table(text: str, name: str) -> tuple[list[tuple[int, str]], list[str]] | None:
     """Return the id cells with their lines, and notes, if the text has a header row with several columns."""
     declared = _SEPARATOR_LINE.match(text)
@@ -106,9 +115,9 @@ def _find_table(text: str, name: str) -> tuple[list[tuple[int, str]], list[str]]
 def _read_single_column(text: str, name: str) -> list[tuple[int, str]]:
     cells: list[tuple[int, str]] = []
     for line, raw in enumerate(_SEPARATOR_LINE.sub("\n", text).split("\n"), 1):
-        cell = raw.strip(_SPACE + _DELIMITERS)  # a spreadsheet also writes its empty columns
+        cell = raw.strip(SPACES + _DELIMITERS)  # a spreadsheet also writes its empty columns
         if quoted := re.fullmatch(r'"((?:[^"]++|"")*+)"', cell):
-            cell = quoted[1].replace('""', '"').strip(_SPACE)
+            cell = quoted[1].replace('""', '"').strip(SPACES)
         elif re.search(r"[,;\t]", cell):
             raise UnreadableFileError(
                 name,
@@ -128,7 +137,7 @@ def _read_rows(text: str, delimiter: str, name: str) -> Iterator[Row]:
     line = 1
     try:
         for row in reader:
-            if any(cells := [cell.strip(_SPACE) for cell in row]):
+            if any(cells := [cell.strip(SPACES) for cell in row]):
                 yield line, cells
             line = reader.line_num + 1
     except csv.Error:  # an unclosed quote would otherwise swallow the rows after it
@@ -142,6 +151,7 @@ def _find_id_columns(row: list[str]) -> list[int]:
 
 
 def _unprotect(cell: str) -> str:
-    """Remove what an export has added so that a spreadsheet does not read the id as a formula or a number."""
+    """Remove what an export has added to keep the id from being read as a formula or a number, or trimmed."""
     text = re.fullmatch('="([^"]+)"', cell)
-    return text[1] if text else _FORMULA_GUARD.sub("", cell)
+    plain = text[1] if text else _FORMULA_GUARD.sub("", cell)
+    return _SPELT_SPACE.sub(lambda code: chr(int(code[0][2:], 16)), plain)

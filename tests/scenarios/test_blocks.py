@@ -88,10 +88,14 @@ def test_a_stale_form_does_not_lift_a_newer_block(shop):
         shop.run("w")
 
 
-def test_an_unknown_agent_gets_a_warning(shop):
+def test_an_unknown_agent_is_blocked_only_if_its_name_is_confirmed(shop):
     shop.run("w")
-    assert "check its spelling" in shop.decide(Action.BLOCK, "Bot").message
-    assert "check its spelling" not in shop.decide(Action.BLOCK, "bot, tenant a").message
+    refused = shop.decide(Action.BLOCK, "Bot")
+    assert (refused.outcome, "Did you mean 'bot'?" in refused.message) == (Outcome.REFUSED, True)
+    assert shop.decide(Action.BLOCK, "bot, tenant a").ok
+    assert shop.decide(Action.BLOCK, "next-bot", accept_risk=True).ok
+    with pytest.raises(WorkflowTurned):
+        shop.run("x", agent="next-bot")
 
 
 def test_a_blocked_service_refuses_a_job_once_and_runs_its_later_delivery(shop):

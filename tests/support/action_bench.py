@@ -132,6 +132,10 @@ class ActionBench:
         ids = {fact.workflow_id for fact in self.pipeline.all_facts()} - {""}
         return list(filter(None, map(self.status, ids)))
 
+    def names(self, kind):
+        field = {"tool": "tool_name", "agent": "agent_id"}.get(kind, "")
+        return [getattr(fact, field, "") for fact in self.pipeline.all_facts()]
+
     def dead_letter(self, dead_letter_id):
         return None
 

@@ -26,6 +26,10 @@ class SandboxState:
     def status(self, workflow_id: str) -> WorkflowEcho | None:
         return self._processor.statuses().get(workflow_id)
 
+    def names(self, kind: str) -> Sequence[str]:
+        """Return no names, so that a test can stop a tool or an agent before its first call."""
+        return ()
+
     def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
         return list(self._processor.statuses().values())
 

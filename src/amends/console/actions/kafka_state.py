@@ -65,6 +65,12 @@ class KafkaState:
     def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
         return self._table(self._statuses, self._settings.topics.workflows).rows()
 
+    def names(self, kind: str) -> Iterator[str]:
+        """Read the ledger only as far as the caller iterates. The commands check a lane against the topics."""
+        if field := {"tool": "tool_name", "agent": "agent_id"}.get(kind):
+            for record in read_topics(self._settings, [self._settings.topics.ledger]):
+                yield getattr(decode_ledger_entry(record).fact, field, "")
+
     def dead_letter(self, dead_letter_id: str) -> DeadLetterRow | None:
         lane, *numbers = dead_letter_id.rsplit(":", 2)
         if len(numbers) != 2 or not all(number.isdecimal() and len(number) < 19 for number in numbers):

@@ -49,6 +49,9 @@ class StoredState:
             {row.workflow_id: row for f in filters for row in self._store.statuses(f, limit=None).rows}.values()
         )
 
+    def names(self, kind: str) -> Sequence[str]:
+        return self._store.names(kind)
+
     def dead_letter(self, dead_letter_id: str) -> DeadLetterRow | None:
         return self._store.dead_letter(dead_letter_id)
 

@@ -35,6 +35,7 @@ from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.keeper import load_audit_topic
 from amends.console.store.audit.report import Report, ReportQuery
 from amends.console.store.rows import AuditRow, Case, PauseRow, WaitingUndo, WorkflowRow
+from amends.console.store.trimming import trim_filter
 from amends.console.views.decision_outcomes import UNVERIFIED
 from amends.console.views.lists.period import InvalidFilterError
 from amends.console.views.read_model import (
@@ -222,7 +223,7 @@ class KafkaBackend(Backend):
         return store
 
     def audit(self, query: AuditQuery, limit: int) -> Listing[AuditRow]:
-        page = self._audit_store.audit(query, limit=limit)
+        page = self._audit_store.audit(trim_filter(self._audit_store, query), limit=limit)
         return Listing(list(page.rows), None if page.next else len(page.rows))
 
     def audit_coverage(self) -> Coverage:
@@ -230,7 +231,7 @@ class KafkaBackend(Backend):
 
     def report(self, query: ReportQuery) -> Report:
         try:
-            return self._audit_store.report(query, time.time_ns() // 1_000_000)
+            return self._audit_store.report(trim_filter(self._audit_store, query), time.time_ns() // 1_000_000)
         except InvalidFilterError as error:
             raise Stop(str(error), USAGE) from None
 

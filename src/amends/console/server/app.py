@@ -9,6 +9,7 @@ from amends.console.api.install import install_api
 from amends.console.api.services import Services
 from amends.console.auth.install import protect
 from amends.console.server import health
+from amends.console.server.trimming import TrimQuery
 
 
 def create_app(services: Services, *, signing: bool = False, secret: bytes = b"", login_token: str = "") -> FastAPI:
@@ -24,6 +25,7 @@ def create_app(services: Services, *, signing: bool = False, secret: bytes = b""
     app.include_router(health.router)
     web.install_pages(app, services)
     install_api(app)
+    app.add_middleware(TrimQuery, services.store)  # the login, which is added later, runs first
     app.state.access = protect(
         app,
         services.settings,

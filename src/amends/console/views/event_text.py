@@ -43,7 +43,7 @@ from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW
 CHOICE_CHARACTERS_MAX = 500
 
 _STEP = {
-    StepStatus.REQUESTED: "is waiting for approval",
+    StepStatus.REQUESTED: "asked for approval",
     StepStatus.STARTED: "started",
     StepStatus.SUCCEEDED: "succeeded",
     StepStatus.FAILED: "failed with no effect",

@@ -26,6 +26,8 @@ class Notice:
     tone: str
     title: str
     text: str
+    workflow_id: str = ""  # the workflow of the decision that it confirms
+    at_ms: int = 0
 
 
 class Mailbox[T]:

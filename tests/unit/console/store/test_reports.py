@@ -26,7 +26,7 @@ from amends.schemas.attributes.undos import CALLBACK
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, WorkflowStatus
 from amends.schemas.topics import DAY_MS
-from amends.tools import KEY, compensable
+from amends.tools import KEY, compensable, irreversible
 
 
 def test_the_report_agrees_with_the_bank_after_retries_lost_answers_and_children(pipeline, open_store):
@@ -219,3 +219,21 @@ def test_a_later_report_defines_no_new_row_class(read):
     defined = _define_row.cache_info().misses
     store.report(ReportQuery(by=Grouping.DAY), 2_000_001)
     assert _define_row.cache_info().misses == defined
+
+
+@pytest.mark.parametrize(
+    ("action", "options", "lost"),
+    [("accept-harmless", {}, 0), ("accept-loss", {}, 1), ("accept-harmless", {"amount": "input.fee"}, 1)],
+)
+def test_a_call_that_destroyed_nothing_is_a_loss_only_if_it_cost_money(pipeline, open_store, action, options, lost):
+    bench, store = ActionBench(pipeline), open_store()
+    send = irreversible("mail.send", **options)(lambda fee: None)
+    with pipeline.failing(send, id="mailed"):
+        send(3)
+    (incident,) = bench.open_incidents("mailed")
+    request = ActionRequest(Action(action), Target.INCIDENT, incident.incident_id, "it can stay", accept_risk=True)
+    assert bench.service().perform(request, "ann").outcome is Outcome.WRITTEN
+    pipeline.work(10)
+    store.ingest(WorkflowTrees(pipeline).records())
+    total = store.report(ReportQuery(), pipeline.now_ms + 1).total
+    assert (total.count_calls("lost"), total.count_calls("at_risk")) == (lost, 0)

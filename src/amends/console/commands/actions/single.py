@@ -26,6 +26,7 @@ OptionalReason = Annotated[
 ]
 Tool = Annotated[str | None, typer.Option("--tool", help="The tool.")]
 Lane = Annotated[str | None, typer.Option("--lane", help="The lane.")]
+Unseen = Annotated[bool, typer.Option("--accept-risk", help="Go ahead although amends has no record of the name.")]
 
 pause_app = typer.Typer()
 resume_app = typer.Typer()
@@ -114,6 +115,7 @@ def _add_switch(app: typer.Typer, action: Action, help_text: str) -> None:
         tool: Tool = None,
         lane: Lane = None,
         reason: OptionalReason = "",
+        accept_risk: Unseen = False,
         by: By = None,
         dry_run: DryRun = False,
         yes: Yes = False,
@@ -124,8 +126,9 @@ def _add_switch(app: typer.Typer, action: Action, help_text: str) -> None:
             raise Stop("give either --tool or --lane. `amends incidents list --kind paused` shows the pauses", USAGE)
         require_reason_unless(reason, dry_run)
         with open_backend(kafka) as backend:
-            name = backend.spelling(NameKind.TOOL, tool) or backend.spelling(NameKind.LANE, lane) or ""
-            request = ActionRequest(action, Target.LANE if tool is None else Target.TOOL, name, reason)
+            name = tool or backend.spelling(NameKind.LANE, lane) or ""
+            target = Target.LANE if tool is None else Target.TOOL
+            request = ActionRequest(action, target, name, reason, accept_risk=accept_risk)
             act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
 
 
@@ -136,6 +139,7 @@ def _add_agent_switch(app: typer.Typer, action: Action, help_text: str) -> None:
         release: Annotated[str, typer.Option("--release", help="Only this release of it.")] = "",
         tenant: Annotated[str, typer.Option("--tenant", help="Only its workflows for this tenant.")] = "",
         reason: OptionalReason = "",
+        accept_risk: Unseen = False,
         by: By = None,
         dry_run: DryRun = False,
         yes: Yes = False,
@@ -144,7 +148,8 @@ def _add_agent_switch(app: typer.Typer, action: Action, help_text: str) -> None:
     ) -> None:
         require_reason_unless(reason, dry_run)
         with open_backend(kafka) as backend:
-            request = ActionRequest(action, Target.AGENT, name_block(agent, release, tenant), reason)
+            name = name_block(agent, release, tenant)
+            request = ActionRequest(action, Target.AGENT, name, reason, accept_risk=accept_risk)
             act(backend, request, backend.acting_name(by), dry_run=dry_run, yes=yes, as_json=as_json)
 
 

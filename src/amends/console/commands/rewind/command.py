@@ -14,6 +14,7 @@ from amends.console.cli.exit_codes import NEEDS_ATTENTION, USAGE, Stop
 from amends.console.cli.filters import ANY_SPELLING
 from amends.console.cli.options import AsJson, Kafka, Limit, duration_ms, since_ms
 from amends.console.cli.output import format_timestamp, limit_rows, show_csv_file, show_json, show_note, show_table
+from amends.console.client.decide import confirm
 from amends.console.client.impact_text import format_amounts
 from amends.console.client.interface import Listing
 from amends.console.client.messages import PAGE_MAX, NameKind
@@ -313,10 +314,12 @@ def resume(
 
 
 @app.command("stop")
-def stop(rewind_id: RewindId, by: By = None, as_json: AsJson = False, kafka: Kafka = None) -> None:
+def stop(rewind_id: RewindId, by: By = None, yes: Yes = False, as_json: AsJson = False, kafka: Kafka = None) -> None:
     """End a rewind permanently. Rollbacks that have begun go on."""
     with open_session(kafka, as_json=as_json) as session:
-        session.show(session.rewinds.stop(session.find(rewind_id).id, session.backend.acting_name(by)))
+        found = session.find(rewind_id)
+        confirm(f"A stopped rewind cannot be continued, unlike a paused one. Stop {found.id}?", yes=yes)
+        session.show(session.rewinds.stop(found.id, session.backend.acting_name(by)))
 
 
 @app.command("report")

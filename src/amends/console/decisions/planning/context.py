@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -29,6 +29,9 @@ class StateView(Protocol):
 
     def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
         """Return the status records that match, and possibly others."""
+
+    def names(self, kind: str) -> Iterable[str]:
+        """Return the names of the "tool", "lane" or "agent" kind that amends has seen, possibly with repeats."""
 
     def dead_letter(self, dead_letter_id: str) -> DeadLetterRow | None:
         """Return the dead letter at LANE:PARTITION:OFFSET."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from difflib import get_close_matches
 
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
 from amends.console.decisions.model import Action, ActionRequest
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RecordedDecision
 from amends.console.decisions.planning.plan import Conflict, Plan, RivalTest, lost_to
-from amends.console.views.read_model import WorkflowFilter
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL, INCIDENT_ID
 from amends.schemas.attributes.incidents import ACKNOWLEDGED_BY
 from amends.schemas.commands import Incident, IncidentState
@@ -74,13 +74,24 @@ def _plan_switch(request: ActionRequest, target: operator_actions.Target, contex
     if version < current or not version:
         raise Conflict(f"{what} has been {held} again since you saw it" if current % 2 else f"{what} is not {held}")
     consequence = _SWITCH_TEXTS[request.action].format(what)
-    if request.action is Action.BLOCK:
-        agent = agent_of_block(target.name)
-        if not any(each.agent_id == agent for each in context.state.statuses(WorkflowFilter(agent=agent))):
-            consequence += f" No recent workflow has the agent {agent!r}, so check its spelling."
-        if agent != target.name:
-            consequence += " A release or tenant must match exactly, so check that the next workflow is refused."
-    return Plan((event,), consequence, lambda other: _version(other) >= version, history_key(event), version=current)
+    name = agent_of_block(target.name) if request.action is Action.BLOCK else target.name
+    if name != target.name:
+        consequence += " A release or tenant must match exactly, so check that the next workflow is refused."
+    risk = _warn_if_unseen(target.kind, name, context) if pauses else ""
+    key = history_key(event)
+    return Plan((event,), consequence, lambda other: _version(other) >= version, key, version=current, risk=risk)
+
+
+def _warn_if_unseen(kind: str, name: str, context: Context) -> str:
+    """Return the risk of stopping a misspelt name while the intended one goes on, or "" if there is none."""
+    others = set[str]()
+    for each in context.state.names(kind):
+        if each == name:
+            return ""
+        others.add(each)
+    if nearest := get_close_matches(name, others - {""}, 1, cutoff=0):
+        return f"amends has no record of the {kind} {name!r}, so this stops nothing now. Did you mean {nearest[0]!r}?"
+    return ""
 
 
 def plan_breaker_reset(decision: IncidentDecision, incident: Incident, context: Context) -> Plan:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 
 from amends.console.views.times import format_timestamp
+from amends.schemas.inputs.id_files import spell_outer_spaces
 from amends.schemas.text import escape_line
 
 Cell = str | int | float | Decimal | None
@@ -26,7 +27,7 @@ def format_csv(columns: Sequence[str], rows: Iterable[Sequence[Cell]]) -> bytes:
     file = io.StringIO()
     writer = csv.writer(file)
     writer.writerow(map(_format_cell, columns))
-    writer.writerows(map(_format_cell, row) for row in rows)
+    writer.writerows(map(_format_cell, row, columns) for row in rows)
     return file.getvalue().encode("utf-8-sig")
 
 
@@ -35,7 +36,7 @@ def format_csv_time(at_ms: int | None) -> str:
     return format_timestamp(at_ms).partition(".")[0]
 
 
-def _format_cell(cell: Cell) -> str:
+def _format_cell(cell: Cell, column: str = "") -> str:
     match cell:
         case None:
             return ""
@@ -46,4 +47,6 @@ def _format_cell(cell: Cell) -> str:
         case int() | float():
             return str(cell)
         case _:
+            if column == "workflow_id":  # a rewind can read the file back
+                cell = spell_outer_spaces(cell)
             return _FORMULA_START.sub("'", escape_line(cell))

@@ -80,21 +80,22 @@ def show_lanes(request: Request, tool: str = "") -> Response:
     lanes = store.lanes()
     waiting = store.waiting_undos(limit=50)
     pauses = {pause.name: pause for pause in store.pauses() if pause.scope == Target.TOOL}
-    tools = sorted({tool.strip(), *pauses} - {""})
+    tools = sorted({tool, *pauses} - {""})
     return render_page(
         request,
         "lanes.html",
         lanes=[(lane, offered_actions(request, Target.LANE, lane.lane)) for lane in lanes],
         tools=[(name, pauses.get(name), offered_actions(request, Target.TOOL, name)) for name in tools],
         waiting=waiting,
+        known_tools=store.names("tool"),
     )
 
 
 @router.get("/blocks")
 def show_blocks(request: Request, agent: str = "", release: str = "", tenant: str = "") -> Response:
     blocks = _list_blocks(request)
-    if agent.strip():
-        blocks = {name_block(agent.strip(), release.strip(), tenant.strip()): ""} | blocks
+    if agent:
+        blocks = {name_block(agent, release, tenant): ""} | blocks
     return render_page(
         request,
         "blocks.html",

@@ -38,7 +38,7 @@ def _read_audit_filter(
     period: Dates, by: str = "", workflow: str = "", action: str = "", outcome: str = "", bulk: str = ""
 ) -> AuditQuery:
     dates = period.since_ms, period.until_ms
-    return AuditQuery(by or None, workflow or None, action or None, outcome or None, *dates, bulk.strip() or None)
+    return AuditQuery(by or None, workflow or None, action or None, outcome or None, *dates, bulk or None)
 
 
 def _read_report_filter(
