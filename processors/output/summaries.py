@@ -313,7 +313,9 @@ def list_lost_values(step: Step, contract: Contract | None) -> dict[str, str]:
     if not contract.undo.arguments and contract.attributes.get(WHOLE_STEP) == "yes":
         return {WHOLE_RESULT: "the call's whole result"}
     sources = contract.undo.arguments.items()
-    return {name: text for name, text in sources if find_reads(contract, text).output or "external_resource_ids" in text}
+    return {
+        name: text for name, text in sources if find_reads(contract, text).output or "external_resource_ids" in text
+    }
 
 
 def describe_values(sources: dict[str, str]) -> str:

@@ -146,7 +146,7 @@ def _decision_digest(event: Resolution) -> str:
         decision_label(event),
         event.version,
         event.attempts,
-        event.undo_arguments,
+        event.output_payload or event.undo_arguments,
         event.unread_offset,
         event.step_epoch,
         event.argument_digest,

@@ -279,7 +279,7 @@ class Sandbox:
         Args:
             decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone`,
                 `accept-loss`, `accept-harmless` or `undo-anyway`. For an approval request, `approve` or `reject`.
-            arguments: The undo's new arguments, for `edit-args`.
+            arguments: For `edit-args`, the undo's new arguments. For `present`, those that it needs from the result.
 
         Raises:
             ValueError: The decision does not apply. The message says why.

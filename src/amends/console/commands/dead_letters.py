@@ -27,6 +27,7 @@ from amends.console.cli.output import (
     truncate_text,
 )
 from amends.console.client.backend import open_backend
+from amends.console.client.incident_values import read_values, show_call
 from amends.console.client.interface import LEDGER
 from amends.console.commands.actions.bulk import add_bulk_command
 from amends.console.decisions.model import Action
@@ -110,6 +111,7 @@ def show_dead_letter(
     """Show a dead letter: the cause, what was tried, what to do, and the original bytes."""
     with open_backend(kafka) as backend:
         row = backend.dead_letter(dead_letter)
+        call = read_values(backend, backend.incident(row.incident_id)).call if row.incident_open else None
     if as_json:
         show_json(row)
         return
@@ -118,13 +120,16 @@ def show_dead_letter(
         letter = row.letter
         fields += [("workflow", letter.workflow_id), ("step", letter.step_id), ("tool", letter.tool_name)]
         fields += [("lane", letter.lane), ("attempts", letter.attempts_spent)]
-        fields += [("key", letter.key), ("arguments", explain_references(letter.arguments).decode(errors="replace"))]
+        arguments = explain_references(letter.arguments).decode(errors="replace")
+        fields += [("key", letter.key), ("arguments", "" if arguments == "{}" else arguments)]
         fields += [("last error", "" if letter.last_error in row.reason else simplify_error(letter.last_error))]
     fields += [("incident", row.incident_id), ("incident state", _STATES[row.incident_open])]
     fields += [("closed (UTC)", format_timestamp(row.closed_at_ms)), ("closed by", row.closed_by)]
     if row.letter is None or row.incident_open is False:  # otherwise the letter's text begins with the reason
         fields += [("reason", simplify_error(row.reason))]
     show_fields([*fields, *((f"error {name}", text) for name, text in row.errors if text != row.reason)])
+    if call is not None:
+        show_call(call, follow_up("ledger dump --payloads --workflow", row.key, kafka))
     if row.incident_open is False:
         show_title("Nothing is left to decide")
         show_text(f"Details: {follow_up('incidents show', row.incident_id[:8], kafka)}")

@@ -185,7 +185,12 @@ def resolve(
         typer.Option("--evidence", help="What supports the decision, such as a link or an id in the external service."),
     ] = "",
     arguments: Annotated[
-        str | None, typer.Option("--arguments", help="With edit-args: the undo's new arguments, as a JSON object.")
+        str | None,
+        typer.Option(
+            "--arguments",
+            help="A JSON object. With edit-args: the undo's new arguments. "
+            "With present: those that it needs from the lost result.",
+        ),
     ] = None,
     accept_risk: AcceptRisk = False,
     no_effect: Annotated[

@@ -32,7 +32,7 @@ def parse_request(fields: Mapping[str, str]) -> ActionRequest:
         version=int(version) if version else None,
         step_id=fields.get("step_id") or None,
         evidence=fields.get("evidence", ""),
-        arguments=fields.get("arguments"),
+        arguments=fields.get("arguments") or None,
         other_names=_is_checked(fields, "other_names"),
         no_effect=_is_checked(fields, "no_effect"),
         accept_risk=_is_checked(fields, "accept_risk"),

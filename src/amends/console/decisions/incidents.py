@@ -39,7 +39,7 @@ class IncidentDecision:
     by: str
     reason: str
     evidence: str = ""
-    arguments: bytes | None = None  # edit_args: a JSON object
+    arguments: bytes | None = None  # edit_args and present: a JSON object
     no_effect: bool = False  # retry: the operator confirms that no earlier attempt took effect
     other_names: bool = False  # edit_args: the names need not be those of the recorded undo
     forced: bool = False  # retry: run the undo although it was withheld, or others have changed its target
@@ -86,7 +86,8 @@ def build_resolutions(
         raise Refused("only retry takes --no-effect")
     if resolution.no_effect and incident.kind in (BREAKER_OPEN, "child_waits", "unknown"):
         raise Refused(f"an incident of kind {incident.kind!r} has no idempotency key: retry without --no-effect")
-    _check_argument_names(incident, resolution, entries)
+    if resolution.decision is Decision.EDIT_ARGS:
+        _check_argument_names(incident, resolution, entries)
     found = _build_events(incident, resolution, phase, entries, unread, now_ms)
     return [_apply_two_person_rule(event, incident) for event in found]
 
@@ -150,10 +151,10 @@ def _check_kind(incident: Incident, resolution: IncidentDecision) -> None:
 
 
 def _check_arguments(resolution: IncidentDecision) -> None:
-    if resolution.decision is not Decision.EDIT_ARGS:
-        if resolution.arguments is not None:
-            raise Refused(f"only {decision_cli_name(Decision.EDIT_ARGS)} takes arguments")
+    if resolution.arguments is None and resolution.decision is not Decision.EDIT_ARGS:
         return
+    if resolution.decision not in (Decision.EDIT_ARGS, Decision.PRESENT):
+        raise Refused("only edit-args and present take arguments")
     unfit = why_invalid_arguments(resolution.arguments)
     if unfit is not None:
         raise Refused(f"invalid undo arguments: {unfit} (--arguments takes a JSON object)")
@@ -172,7 +173,7 @@ def _check_argument_names(incident: Incident, resolution: IncidentDecision, entr
     if unknown := [repr(name) for name in given if name not in known]:
         raise Refused(
             f"the undo of {contract.tool_name} has no argument {' or '.join(unknown)}; its arguments are "
-            f"{', '.join(known)}. If the handler takes other names, add --other-names"
+            f"{', '.join(known)}. If the handler takes other names, use --other-names"
         )
 
 

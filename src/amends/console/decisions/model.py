@@ -90,7 +90,7 @@ class ActionRequest:
     version: int | None = None  # As in the `ActionOption` that the operator saw. None: the current one.
     step_id: str | None = None  # On a workflow: only the step with this id, or id prefix.
     evidence: str = ""
-    arguments: str | None = None  # edit-args: a JSON object
+    arguments: str | None = None  # A JSON object. edit-args: all of them. present: those from the lost result.
     other_names: bool = False  # edit-args: the names need not be those of the recorded undo
     no_effect: bool = False  # retry: the operator confirms that no earlier attempt took effect
     accept_risk: bool = False  # Go ahead although the option names a risk. The ledger records this.

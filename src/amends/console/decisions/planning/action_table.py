@@ -132,7 +132,7 @@ _ROWS = {
         label="It took effect",
         consequence="Records that {call} took effect. If its workflow is being rolled back, amends then undoes it.",
         inputs=_WITH_EVIDENCE,
-        on_incident=incident_plans.plan_decision,
+        on_incident=incident_plans.plan_present,
     ),
     Action.MARK_ABSENT: ActionRow(
         label="It had no effect",

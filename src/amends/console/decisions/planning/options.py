@@ -22,9 +22,10 @@ from amends.console.decisions.planning.second_person import needs_two
 from amends.console.decisions.planning.step_plans import STEP_ACTIONS, find_waiting_steps
 from amends.console.decisions.retry import find_retryable_incidents
 from amends.console.views.undo_arguments import explain_references
+from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import Step
 from amends.processors.model.step_queries import undo_arguments_for
-from amends.processors.output.summaries import find_sent_key
+from amends.processors.output.summaries import describe_values, find_sent_key, list_lost_values
 from amends.processors.steps.undo_attempts import shows_whether_undone
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution
@@ -113,8 +114,9 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
         row.role,
         row.inputs,
     )
+    arguments = "{}" if action is Action.EDIT_ARGS else None
     try:
-        plan = plan_request(replace(request, arguments="{}" if action is Action.EDIT_ARGS else None), context)
+        plan = plan_request(replace(request, arguments=arguments, accept_risk=True), context)  # as if filled in
     except Refused as refused:
         why = str(refused).removesuffix(NO_EFFECT_SUFFIX).removesuffix(".")
         is_name = why.startswith(getattr(refused, "first_by", "") or context.by or "\n")
@@ -138,11 +140,21 @@ def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[Actio
             label += ' (an "amends" entry refers to a large recorded value, and is not the value)'
         yield ActionInput("arguments", label, "json", True, _editable(arguments))
         yield _OTHER_NAMES
+    if action is Action.PRESENT and step is not None and history.workflow is not None:
+        yield from _ask_for_lost_values(history.workflow, step)
     if plan.risk:
         yield _ACCEPT_NAME if action in (Action.PAUSE, Action.BLOCK) else _ACCEPT_RISK
     is_one_retry = isinstance(plan.events[0], Resolution) and plan.events[0].step_id is not None
     if action is Action.RETRY and is_one_retry and step is not None and _may_need_new_key(step, history):
         yield _NO_EFFECT
+
+
+def _ask_for_lost_values(workflow: Workflow, step: Step) -> Iterator[ActionInput]:
+    if lost := list_lost_values(step, workflow.contract_of(step)):
+        label = f"What the undo needs from the call's result: {describe_values(lost)}"
+        yield ActionInput(
+            "arguments", label, "json", step.number in workflow.marked, json.dumps(dict.fromkeys(lost, ""))
+        )
 
 
 def _label_arguments(step: Step | None, history: RunHistory) -> str:

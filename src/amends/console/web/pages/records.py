@@ -49,4 +49,7 @@ def show_dead_letter(request: Request, dead_letter_id: str) -> Response:
     if row is None:
         raise HTTPException(404, f"There is no dead letter {dead_letter_id!r}. It may have expired.")
     options = offered_actions(request, Target.DEAD_LETTER, row.id)
-    return render_page(request, "dead_letter.html", row=row, options=options, explain_references=explain_references)
+    incident = services_of(request).store.incident(row.incident_id)
+    return render_page(
+        request, "dead_letter.html", row=row, incident=incident, options=options, explain_references=explain_references
+    )

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+from amends.integrations.catalog.rest.attribution import is_secret
 from amends.integrations.catalog.rest.resource import Resource
 from amends.integrations.catalog.service import Json
 from amends.integrations.outgoing.redaction import is_secret_name
@@ -53,11 +54,12 @@ def list_declarable(recorded: Json) -> list[str]:
 
 
 def find_recorded(of: Resource, step: Step) -> Json:
-    """Return the result of `record_headers` for a step. One of 0.5.0 may have sent any of the declared headers."""
+    """Return the result of `record_headers` for a step. After a lost response, only declared headers are known."""
     for image in (step.captured, step.written):
         if isinstance(image, dict) and RESPONSE in image:
             return dict(image[RESPONSE])
-    return dict.fromkeys(of.headers)
+    sent = step.input["headers"]
+    return {name: None if is_secret(sent.get(name)) else sent.get(name) for name in of.headers}
 
 
 def split_headers(of: Resource, recorded: Json) -> tuple[dict[str, str], list[str]]:

@@ -12,7 +12,8 @@ from jmespath.exceptions import JMESPathError
 
 from amends.integrations.catalog.leaves import list_leaves
 from amends.integrations.catalog.rest.headers import find_tenant_names
-from amends.integrations.catalog.rest.resource import PARAMETER, Resource
+from amends.integrations.catalog.rest.resource import PARAMETER, Resource, Search
+from amends.integrations.catalog.service import Json
 from amends.integrations.outgoing.redaction import is_query_credential, is_secret_name
 from amends.tools.contracts.url_patterns import parse_url_pattern
 from amends.tools.definition.options import refuse_unknown
@@ -50,6 +51,9 @@ class ResourceOptions(TypedDict):
         actions: The POSTs below an object's URL that are undone completely by writing some fields back, with those
             fields, as in `{close: [state]}`.
         send_whole: Whether a restore must send all fields, because an update clears those that it leaves out.
+        search: How to find the object of a create whose response was lost, as in `{url: "/contacts?ref={key}",
+            key_field: ref}`. amends adds the call's key to its body, as the field `key_field`. `items` selects the
+            list from the response. With `proves_absence: true`, an empty list means that nothing was created.
         create: Further options for the `request` of a create, such as `key_header` or `existed_when`.
         redact: Further names of secret fields.
         keep: The names of fields that only look secret.
@@ -66,6 +70,7 @@ class ResourceOptions(TypedDict):
     soft_delete: NotRequired[Mapping[str, Any]]
     actions: NotRequired[Mapping[str, Sequence[str]]]
     send_whole: NotRequired[bool]
+    search: NotRequired[Mapping[str, Any]]
     create: NotRequired[Mapping[str, Any]]
     redact: NotRequired[Sequence[str]]
     keep: NotRequired[Sequence[str]]
@@ -103,13 +108,21 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
                 f"{at(option)}: {text!r:.100} must be a JMESPath expression, such as user.id."
             ) from None
 
-    def reference(given: object) -> tuple[str, str]:
+    def listing(option: str, given: object, *other_keys: str) -> tuple[str, str]:
         if isinstance(given, str):
             given = {"url": given}
-        each = require_mapping(at("referenced_by"), given, ("url", "items"))
-        url = path("referenced_by", each.get("url"))
-        items = expression("referenced_by", each["items"]) if "items" in each else ""
+        each = require_mapping(at(option), given, ("url", "items", *other_keys))
+        url = path(option, each.get("url"))
+        items = expression(option, each["items"]) if "items" in each else ""
         return url, items
+
+    def search(given: Json) -> Search:
+        url, items = listing("search", given, "key_field", "proves_absence")
+        is_complete = "{key}" in url and _is_names([given.get("key_field")])
+        require("search", is_complete, 'must be like {url: "/contacts?ref={key}", key_field: ref}')
+        is_plain = options.get("create", {}).keys().isdisjoint(("key_header", "existed_when"))
+        require("search", is_plain, "cannot serve a create with `key_header` or `existed_when`")
+        return Search(url, items, given["key_field"], given.get("proves_absence") is True)
 
     require("", _NAME.fullmatch(name), "must be named after its connection and its kind, such as crm.contact")
     for option in options:  # one at a time, so that the error has the option's own line
@@ -157,7 +170,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
         path("collection", listed.text),
         item,
         id_path=tuple(nested[0][1:-1].split(".")) if nested else (names[-1],),
-        referenced_by=tuple(map(reference, options["referenced_by"])),
+        referenced_by=tuple(listing("referenced_by", each) for each in options["referenced_by"]),
         ignore=texts("ignore"),
         as_sent={field: expression("as_sent", text) for field, text in as_sent.items()},
         envelope=options.get("envelope", ""),
@@ -170,6 +183,7 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
         key_header=str(options.get("create", {}).get("key_header", "")).lower(),
         soft_delete=soft_delete,
         actions=actions,
+        search=search(require_mapping(at("search"), options["search"])) if "search" in options else None,
     )
 
 
