@@ -37,6 +37,7 @@ from amends.schemas.rules.approvals import is_withdrawal
 from amends.schemas.rules.incident_decisions import decision_word, is_probe_request
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
+from amends.schemas.rules.record_names import declared_ids
 from amends.schemas.rules.threads import parse_report
 from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW
 
@@ -168,8 +169,8 @@ def _step(event: StepEvent, tools: Mapping[str, str]) -> str:
     what = "was declined, so its approval request is withdrawn" if is_withdrawn else _STEP[event.status]
     line = f"{tools.get(event.step_id, event.tool_name)} {what}"
     line += _ORIGIN.get(event.origin, "")
-    if event.external_resource_ids:
-        line += " (" + ", ".join(f"{name}={value}" for name, value in event.external_resource_ids.items()) + ")"
+    if ids := declared_ids(event.external_resource_ids):
+        line += " (" + ", ".join(f"{name}={value}" for name, value in ids.items()) + ")"
     return line + _because(event.error)
 
 

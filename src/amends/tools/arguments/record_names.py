@@ -81,7 +81,7 @@ def name_output(
             for key, id in islice(_list_keys(name, value), NAMES_MAX):
                 is_sole_argument = len(arguments) == 1 and key == name
                 if is_sole_argument or is_id_name(key) or is_id_name(text) or is_id(id):
-                    found.append((key, id))
+                    found.append((key.removeprefix("output."), id))  # a request's placeholder is its own name
     return _build_names(FROM_OUTPUT, found, secrets)
 
 

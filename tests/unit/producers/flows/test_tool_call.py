@@ -310,7 +310,7 @@ def test_a_secret_is_not_in_a_recorded_error() -> None:
 def test_resource_ids_of_a_recorded_step_are_on_its_outcome() -> None:
     world = FlowDriver(body=Returned(Reported({"id": "ch_1"}, {"charge": "ch_1"})))
     world.drive(call_flow(call(), TERMS))
-    assert world.steps()[-1].external_resource_ids == {"charge": "ch_1"}
+    assert world.steps()[-1].external_resource_ids == {"charge": "ch_1", "output:charge": "ch_1"}
     assert world.steps()[-1].output_payload == b'{"id":"ch_1"}'
 
 
