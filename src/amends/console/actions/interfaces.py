@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from amends.console.decisions.model import Bulk, BulkFilter, Position
+from amends.console.decisions.planning.bulk import ExplainLanes
 from amends.console.decisions.planning.context import StateView
 from amends.console.views.effects.footprint import RunId
 from amends.kafka.errors import KafkaFault
@@ -45,7 +46,7 @@ class Rollbacks(Protocol):
         """Return why `by` may not roll back some of these runs alone, and count the others against the limits."""
 
     def warn(self, run: RunId) -> str: ...
-    def preview(self, wanted: BulkFilter, by: str) -> Bulk: ...
+    def preview(self, wanted: BulkFilter, by: str, explain_lanes: ExplainLanes) -> Bulk: ...
     def run(self, bulk_id: str, by: str, reason: str, login: str) -> Bulk: ...
     def follow(self, bulk_id: str) -> Bulk: ...
 

@@ -30,6 +30,7 @@ from amends.console.decisions.model import (
 )
 from amends.console.decisions.planning import bulk as bulk_rules
 from amends.console.decisions.planning.action_table import ACTIONS
+from amends.console.decisions.planning.bulk import ExplainLanes, allow_all_lanes
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import build_breaker_reset
 from amends.console.decisions.planning.dispatch import plan_request, require_author, require_text
@@ -100,7 +101,14 @@ class ActionService:
     def options(self, target: Target, id: str, by: str = "") -> list[ActionOption]:
         """Return the actions that can be taken on a subject, from the last known state."""
         self._state.poll()
-        return list_options(target, id, self._context(by))
+        return [self._admit_option(each, by) for each in list_options(target, id, self._context(by))]
+
+    def _admit_option(self, option: ActionOption, by: str) -> ActionOption:
+        """Mark a rollback as unavailable if it needs a second operator."""
+        if option.action is not Action.UNDO or option.unavailable or option.version is None:
+            return option
+        run = option.id, option.version
+        return replace(option, unavailable=self._rollbacks.admit([run], by, dry_run=True).get(run, ""))
 
     def perform(self, request: ActionRequest, by: str, *, dry_run: bool = False) -> ActionResult:
         """Carry out one action. Bad input and Kafka failures are reported in the result."""
@@ -127,12 +135,14 @@ class ActionService:
         planners = [partial(plan, request) for request in requests]
         return self._carry_out(planners, workflows, by, dry_run=dry_run)
 
-    def preview(self, action: Action, filter: BulkFilter, by: str) -> Bulk:
+    def preview(
+        self, action: Action, filter: BulkFilter, by: str, explain_lanes: ExplainLanes = allow_all_lanes
+    ) -> Bulk:
         """Freeze the members that match a filter now. Nothing is written. Raises Refused or KafkaFault."""
         if action is Action.UNDO:
-            return self._rollbacks.preview(filter, by)
+            return self._rollbacks.preview(filter, by, explain_lanes)
         self._state.refresh()
-        members = bulk_rules.select_members(action, filter, self._context(by))
+        members = bulk_rules.select_members(action, filter, self._context(by), explain_lanes)
         bulk = Bulk(secrets.token_hex(12), action, filter, ACTIONS[action].in_bulk, (), 0)
         bulk = bulk_rules.with_members(bulk, members)
         self._bulks.add(bulk, self.clock())
@@ -309,7 +319,9 @@ class ActionService:
         }
         refused = self._rollbacks.admit(set(runs.values()), by, dry_run=dry_run) if runs else {}
         results = {
-            number: ActionResult(Outcome.REFUSED, refused[run]) for number, run in runs.items() if run in refused
+            number: ActionResult(Outcome.REFUSED, f"Nothing was written. {refused[run]}")
+            for number, run in runs.items()
+            if run in refused
         }
         for number, plan in enumerate(planned):
             if isinstance(plan, Plan) and number in runs:

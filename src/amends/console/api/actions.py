@@ -99,7 +99,7 @@ def preview_bulk(console: Console, who: Operator, body: BulkPreview) -> Reply[Bu
 
     Needs the operator role.
     """
-    bulk = console.actions.preview(body.action, body.filter, who.acting_name(body.by))
+    bulk = console.actions.preview(body.action, body.filter, who.acting_name(body.by), who.explain_lanes)
     return Reply(data=bulk, state=current_state(console))
 
 

@@ -1,7 +1,8 @@
 """The one check that keeps a role which is limited to some lanes from acting outside them.
 
 The access rule of every write calls it, for pages and the API alike. It finds the lanes of what the request names. A
-route that it does not know has no lane, and so needs an unlimited role.
+route that it does not know has no lane, and so needs an unlimited role. A page asks the same functions before it shows
+a form, and a preview skips what they would refuse.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from amends.console.decisions.model import Action, ActionOption, MemberState, Ta
 from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.workflow_plans import find_run
-from amends.console.rewind.model import RewindStatus, is_included
+from amends.console.rewind.model import is_included, root_run
+from amends.console.rewind.selection import list_lanes
 from amends.console.views.effects.footprint import RunId
 from amends.kafka.errors import KafkaFault
 from amends.schemas.rules.incident_decisions import PAUSED_KIND
@@ -42,37 +44,48 @@ async def require_own_lanes(request: Request, who: Identity) -> None:
     subjects = await _read_subjects(request) if path in ("/actions", "/actions/batch") else None
     console = services_of(request)
 
-    def check() -> None:
+    def explain() -> str:
         console.rewinds.runs.state.refresh()
-        if subjects is None and Permission.OPERATE in who.lanes:
-            who.require_lanes(Permission.OPERATE, _find_route_lanes(console, path, request.path_params, who))
-        for subject in subjects or ():
-            _require_subject(console, who, *subject)
+        if subjects is None:
+            return _explain_route(request, who)
+        return next(filter(None, (_explain_subject(console, who, *each) for each in subjects)), "")
 
     try:
-        await run_in_threadpool(check)
-    except AccessDenied as denied:
-        remedy = " Or select only what lies in your lanes." if subjects is None else ""
-        raise AccessDenied(f"Nothing was changed. {denied}{remedy}") from None
+        why = await run_in_threadpool(explain)
     except Refused as unknown:
         raise AccessDenied(str(unknown), 404, "not_found") from None
     except KafkaFault as fault:
         raise AccessDenied(f"Nothing was written: {fault}", 503, "not_written") from None
+    if why:
+        raise AccessDenied(f"Nothing was changed. {why}")
+
+
+def explain_page(request: Request, who: Identity) -> str:
+    """Return why the caller's lanes do not cover the rewind or bulk action of a page, or "" if they do."""
+    try:
+        return _explain_route(request, who)
+    except Refused as unknown:
+        return str(unknown)
+
+
+def _explain_route(request: Request, who: Identity) -> str:
+    if Permission.OPERATE not in who.lanes:
+        return ""
+    return who.explain_lanes(_find_route_lanes(services_of(request), request.path_params, who))
 
 
 def limit_option(console: Services, who: Identity, option: ActionOption) -> ActionOption:
     """Return an option that is marked as unavailable if the caller's lanes do not cover it."""
     try:
-        _require_subject(console, who, option.action, option.target, option.id)
-    except (AccessDenied, Refused) as denied:
-        return replace(option, unavailable=str(denied))
-    return option
+        why = _explain_subject(console, who, option.action, option.target, option.id)
+    except Refused as unknown:
+        why = str(unknown)
+    return replace(option, unavailable=why or option.unavailable)
 
 
-def _require_subject(console: Services, who: Identity, action: Action, target: Target, id: str) -> None:
+def _explain_subject(console: Services, who: Identity, action: Action, target: Target, id: str) -> str:
     permission = permission_for(action)
-    if permission in who.lanes:
-        who.require_lanes(permission, find_lanes(console, target, id))
+    return who.explain_lanes(find_lanes(console, target, id), permission) if permission in who.lanes else ""
 
 
 def permission_for(action: Action) -> Permission:
@@ -80,9 +93,9 @@ def permission_for(action: Action) -> Permission:
 
 
 async def read_fields(request: Request) -> dict[str, str]:
-    """Return a form's fields. Ids travel in the query, because browsers rewrite line breaks in form fields."""
+    """Return a form's fields, trimmed. Ids travel in the query, because browsers rewrite line breaks in form fields."""
     form = await request.form()
-    return {**{name: value for name, value in form.items() if isinstance(value, str)}, **request.query_params}
+    return {**{name: value.strip() for name, value in form.items() if isinstance(value, str)}, **request.query_params}
 
 
 async def _read_subjects(request: Request) -> list[Subject]:
@@ -95,7 +108,7 @@ async def _read_subjects(request: Request) -> list[Subject]:
         raise AccessDenied("The request names no valid action, target and id.", 422, "refused") from None
 
 
-def _find_route_lanes(console: Services, path: str, ids: Mapping[str, str], who: Identity) -> Collection[str]:
+def _find_route_lanes(console: Services, ids: Mapping[str, str], who: Identity) -> Collection[str]:
     if "incident_id" in ids:
         return find_lanes(console, Target.INCIDENT, ids["incident_id"])
     id = ids.get("rewind_id") or ids.get("bulk_id")
@@ -106,13 +119,11 @@ def _find_route_lanes(console: Services, path: str, ids: Mapping[str, str], who:
         lanes = {lane for each in chosen for lane in find_lanes(console, Target.INCIDENT, each)}
         return lanes or who.lanes[Permission.OPERATE]  # with no member left, it writes nothing
     rewind = console.rewinds.get(id)
-    is_own_preview = rewind.status is RewindStatus.PREVIEW and rewind.created_by == who.name
-    if is_own_preview and path.endswith("/leave-out"):  # that is how other teams' workflows are taken out
-        return who.lanes[Permission.OPERATE]
-    if rewind.is_interrupted and rewind.started_by == who.name:  # it has lost its members, and can only be dismissed
-        return who.lanes[Permission.OPERATE]
     members = filter(is_included, console.rewinds.members(id, limit=None).rows)
-    return _find_run_lanes(console, {(each.workflow_id, each.workflow_offset) for each in members})
+    lanes = _find_run_lanes(console, set(map(root_run, members)))
+    if not lanes and who.name in (rewind.created_by, rewind.started_by):  # its members are all left out, or lost
+        return who.lanes[Permission.OPERATE]
+    return lanes
 
 
 def find_lanes(console: Services, target: Target, id: str) -> set[str]:
@@ -141,11 +152,4 @@ def find_lanes(console: Services, target: Target, id: str) -> set[str]:
 def _find_run_lanes(console: Services, roots: set[RunId]) -> set[str]:
     """Return the lanes of the calls of some runs and of their descendants."""
     trees = console.rewinds.runs.read_trees(roots)
-    lanes = set() if trees.keys() == roots else {NO_LANE}
-    for tree in trees.values():
-        known = {workflow_id for workflow_id, _ in tree}
-        for run in tree.values():
-            lanes.update(call.lane for call in run.calls)
-            if run.is_running or not known.issuperset(run.children):  # it may have calls in any lane
-                lanes.add(NO_LANE)
-    return lanes
+    return {lane for root in roots for lane in list_lanes(trees.get(root, {}))}

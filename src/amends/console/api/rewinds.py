@@ -49,7 +49,7 @@ def preview_rewind(console: Console, who: Operator, body: RewindPreview) -> Repl
 
     The selection needs `since_ms` or `ids`. The status is 503 while the console is behind. Needs the operator role.
     """
-    rewind = console.rewinds.preview(body.selection, who.acting_name(body.by))
+    rewind = console.rewinds.preview(body.selection, who.acting_name(body.by), who.explain_lanes)
     return Reply(data=rewind, state=current_state(console))
 
 

@@ -66,15 +66,17 @@ class Identity:
                 "Nothing was changed."
             )
 
-    def require_lanes(self, permission: Permission, lanes: Collection[str]) -> None:
-        """Raise `AccessDenied` unless a limited permission covers all of a subject's lanes. "" stands for no lane."""
+    def explain_lanes(self, lanes: Collection[str], permission: Permission = Permission.OPERATE) -> str:
+        """Return why a permission does not cover a subject's lanes, or "" if it does. The lane "" stands for none."""
+        if permission not in self.lanes:
+            return ""
         others = {lane for lane in lanes or [""] if not lane or lane not in self.lanes[permission]}
         if not others:
-            return
+            return ""
         subject = f"the lane {', '.join(sorted(others))}"
         if "" in others:
             subject = "an agent, a running workflow or something without a known lane"
-        raise AccessDenied(
+        return (
             f"{self.name} may act only in the lane {', '.join(self.lanes[permission])}, and this concerns {subject}. "
             "Ask a colleague whose role covers it."
         )

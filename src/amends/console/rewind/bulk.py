@@ -15,14 +15,14 @@ from dataclasses import replace
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, Bulk, BulkFilter, BulkMember, MemberState
 from amends.console.decisions.planning.action_table import ACTIONS
-from amends.console.decisions.planning.bulk import MEMBERS_MAX, select_runs, with_members
+from amends.console.decisions.planning.bulk import MEMBERS_MAX, ExplainLanes, select_runs, with_members
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.rollback import RollbackTarget
 from amends.console.rewind.control import Rollbacks
 from amends.console.rewind.model import ENDED, Member, MemberStatus, Rewind, RewindStatus, Selection, SkipCause
 from amends.console.rewind.preview import build_members
 from amends.console.rewind.progress import IN_PROGRESS, count_begun
-from amends.console.rewind.selection import Candidate, read_ends, scan_others
+from amends.console.rewind.selection import Candidate, read_ends, scan_others, skip_other_lanes
 from amends.console.store.runs.footprints import RunRow
 from amends.console.views.effects.footprint import RunId, RunTree
 from amends.schemas.text import format_count
@@ -50,7 +50,7 @@ class BulkRollbacks:
     def warn(self, run: RunId) -> str:
         return self._service.runs.warn(run)
 
-    def preview(self, wanted: BulkFilter, by: str) -> Bulk:
+    def preview(self, wanted: BulkFilter, by: str, explain_lanes: ExplainLanes) -> Bulk:
         source = self._service.runs
         now_ms = self._service.clock()
         source.state.refresh()
@@ -62,6 +62,7 @@ class BulkRollbacks:
             )
         trees = source.read_trees(run.instance for run, why in selected if not why)
         candidates = [_as_candidate(run, trees.get(run.instance, {})) for run, why in selected if not why]
+        candidates = skip_other_lanes(candidates, explain_lanes)
         notices = list[str]()
         evicted = None  # how many matches the processors no longer hold, which only a read model knows
         read_to = dict[str, int]()

@@ -108,10 +108,13 @@ class Rollbacks:
         return self._with_obstacles(rewind)
 
     def _complete_preview(self, rewind: Rewind, members: list[Member], by: str) -> Rewind:
-        rewind = self._limits.with_counted(with_preview(rewind, members), members)
+        return self.as_seen_by(self._limits.with_counted(with_preview(rewind, members), members), by, members)
+
+    def as_seen_by(self, preview: Rewind, by: str, members: Sequence[Member] = ()) -> Rewind:
+        """Return a preview that says whether `by` would need a second operator now. `members` replace the stored."""
         recent = self._rewinds.started_since(self.clock() - ALONE_WITHIN_MS)
-        why = self._explain_awaited(rewind.id, members) or self._limits.explain(rewind, by, recent)
-        return with_message(replace(rewind, second_person=why))
+        awaited = self._explain_awaited(preview.id, members or self._rewinds.all_members(preview.id))
+        return with_message(replace(preview, second_person=awaited or self._limits.explain(preview, by, recent)))
 
     def _explain_awaited(self, rewind_id: str, members: Sequence[Member]) -> str:
         awaited = self._find_members(lambda each: each.status is RewindStatus.NEEDS_SECOND and each.id != rewind_id)
@@ -160,7 +163,7 @@ class Rollbacks:
                 why = self._rewinds.count_single(single, since_ms, explain)
             if why:
                 refused |= dict.fromkeys(alone, f"{why} Start a rewind instead, which a second operator can confirm.")
-        return {run: f"Nothing was written. {why}" for run, why in refused.items()}
+        return refused
 
     def get(self, rewind_id: str) -> Rewind:
         """Return a rewind. This reads few rows, so it can be polled."""

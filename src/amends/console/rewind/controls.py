@@ -17,7 +17,7 @@ from decimal import Decimal
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Activity
 from amends.console.decisions.planning.plan import Conflict
-from amends.console.decisions.planning.second_person import TOKEN_PREFIX
+from amends.console.decisions.planning.second_person import NOT_A_PERSON, TOKEN_PREFIX
 from amends.console.rewind.limits import total_for_limits
 from amends.console.rewind.model import Member, Rewind, RewindStatus
 from amends.console.rewind.progress import BEGUN, count_begun
@@ -54,6 +54,17 @@ def require_limit(limit: int | None) -> None:
         raise Refused(f"the number of workflows to try must be at least 1, not {limit}")
 
 
+def refuses_token(rewind: Rewind, by: str, second_person: str) -> bool:
+    """Return whether `by` is a token that would be one of a rewind's two people."""
+    # A token may start a bulk rollback above the limits, because that stops the running workflows at once.
+    is_rewind_above_limits = bool(second_person) and rewind.filter is None
+    return by.startswith(TOKEN_PREFIX) and (is_rewind_above_limits or _awaits_confirmation(rewind))
+
+
+def _awaits_confirmation(rewind: Rewind) -> bool:
+    return rewind.status is RewindStatus.NEEDS_SECOND and not rewind.started_by.startswith(TOKEN_PREFIX)
+
+
 def start(
     rewind: Rewind, version: int, by: str, reason: str, limit: int | None, second_person: str, now_ms: int
 ) -> Rewind:
@@ -70,17 +81,13 @@ def start(
         return rewind
     if not rewind.count:
         raise Refused("there is nothing to rewind: no workflow matches, or each is skipped or left out")
-    is_waiting = rewind.status is RewindStatus.NEEDS_SECOND
-    is_confirmation = is_waiting and not rewind.started_by.startswith(TOKEN_PREFIX)
-    if is_waiting and not is_confirmation:  # the first person takes the token's place
+    is_confirmation = _awaits_confirmation(rewind)
+    if rewind.status is RewindStatus.NEEDS_SECOND and not is_confirmation:  # the first person takes the token's place
         reason = reason or rewind.reason
         second_person = rewind.second_person
-    # A token may start a bulk rollback above the limits, because that stops the running workflows at once.
-    is_rewind_above_limits = bool(second_person) and rewind.filter is None
-    needs_person = is_confirmation or is_rewind_above_limits
-    if by.startswith(TOKEN_PREFIX) and needs_person:
+    if refuses_token(rewind, by, second_person):
         why = second_person or rewind.second_person
-        raise Refused(f"Nothing was written. {why} So it needs two people, and an API token is not a person.")
+        raise Refused(f"Nothing was written. {why} So it needs two people. {NOT_A_PERSON}")
     running = replace(_with_all_remaining(rewind), status=RewindStatus.RUNNING, started_at_ms=now_ms, is_idle=False)
     if is_confirmation:
         if is_same_person(by, rewind.started_by):

@@ -70,6 +70,7 @@ class SkipCause(StrEnum):
     INTERLEAVED = "interleaved"
     OTHER_ROLLBACK = "other-rollback"
     CHANGED = "changed"
+    OTHER_LANE = "other-lane"
 
 
 OTHER_ROLLBACK_RISK = "changes a record that it overwrote, so its undo could restore a wrong value."
@@ -92,6 +93,7 @@ SKIP_TEXTS = {
     SkipCause.INTERLEAVED: "It and another workflow overwrote records in turns, so neither order restores them all.",
     SkipCause.OTHER_ROLLBACK: f"Another rollback {OTHER_ROLLBACK_RISK} {OTHER_ROLLBACK_ADVICE}",
     SkipCause.CHANGED: "It, or a newer workflow that it waits for, has changed since the preview. Preview it again.",
+    SkipCause.OTHER_LANE: "It is running or has calls outside the lanes of the operator who made this preview.",
 }
 
 

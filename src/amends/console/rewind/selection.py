@@ -11,11 +11,12 @@ selected.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from math import inf
 
 from amends.console.decisions.incidents import Refused
+from amends.console.decisions.planning.bulk import ExplainLanes
 from amends.console.decisions.planning.dispatch import require_text
 from amends.console.rewind.model import MEMBERS_MAX, LaterUse, Selection, SkipCause
 from amends.console.store import Store
@@ -185,6 +186,25 @@ def _find_cause(tree: RunTree, unselected: SkipCause | None, *, is_whole: bool) 
         (not list_unsettled(tree), SkipCause.NO_EFFECTS),
     )
     return unselected or next((cause for applies, cause in checks if applies), None)
+
+
+def list_lanes(tree: RunTree) -> set[str]:
+    """Return the lanes that a run's rollback can affect. "" stands for a lane that is not known."""
+    known = {workflow_id for workflow_id, _ in tree}
+    lanes = set[str]()
+    for run in tree.values():
+        lanes.update(call.lane for call in run.calls)
+        if run.is_running or not known.issuperset(run.children):  # it may have calls in any lane
+            lanes.add("")
+    return lanes or {""}
+
+
+def skip_other_lanes(candidates: Sequence[Candidate], explain_lanes: ExplainLanes) -> list[Candidate]:
+    """Return the candidates, with those skipped that the operator may not roll back."""
+    return [
+        replace(each, cause=SkipCause.OTHER_LANE) if not each.cause and explain_lanes(list_lanes(each.tree)) else each
+        for each in candidates
+    ]
 
 
 def scan_others(

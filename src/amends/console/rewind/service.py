@@ -10,6 +10,7 @@ from amends.console.actions.interfaces import Ledger
 from amends.console.actions.service import wall_ms
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Activity
+from amends.console.decisions.planning.bulk import ExplainLanes, allow_all_lanes
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.rewind import controls
 from amends.console.rewind.control import Rollbacks, require_name
@@ -25,6 +26,7 @@ from amends.console.rewind.selection import (
     read_retention,
     require_valid,
     scan_others,
+    skip_other_lanes,
 )
 from amends.console.settings import ConsoleSettings
 from amends.console.store import Store
@@ -48,7 +50,7 @@ class RewindService(Rollbacks):
         super().__init__(StoredRuns(store), ledger, limits, clock, store.database, secret)
         self._store = store
 
-    def preview(self, selection: Selection, by: str) -> Rewind:
+    def preview(self, selection: Selection, by: str, explain_lanes: ExplainLanes = allow_all_lanes) -> Rewind:
         """Freeze the workflows that match a selection now. Nothing is written to the ledger."""
         require_name(by)
         require_valid(selection)
@@ -58,6 +60,7 @@ class RewindService(Rollbacks):
         notices = list_notices(selection, retention, self._store.freshness().unreadable)
         with self._store.reading_runs() as runs:
             candidates, unknown = find_candidates(runs, selection, retention)
+            candidates = skip_other_lanes(candidates, explain_lanes)
             members = build_members(candidates, unknown, scan_others(runs, candidates, notices), now_ms)
             read_to = read_ends(runs)
         # Naming a member's records takes a replay, so only the first members get names.

@@ -40,6 +40,9 @@ class Teams(RewindBench):
     def post(self, group, path, body, **options):
         return self.http.post(path, json=body, headers={"X-User": group, "X-Groups": group}, **options)
 
+    def page(self, group, path):
+        return self.http.get(path, headers={"X-User": group, "X-Groups": group}).text
+
     def act(self, group, action, target, id):
         return self.post(group, "/api/v1/actions", {"action": action, "target": target, "id": id, "reason": "r"})
 
@@ -100,16 +103,41 @@ def test_a_child_in_another_lane_a_call_without_one_and_a_block_need_an_unlimite
     assert teams.act("shop-team", "undo", "workflow", "own").is_success
 
 
-def test_a_rewind_starts_once_the_other_teams_workflows_are_left_out(teams):
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [("rewinds", {"selection": {"ids": ["own", "other"]}}), ("bulk", {"action": "undo", "filter": {"agent": "bad"}})],
+)
+def test_a_rollbacks_preview_skips_the_other_teams_workflows(teams, path, body):
     teams.run("own")
     teams.run("other", (teams.note, "other"))
-    preview = teams.post("shop-team", "/api/v1/rewinds", {"selection": {"ids": ["own", "other"]}}).json()["data"]
-    path = f"/api/v1/rewinds/{preview['id']}"
-    assert teams.post("shop-team", f"{path}/start", {"version": 1, "reason": "r"}).status_code == 403
-    assert teams.post("shop-team", f"{path}/leave-out", {"workflow_ids": ["other"]}).is_success
-    assert teams.post("shop-team", f"{path}/start", {"version": 2, "reason": "r"}).is_success
+    whole, own = (teams.post(group, f"/api/v1/{path}", body).json()["data"] for group in ("sre", "shop-team"))
+    assert (whole["count"], own["count"]) == (2, 1)
+    assert "outside the lanes" in teams.page("shop-team", f"/rewinds/{own['id']}")
+    refused = teams.page("shop-team", f"/rewinds/{whole['id']}")
+    assert "may act only in the lane shop" in refused
+    assert 'name="reason"' not in refused
+
+    def change(rewind, what, **body):
+        return teams.post("shop-team", f"/api/v1/rewinds/{rewind['id']}/{what}", body).status_code
+
+    assert change(whole, "start", version=1, reason="r") == 403
+    assert change(own, "leave-out", workflow_ids=["own"]) == 200
+    assert change(own, "leave-out", put_back=["own", "other"]) == 200
+    assert change(own, "start", version=3, reason="r") == 200
     teams.settle(teams.services.rewinds)
     assert teams.bank.refunds == {"own": 1}
+
+
+def test_a_bulk_preview_skips_the_other_teams_incidents(teams):
+    teams.fail_refund()
+    body = {"action": "retry", "filter": {}}
+    own, other = (teams.post(group, "/api/v1/bulk", body).json()["data"] for group in ("shop-team", "crm-team"))
+    assert (own["count"], other["count"]) == (1, 0)
+    assert "only in the lane crm" in other["members"][0]["note"]
+    assert 'name="reason"' in teams.page("shop-team", f"/bulk/{own['id']}")
+    refused = teams.page("crm-team", f"/bulk/{own['id']}")
+    assert "only in the lane crm" in refused
+    assert 'name="reason"' not in refused
 
 
 def test_an_approval_belongs_to_the_lane_of_its_call(teams):

@@ -17,7 +17,7 @@ meantime is skipped. A bulk retry also makes the tools' open circuit breakers tr
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from decimal import Decimal
 
@@ -60,7 +60,17 @@ RETRIES = (Action.RETRY, Action.REDRIVE)
 _PENDING = (MemberState.READY, MemberState.WRITTEN)
 
 
-def select_members(action: Action, wanted: BulkFilter, context: Context) -> list[BulkMember]:
+ExplainLanes = Callable[[Collection[str]], str]
+"""Returns why an operator may not act in some lanes, or "" if the operator may."""
+
+
+def allow_all_lanes(lanes: Collection[str]) -> str:
+    return ""
+
+
+def select_members(
+    action: Action, wanted: BulkFilter, context: Context, explain_lanes: ExplainLanes = allow_all_lanes
+) -> list[BulkMember]:
     """Return the members that match a filter now, each ready or skipped, oldest first. Raises Refused."""
     if action not in BULK_ACTIONS:
         raise Refused(f"{action} cannot be done in bulk; these can: {', '.join(BULK_ACTIONS)}")
@@ -72,13 +82,15 @@ def select_members(action: Action, wanted: BulkFilter, context: Context) -> list
     for member in found:
         try:
             if member.state is MemberState.READY:
+                if why := explain_lanes({context.find_incident(member.id).lane}):
+                    raise Refused(why)
                 plan_member(action, member, "", "", context)
             members.append(member)
         except Refused as refused:
             members.append(skipped(member, refused))
     tools = sorted({member.tool for member in members if member.state is MemberState.READY})
     if action is Action.ACCEPT_HARMLESS and len(tools) > 1:  # a deletion must not pass among emails
-        raise Refused(f"{action} takes one tool at a time, and the selection has {', '.join(tools)}: add --tool")
+        raise Refused(f"{action} takes one tool at a time, and the selection has {', '.join(tools)}: filter by tool")
     return members
 
 

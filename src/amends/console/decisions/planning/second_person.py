@@ -14,6 +14,10 @@ from amends.schemas.rules.incident_decisions import counts_as, is_same_person
 from amends.schemas.rules.operator_actions import Action, action_of
 
 TOKEN_PREFIX = "token:"  # noqa: S105 - how the name of an API token begins
+NOT_A_PERSON = (
+    "You are using a token, and a token is not a person. Two people must each log in under their own name, "
+    "with single sign-on or through a proxy."
+)
 
 
 def needs_two(plan: Plan, context: Context) -> bool:
@@ -38,7 +42,7 @@ def needs_two(plan: Plan, context: Context) -> bool:
 def require_person(plan: Plan, context: Context) -> Plan:
     """Return the plan. Raises Refused if it would let one person with a login and a token count as two."""
     if context.by.startswith(TOKEN_PREFIX) and needs_two(plan, context):
-        raise Refused("This decision needs two people, and an API token is not a person. Log in to decide.")
+        raise Refused(f"This decision needs two people. {NOT_A_PERSON}")
     return plan
 
 

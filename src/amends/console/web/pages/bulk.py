@@ -14,8 +14,9 @@ from fastapi.responses import RedirectResponse
 from amends.console.actions.bulk import UnknownBulk
 from amends.console.actions.interfaces import ROLLBACK_PREFIX
 from amends.console.actions.service import ActionService
+from amends.console.api.lane_roles import explain_page
 from amends.console.api.services import services_of
-from amends.console.auth.rules import Operator
+from amends.console.auth.rules import Operator, Viewer
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action, Bulk, BulkFilter, Target
 from amends.console.decisions.planning.action_table import BULK_ACTIONS
@@ -102,17 +103,17 @@ def preview_bulk(
         open_only="open_only" in fields,
     )
     try:
-        bulk = services_of(request).actions.preview(Action(action), wanted, who.acting_name())
+        bulk = services_of(request).actions.preview(Action(action), wanted, who.acting_name(), who.explain_lanes)
     except (Refused, KafkaFault) as error:
         raise HTTPException(422 if isinstance(error, Refused) else 503, str(error)) from None
     return RedirectResponse(f"/bulk/{bulk.id}", 303)
 
 
 @router.get("/bulk/{bulk_id}")
-def show_bulk(request: Request, bulk_id: str) -> Response:
+def show_bulk(request: Request, bulk_id: str, who: Viewer) -> Response:
     if bulk_id.startswith(ROLLBACK_PREFIX):
         return RedirectResponse(f"/rewinds/{quote(bulk_id, safe='')}", 303)
-    return render_page(request, "bulk.html", bulk=_find(request, bulk_id))
+    return render_page(request, "bulk.html", bulk=_find(request, bulk_id), other_lanes=explain_page(request, who))
 
 
 @router.post("/bulk/{bulk_id}")

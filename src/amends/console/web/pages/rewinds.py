@@ -10,9 +10,12 @@ from fastapi.responses import RedirectResponse
 
 from amends.console.actions.leases import UnknownBulk
 from amends.console.api.downloads import csv_response
+from amends.console.api.lane_roles import explain_page
 from amends.console.api.services import services_of
-from amends.console.auth.rules import Operator, identity_of
+from amends.console.auth.rules import Operator, Viewer
 from amends.console.decisions.incidents import Refused
+from amends.console.decisions.planning.second_person import NOT_A_PERSON
+from amends.console.rewind.controls import refuses_token
 from amends.console.rewind.model import MemberQuery, MemberStatus, Rewind, RewindStatus, SkipCause
 from amends.console.rewind.report import COLUMNS
 from amends.console.web.display.rewinds import has_started
@@ -41,6 +44,7 @@ def list_rewinds(request: Request) -> Response:
 def show_rewind(
     request: Request,
     rewind_id: str,
+    who: Viewer,
     state: MemberStatus | None = None,
     cause: SkipCause | None = None,
     only: str = "",
@@ -49,16 +53,16 @@ def show_rewind(
 ) -> Response:
     service = services_of(request).rewinds
     rewind = _find(request, rewind_id)
-    identity = identity_of(request)
-    name = identity.name if identity else ""
-    query = MemberQuery(state, cause, with_later=only == "later", cannot_undo=only == "cannot-undo", text=q.strip())
+    if rewind.status is RewindStatus.PREVIEW:
+        rewind = service.as_seen_by(rewind, who.name)
+    query = MemberQuery(state, cause, with_later=only == "later", cannot_undo=only == "cannot-undo", text=q)
     examples: dict[str, MemberQuery] = {}
     if rewind.with_later and not has_started(rewind):
         examples["later"] = MemberQuery(MemberStatus.READY, with_later=True)
     if rewind.states.get(MemberStatus.STUCK):
         examples["stuck"] = MemberQuery(MemberStatus.STUCK)
     # A preview must not change under the eyes of the person who is about to start it.
-    is_waiting = rewind.status is RewindStatus.NEEDS_SECOND and is_same_person(name, rewind.started_by)
+    is_waiting = rewind.status is RewindStatus.NEEDS_SECOND and is_same_person(who.name, rewind.started_by)
     is_over = rewind.status in (RewindStatus.FINISHED, RewindStatus.STOPPED) and rewind.is_idle
     live = is_waiting or (has_started(rewind) and not is_over)
     return render_page(
@@ -67,6 +71,8 @@ def show_rewind(
         status=STOP_POLLING if "hx-request" in request.headers and not live else 200,
         live=live,
         is_waiting=is_waiting,
+        other_lanes="" if has_started(rewind) else explain_page(request, who),  # too slow for every live update
+        not_a_person=NOT_A_PERSON if refuses_token(rewind, who.name, rewind.second_person) else "",
         rewind=rewind,
         page=service.members(rewind_id, query, after, ROWS),
         examples={kind: service.members(rewind_id, each, None, EXAMPLES).rows for kind, each in examples.items()},
