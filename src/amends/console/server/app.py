@@ -25,7 +25,7 @@ def create_app(services: Services, *, signing: bool = False, secret: bytes = b""
     app.include_router(health.router)
     web.install_pages(app, services)
     install_api(app)
-    app.add_middleware(TrimQuery, services.store)  # the login, which is added later, runs first
+    app.add_middleware(TrimQuery)  # the login, which is added later, runs first
     app.state.access = protect(
         app,
         services.settings,

@@ -9,7 +9,6 @@ from fastapi.concurrency import run_in_threadpool
 from starlette.datastructures import QueryParams
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from amends.console.store import Store
 from amends.console.store.trimming import trim
 from amends.schemas.inputs.id_files import SPACES
 
@@ -21,13 +20,12 @@ class TrimQuery:
     """The middleware. It reads the database only for a value with outer spaces."""
 
     app: ASGIApp
-    store: Store
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope.get("method") == "GET":
             pairs = QueryParams(scope["query_string"]).multi_items()
             for number, (name, value) in enumerate(pairs):
                 if name not in _EXACT and value != value.strip(SPACES):
-                    pairs[number] = name, await run_in_threadpool(trim, self.store, name, value)
+                    pairs[number] = name, await run_in_threadpool(trim, scope["app"].state.services.store, name, value)
                     scope["query_string"] = urlencode(pairs).encode()
         await self.app(scope, receive, send)
