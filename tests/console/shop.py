@@ -116,6 +116,28 @@ def refund(port: int, order: str) -> NotUndone | None:
     return _refund(port, order)
 
 
+@compensable("payments.partial_charge", **_CALL)
+def partial_charge(port: int, order: str, amount: float, currency: str, note: str = "") -> dict[str, str]:
+    """Its refund takes the amount, which the shop's books show after the order's id."""
+    return _charge(port, order)
+
+
+@partial_charge.undo(**_UNDO | {"arguments": _UNDO["arguments"] | {"amount": "input.amount"}}, attempts=1)
+def partial_refund(port: int, order: str, amount: float, *, key: str = KEY) -> NotUndone | None:
+    return _refund(port, f"{order} {amount:g}", key)
+
+
+@compensable("payments.numbered_charge", **_CALL)
+def numbered_charge(port: int, order: str, amount: float, currency: str, note: str = "") -> dict[str, str]:
+    """Its refund needs the id in its result."""
+    return _charge(port, order)
+
+
+@numbered_charge.undo(**_UNDO | {"arguments": {"port": "input.port", "id": "output.id"}})
+def numbered_refund(port: int, id: str, *, key: str = KEY) -> NotUndone | None:
+    return _refund(port, id.removeprefix("ch_"), key)
+
+
 @compensable("payments.keyed_charge", **_CALL)
 def keyed_charge(port: int, order: str, amount: float, currency: str, note: str = "") -> dict[str, str]:
     """Its refund has an idempotency key and is given up after one attempt."""

@@ -32,6 +32,7 @@ from amends.console.decisions.model import (
     Target,
 )
 from amends.console.decisions.planning.action_table import BULK_ACTIONS
+from amends.console.decisions.planning.consequences import find_edited_step
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.control_plans import history_key
 from amends.console.decisions.planning.dispatch import plan_on_incident, require_text
@@ -41,6 +42,7 @@ from amends.console.decisions.rollback import OperatorRequest, RollbackTarget, r
 from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.replay import index_open_incidents
+from amends.processors.model.edited_undos import find_share
 from amends.processors.model.state import ABSENT, CLOSED_UNDO, PRESENT, UNKNOWN, UndoState, truncate_text
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
@@ -172,7 +174,7 @@ def _select_incidents(action: Action, wanted: BulkFilter, context: Context) -> l
         ):
             continue
         step = (incident.workflow_id, incident.workflow_offset, incident.step_id)
-        money = None if step in counted else _amount(incident, context)  # a step may have two incidents
+        money = None if step in counted else _amount(action, incident, context)  # a step may have two incidents
         counted.add(step)
         members.append(
             BulkMember(
@@ -246,7 +248,10 @@ def _tenant(workflow_id: str, started_offset: int, context: Context) -> str | No
     return start.attributes.get(TENANT) if isinstance(start, WorkflowEvent) else None
 
 
-def _amount(incident: Incident, context: Context) -> Money | None:
+def _amount(action: Action, incident: Incident, context: Context) -> Money | None:
+    edited = find_edited_step(action, incident, context)
+    if edited and (share := find_share(*edited)):
+        return share.sent
     money = money_of(incident.attributes)
     if money is None and incident.step_id is not None:  # the stored incidents of 0.2.0 have no amount
         events = (entry.fact for entry in reversed(context.state.entries(incident.workflow_id)))
