@@ -61,7 +61,7 @@ def test_an_incident_leads_with_its_record_its_other_writer_and_one_action(bench
     rewind = bench.rewind(service, bench.preview(service))
     [incident] = bench.open_incidents()
     lead = text_of(bench, f"/incidents/{incident.incident_id}").partition("Other actions")[0]
-    assert "Record ada" in lead
+    assert "Record key ada" in lead
     assert "from 0 to 1 . The undo found 2 instead. Written later by the workflow support of the agent good" in lead
     assert re.findall(r"(\w+ \w+ \w+ \w+) Recommended", lead) == ["Keep the newer value"]
     assert "Rewinds under way Agent bad Needs an operator" in text_of(bench, "/")
