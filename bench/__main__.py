@@ -21,6 +21,7 @@ python -m bench read-back [--lanes 10]: the ownership check, by tailing or by se
 python -m bench restore [--steps 1000000]: restoring a large state from the changelog (`bench/restore.py`)
 python -m bench rewind [--workflows 10000]: rewinding evicted workflows, as a ratio to the drain (`bench/rewind.py`)
 python -m bench scale [steps open split foreign traffic footprint]: how costs grow (`bench/scale/`)
+python -m bench search [--workflows 1000000] [--database URL]: the console's search query (`bench/search.py`)
 python -m bench sizing [--write]: the sizing guide's tables, from saved results (`bench/scale/sizing.py`)
 python -m bench takeover: processor failover time (`bench/takeover.py`)
 python -m bench turns [--others 0,10000,100000]: the cost of a chat turn beside other agents (`bench/turns/`)
@@ -56,6 +57,7 @@ from bench import (
     recovery,
     restore,
     rewind,
+    search,
     takeover,
     waiting,
 )
@@ -93,6 +95,7 @@ COMMANDS = {
     "read-back": read_back.main,
     "restore": restore.main,
     "rewind": rewind.main,
+    "search": search.main,
     "scale": scale.main,
     "sizing": sizing.main,
     "takeover": takeover.main,

@@ -189,7 +189,7 @@ def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -
     for condition in conditions:
         if condition is not driver:
             where.add(condition.test, *condition.parameters)
-        if condition is not driver and not condition.is_ordered:
+        if condition is not driver and not condition.is_ordered and not _has_recent_match(db, condition):
             # Ids that share a prefix are often of the same age, so skip the runs that are newer than all of them.
             matches = f"FROM ({condition.source} LIMIT {MANY}) d"
             sql = f"SELECT sort {matches} WHERE (SELECT count(*) {matches}) < {MANY} ORDER BY 1 DESC LIMIT 1"
@@ -198,6 +198,11 @@ def _match(db: Reader, query: WorkflowQuery, conditions: Sequence[_Condition]) -
     period = (query.started_since_ms, query.started_until_ms)
     where.add_period(sort, *(None if at_ms is None else sort_key(at_ms) for at_ms in period))
     return _Match(table, driver.parameters, where, sort)
+
+
+def _has_recent_match(db: Reader, condition: _Condition) -> bool:
+    newest = "SELECT * FROM runs ORDER BY sort DESC LIMIT 1000"
+    return bool(db.one(f"SELECT 1 FROM ({newest}) t WHERE {condition.test} LIMIT 1", *condition.parameters))
 
 
 def _list_sorted(

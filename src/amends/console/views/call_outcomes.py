@@ -26,7 +26,7 @@ def describe_outcome(call: CallSummary, waiting_state: str, *, has_incident: boo
     if has_incident or waiting_state == "dead":
         return "waits for an operator"
     if waiting_state:
-        return "being undone"
+        return "being undone" + call.share
     if call.status != "absent" and call.undo_state in _OF_UNDO:
         return _OF_UNDO[call.undo_state] + call.share
     if call.status == "present" and is_running:

@@ -30,12 +30,7 @@ CALLS: Mapping[str, Label] = {
     "absent": ("Had no effect", "plain"),
     "requested": ("Awaiting approval", "warn"),
 }
-CALL_OUTCOMES: Mapping[str, Label] = {
-    "undone": ("Undone", "good"),
-    "being undone": ("Being undone", "warn"),
-    "waits for an operator": ("Waits for an operator", "bad"),
-    "unknown": ("Unknown", "warn"),
-}
+OUTCOME_TONES = {"undone": "good", "being undone": "warn", "waits for an operator": "bad", "unknown": "warn"}
 EFFECTS: Mapping[str, str] = {
     "none": "read-only",
     "reversible": "can be undone without a trace",
