@@ -141,7 +141,8 @@ _KINDS = {
         "way left to ask the service.",
         at_stake="If the call took effect, it has not been undone.",
         check="Look the call up at the service, by its arguments and time." + _MAY_STILL_LAND,
-        press="Use `present` if it took effect; a rollback then undoes it. Use `mark-absent` if it did not. If "
+        press="Use `present` if it took effect, with any values that its undo needs, such as an id; a rollback then "
+        "undoes it. Use `mark-absent` if it did not. If "
         "you have already reverted it, use `mark-undone`. If the tool has a probe and its service works again, "
         "`retry` asks it again. If you cannot tell, leave the incident open.",
         decisions=(Decision.PRESENT, Decision.MARK_ABSENT, *_BY_HAND, Decision.RETRY),
@@ -252,9 +253,9 @@ _KINDS = {
         not_retried_in_bulk="It waits for a child workflow, and closes with the child's incidents.",
     ),
     "approval": IncidentKind(
-        title="A call is waiting for approval",
-        happened="An agent wants to call a tool that needs a person's approval.",
-        at_stake="The call has not been made. The agent waits until the request expires.",
+        title="An agent asked for approval",
+        happened="An agent asked to call a tool that needs a person's approval.",
+        at_stake="The call is made only if it is approved before the request expires.",
         check="Read the arguments and who asked for the call (`amends approvals show`).",
         press="Use `approve` to allow exactly this call once, or `reject`. You cannot approve your own request.",
     ),

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import uuid
 from unittest.mock import Mock
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from playwright.sync_api import expect
@@ -122,15 +124,23 @@ def test_a_retry_that_could_refund_twice_needs_an_explicit_confirmation(deployme
 
 
 def test_edited_arguments_are_kept_after_a_mistake_and_reach_the_service(deployment, visit):
-    order, path = stuck(deployment)
-    page, other = visit(path), unique("corrected")
+    (order,) = deployment.stuck_refunds(1, tool=tools.partial_charge, amount=100, currency="NOK")
+    page, other = visit(incident_path(deployment, order)), unique("corrected")
     press(page, "edit-args", arguments="{not json", reason="the id changed")
     expect(page.locator("#result")).to_contain_text("Nothing was done")
     expect(page.locator("[name=arguments]")).to_have_value("{not json")
     expect(page.locator("[name=reason]")).to_have_value("the id changed")
-    press(page, "edit-args", arguments=json.dumps({"port": deployment.shop.port, "order": other}))
+    press(page, "edit-args", arguments=json.dumps({"port": deployment.shop.port, "order": other, "amount": 10}))
+    sends = "it is for 10.00 NOK instead of 100.00 NOK, and leaves 90.00 NOK in effect"
+    expect(page.locator("#undo")).to_contain_text(sends)
+    expect(page.locator("details[data-action='retry']")).to_contain_text(sends)  # the edited refund has failed too
+    deployment.shop.recover()
+    press(page, "retry")
     expect_state(visit, order, "Rolled back")
-    assert (deployment.shop.refunds(order), deployment.shop.refunds(other)) == (0, 1)
+    assert (deployment.shop.refunds(f"{order} 100"), deployment.shop.refunds(f"{other} 10")) == (0, 1)
+    expect(visit(workflow_path(order)).locator(".step")).to_contain_text(sends)
+    report = visit("/reports").locator("tr", has_text="NOK").first
+    expect(report).to_contain_text(re.compile(r"10\.00\D+90\.00"))
 
 
 @pytest.mark.parametrize(("action", "state"), [("mark-undone", "Rolled back"), ("accept-loss", "Closed with a loss")])
@@ -148,9 +158,15 @@ def test_a_call_with_an_unknown_outcome_is_refunded_only_if_it_took_effect(deplo
     order = unique("order")
     with pytest.MonkeyPatch.context() as patch, contextlib.suppress(TimeoutError):
         patch.setattr(tools, "_charge", Mock(side_effect=TimeoutError))
-        deployment.order(order)
+        deployment.order(order, tool=tools.numbered_charge)
     deployment.wait_for_incidents([order])
-    press(visit(incident_path(deployment, order)), action)
+    page = visit(incident_path(deployment, order))
+    if action == "present":
+        press(page, action)
+        expect(page.locator("#result")).to_contain_text('the undo needs "id" (output.id)')
+        press(page, action, arguments=json.dumps({"id": f"ch_{order}"}))
+    else:
+        press(page, action)
     expect_state(visit, order, "Rolled back")
     assert deployment.shop.refunds(order) == refunds
 
@@ -170,6 +186,7 @@ def test_redrive_refunds_once_and_settles_the_dead_letter(deployment, visit):
     order, _ = stuck(deployment)
     page = visit("/dead-letters")
     page.locator("tr", has_text=order).get_by_role("link", name="Undo of").click()
+    expect(page.locator("#call")).to_contain_text(order)
     press(page, "redrive")
     expect(page.locator("#heading .badge")).to_have_text("Settled")
     expect_state(visit, order, "Rolled back")
@@ -226,6 +243,8 @@ def test_an_agent_is_contained(deployment, visit):
     ("path", "region"), [("/lanes", "Lane payments"), ("/lanes?tool=payments.charge", "Tool payments.charge")]
 )
 def test_a_pause_holds_refunds_until_it_is_resumed(deployment, visit, path, region):
+    deployment.order()
+    deployment.http.get("/api/v1/workflows?wait=true")
     page = visit(path)
     card = page.get_by_role("region", name=region)
     press(card, "pause", reason="maintenance")
@@ -285,3 +304,59 @@ def test_restore_anyway_shows_the_change_as_text_and_then_overwrites_it(deployme
     button.click()
     expect(page.locator("#decisions")).to_contain_text("Accepted the risk")
     eventually(lambda: path.read_text() == json.dumps(customer), DEADLINE_MS / 1000)
+
+
+def test_typed_names_are_checked_and_a_failed_retry_is_not_confirmed(deployment, visit):
+    (order,) = deployment.stuck_refunds(1)
+    (first,) = deployment.open_incidents(order)
+    page = visit("/lanes?tool=payments.chrage")
+    card = page.get_by_role("region", name="Tool payments.chrage")
+    expect(card).to_contain_text("stops nothing now. Did you mean 'payments.charge'?")
+    press(card, "pause")
+    expect(card.locator("[name=accept_risk]:invalid")).to_be_focused()
+    pause = ("pause", "--reason", "outage", "--yes", "--tool")
+    code, _, error = deployment.cli(*pause, "payments.chrage")
+    assert (code, "Did you mean 'payments.charge'?" in error) == (4, True)
+    deployment.order(tool=tools.patient_charge)  # it has never failed
+    assert deployment.cli(*pause, "payments.patient_charge", "--dry-run")[::2] == (0, "")
+    assert not [each for each in deployment.open_incidents() if each.kind == "paused"]
+
+    page.goto("/incidents?tool=payments.charge%C2%A0+")
+    expect(page.locator("#list")).to_contain_text(order)
+    page.goto(f"/incidents/{first.incident_id}")
+    press(page, "edit-args", arguments="{not json")
+    expect(page.locator("#result")).to_contain_text("“The undo's arguments” takes a JSON object")
+    page.get_by_role("link", name="Go back").click()
+    press(page, "retry")
+    expect(page.locator("#result")).to_contain_text("This needs an operator again")
+    assert (deployment.shop.refunds(order), deployment.shop.refund_requests(order)) == (0, 2)
+    deployment.shop.recover()
+    page.reload()
+    press(page, "retry")
+    expect_state(visit, order, "Rolled back")
+
+
+def test_an_id_keeps_its_own_spaces_and_a_closed_approval_does_not_wait(deployment, visit):
+    agent, name = unique("spaced"), unique("order")
+    plain, spaced = deployment.order(name), deployment.order(f" {name} ", agent=agent)
+    wire = deployment.request_approval()
+    page = visit(incident_path(deployment, wire), "carla", "approver,operator")
+    press(page, "reject")
+    expect(page.locator("#incident-state")).to_have_text("Closed")
+    expect(page.locator("main")).not_to_contain_text(re.compile("is waiting|agent waits"))
+
+    answer = deployment.http.get("/api/v1/workflows", params={"agent": f"{agent} ", "wait": True})
+    assert [each["workflow_id"] for each in answer.json()["items"]] == [spaced]
+    for typed, found in ((f"{plain}\t", plain), (spaced, spaced)):
+        page.goto(workflow_path(typed))
+        action = page.locator("[data-action=undo] form").get_attribute("action")
+        assert parse_qs(urlsplit(action).query)["id"] == [found]
+    file = deployment.http.get("/workflows.csv", params={"q": agent}).content
+    page.goto("/rewinds/new")
+    page.get_by_label("Any time").check()
+    page.get_by_label("File of ids").set_input_files({"name": "workflows.csv", "mimeType": "text/csv", "buffer": file})
+    page.get_by_role("button", name="Preview").click()
+    page.get_by_label("reason").fill("a bad prompt")
+    page.get_by_role("button", name="Rewind 1 workflow").click()
+    expect(page.locator("#heading")).to_contain_text("Finished")
+    assert (deployment.shop.refunds(plain), deployment.shop.refunds(spaced)) == (0, 1)

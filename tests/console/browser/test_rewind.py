@@ -114,7 +114,10 @@ def test_a_spreadsheets_file_is_read_its_unknown_ids_are_listed_and_a_stopped_tr
     expect(page.locator("#progress")).to_contain_text("5 of 7 rewound")
     expect(page.locator("#heading")).to_contain_text("Paused")
     assert find_violations(page) == []
-    page.get_by_role("button", name="Stop").click()
+    expect(page.get_by_role("button", name="Stop")).to_be_hidden()
+    page.locator("#stop summary").click()
+    expect(page.locator("#stop")).to_contain_text("cannot be continued")
+    page.get_by_role("button", name="Stop permanently").click()
     expect(page.locator("#members")).to_contain_text("Not rewound 2")
     expect(page.locator("#figures .stat").last).to_contain_text("50.00 EUR")
     assert sorted(refunds(deployment, ids[:7])) == [0, 0, 1, 1, 1, 1, 1]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import tzinfo
 from http import HTTPStatus
 from importlib.metadata import version
@@ -16,12 +18,14 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from amends.console.api.services import services_of
 from amends.console.auth.identity import Permission
+from amends.console.auth.origins import safe_return_path
 from amends.console.auth.pages import LoginPage
 from amends.console.auth.rules import csrf_token, identity_of
 from amends.console.decisions.runbook import runbook_section
 from amends.console.store.audit.report import format_undo_time
 from amends.console.views.causes import simplify_error
 from amends.console.views.lists.period import format_time_field
+from amends.console.views.read_model import IncidentFilter
 from amends.console.views.times import format_timestamp
 from amends.console.web import links
 from amends.console.web.display import folding, money, rewinds, text, times, words, workflows
@@ -90,6 +94,12 @@ def render_page(request: Request, template: str, *, status: int = 200, **context
     store = services_of(request).store
     identity = identity_of(request)
     incidents, approvals, _ = store.open_counts()
+    notice = request.app.state.notices.get(request.query_params.get("notice", ""))
+    if notice and notice.workflow_id:  # a page updates itself, so its notice must not outlive the decision's success
+        since = IncidentFilter(workflow=notice.workflow_id, since_ms=notice.at_ms, needs_attention=True)
+        for row in store.incidents(since, limit=1).rows:
+            news = f"An incident has opened since your decision: {row.incident.summary}"
+            notice = replace(notice, tone="bad", title="This needs an operator again.", text=news)
     frame = {
         "identity": identity,
         "roles": {
@@ -98,7 +108,7 @@ def render_page(request: Request, template: str, *, status: int = 200, **context
             if identity is not None and identity.may(permission)
         },
         "freshness": store.freshness(),
-        "notice": request.app.state.notices.get(request.query_params.get("notice", "")),
+        "notice": notice,
         "full": "full" in request.query_params,
         "open_counts": {"incidents": incidents, "approvals": approvals},
         "csrf_token": csrf_token(request),
@@ -114,7 +124,9 @@ def render_login(request: Request, page: LoginPage) -> HTMLResponse:
 def render_error(request: Request, status: int, message: str) -> HTMLResponse:
     """Render an error. The page shows no data, because the visitor may not be logged in."""
     title = words.ERRORS.get(status) or HTTPStatus(status).phrase
-    return _render(request, "error.html", status, {"status": status, "title": title, "message": message})
+    # A form cannot be sent again by a link, so the way back leads to the page that showed it.
+    back = safe_return_path(re.sub(r"^https?://[^/]*", "", request.headers.get("referer", "")))
+    return _render(request, "error.html", status, {"status": status, "title": title, "message": message, "back": back})
 
 
 def _render(request: Request, template: str, status: int, context: Mapping[str, object]) -> HTMLResponse:

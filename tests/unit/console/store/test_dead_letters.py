@@ -1,6 +1,9 @@
 """What a team that works from dead letters sees."""
 
+from unittest import mock
+
 from tests.support.console_pages import read_page
+from tests.support.reports import decide, in_sqlite
 
 from amends.console.store import DeadLetterQuery
 from amends.schemas.facts import Decision, Party, UndoStatus
@@ -32,3 +35,18 @@ def test_after_a_failed_retry_only_the_new_letter_is_open(ledger, read):
 
 def test_a_page_without_letters_leads_to_all_open_incidents(read):
     assert 'href="/incidents">see all open incidents' in read_page(read(), "/dead-letters?lane=pay")
+
+
+@in_sqlite
+def test_an_incident_is_open_since_its_first_failure_and_is_found_by_a_pasted_name(ledger, read):
+    ledger.stuck("w")
+    ledger.now_ms += 3_600_000
+    decide(ledger, Decision.RETRY)
+    undo = ledger.step("s").undo
+    for status in (UndoStatus.STARTED, UndoStatus.FAILED):
+        ledger.undo("s", status, generation=undo.generation, attempt=undo.attempt, retryable=False)
+    (row,) = read().incidents().rows
+    assert row.incident.opened_at_ms > 3_600_000
+    with mock.patch("amends.console.web.pages.incidents.offered_actions", return_value=[]):
+        assert "Since 1970-01-01 00:16" in read_page(read(), f"/incidents/{row.incident.incident_id}")
+    assert row.incident.incident_id in read_page(read(), "/incidents.csv?tool=pay%20")

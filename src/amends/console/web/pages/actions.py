@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
+from fastapi.responses import RedirectResponse
 
 from amends.console.api.actions import require_role
 from amends.console.api.lane_roles import limit_option, read_fields
@@ -40,6 +42,12 @@ def offered_actions(request: Request, target: Target, subject: str) -> list[Acti
         return []
 
 
+@router.get("/actions")
+def return_to_subject(target: Target, id: str) -> Response:
+    """A refused form is shown again at this address, so a login can lead back to it."""
+    return RedirectResponse(target_url(target, id), 303)
+
+
 @router.post("/actions")
 def perform_action(request: Request, who: Actor, fields: Fields) -> Response:
     try:
@@ -56,6 +64,8 @@ def perform_action(request: Request, who: Actor, fields: Fields) -> Response:
     title, tone = OUTCOMES.get(result.outcome, ("Nothing was done.", "bad"))
     notice = Notice(tone, title, result.message.removeprefix("Recorded. "))
     back = target_url(target, subject)
+    if result.outcome is Outcome.WRITTEN:
+        notice = replace(notice, workflow_id=result.events[0].workflow_id, at_ms=result.events[0].timestamp_ms)
     if result.outcome not in _FAILURES:
         return redirect_with_notice(request, back, notice)
     # The form comes back with what was typed, unless the subject has changed since the operator read it.
@@ -65,5 +75,7 @@ def perform_action(request: Request, who: Actor, fields: Fields) -> Response:
         for option in offered_actions(request, target, subject)
         if (option.action, option.id, "" if option.version is None else str(option.version), option.step_id) == shown
     ]
+    for field in (each for option in same for each in option.inputs):  # the message names the CLI's options
+        notice = replace(notice, text=notice.text.replace(f"--{field.name.replace('_', '-')}", f"“{field.label}”"))
     status = _FAILURES[result.outcome]
     return render_page(request, "action.html", status=status, notice=notice, back=back, options=same, typed=fields)

@@ -19,7 +19,7 @@ from amends.console.views.lists.period import InvalidFilterError, Period, parse_
 from amends.console.web.notices import Notice, redirect_with_notice
 from amends.console.web.rendering import now_ms, render_page
 from amends.kafka.errors import KafkaFault
-from amends.schemas.inputs.id_files import IdList, parse_id_file
+from amends.schemas.inputs.id_files import IdList, parse_id_file, spell_outer_spaces
 from amends.schemas.inputs.text_files import UnreadableFileError
 
 router = APIRouter()
@@ -95,9 +95,9 @@ def show_form(request: Request) -> Response:
 def preview_rewind(request: Request, who: Operator, form: Annotated[SelectionForm, Depends(_read_form)]) -> Response:
     try:
         selection, notes = parse_selection(form, now_ms())
-        url = f"/rewinds/{services_of(request).rewinds.preview(selection, who.acting_name()).id}"
+        url = f"/rewinds/{services_of(request).rewinds.preview(selection, who.acting_name(), who.explain_lanes).id}"
     except (InvalidFilterError, Refused, KafkaFault) as error:
-        typed = {"pasted": "\n".join(form.rows), **form.fields}
+        typed = {"pasted": "\n".join(map(spell_outer_spaces, form.rows)), **form.fields}
         notice = Notice("bad", "There is no preview.", str(error))
         status = 503 if isinstance(error, KafkaFault) else 422
         return _render_form(request, typed, status=status, notice=notice, lost_file=form.file_name)
