@@ -51,7 +51,8 @@ def test_the_preview_warns_of_a_failed_credentials_check_while_it_lasts(bench, s
 def test_the_preview_warns_of_pauses_and_unserved_lanes_of_the_included_workflows(bench, service):
     bench.run("a")
     for target, name in ((Target.LANE, "shop"), (Target.LANE, "other"), (Target.TOOL, "shop.set")):
-        assert bench.service().perform(ActionRequest(Action.PAUSE, target, name, "outage"), "bob").ok
+        pause = ActionRequest(Action.PAUSE, target, name, "outage", accept_risk=True)
+        assert bench.service().perform(pause, "bob").ok
     bench.store.cluster = ClusterView({"shop": GroupFacts(0), "other": GroupFacts(0)})
     preview = bench.preview(service)
     assert preview.obstacles == (
