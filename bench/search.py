@@ -3,8 +3,6 @@
 Each workflow has an agent, a tool, a declared resource such as `order/ORD-555` and a reported id such as `ch_555`.
 """
 
-# ruff: noqa: S608 - SQL is composed only of constants
-
 from __future__ import annotations
 
 import argparse

@@ -98,9 +98,10 @@ def test_an_incident_is_found_and_retried_with_the_keyboard_alone(deployment, vi
             page.keyboard.press("Enter")
 
     page.keyboard.press("/")
-    page.keyboard.type(order)
+    page.keyboard.type(f" {order.partition('-')[2].upper()} ")
     with page.expect_navigation():
         page.keyboard.press("Enter")
+    expect(page.locator(".outcome", has_text="payments.charge")).to_contain_text("Waits for an operator")
     follow(page.get_by_role("link", name=order))
     follow(page.get_by_role("link", name="An undo was abandoned"))
     tab_to(page.locator("[data-action=retry] summary"))
