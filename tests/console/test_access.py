@@ -7,10 +7,10 @@ import shutil
 import threading
 
 import pytest
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import expect, sync_playwright
 from tests.console import shop as tools
 from tests.console.browser.chromium import FLAGS
-from tests.console.browser.user import DEADLINE_MS
+from tests.console.browser.user import DEADLINE_MS, fill_in, press, workflow_path
 from tests.console.deployment import DEADLINE_S, read_login_token
 from tests.support.kafka_helpers import eventually
 from tests.support.oidc_provider import IGNORE_PROVIDER_WARNINGS, running_provider
@@ -35,7 +35,7 @@ def model():
 @pytest.fixture(scope="module")
 def deployment_env(model, tmp_path_factory):
     port = free_port()
-    with running_provider(olga=["operator"]) as provider:
+    with running_provider(olga=["operator"], ada=["admin"], ben=["admin"]) as provider:
         console = {
             "PORT": str(port),
             "PUBLIC_URL": f"http://127.0.0.1:{port}",
@@ -56,25 +56,61 @@ def deployment_env(model, tmp_path_factory):
         }
 
 
-@pytest.fixture
-def page(deployment):
+@pytest.fixture(scope="module")
+def browser():
     if not (chromium := shutil.which("chromium")):
         pytest.skip("chromium is not on the PATH")
     # The provider's page links a stylesheet on a CDN. Blocking that with `page.route` would intercept every redirect.
     only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"
     flags = [*FLAGS, "--no-proxy-server", only_loopback]
+    expect.set_options(timeout=DEADLINE_MS)
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
+        yield browser
+
+
+@pytest.fixture
+def new_page(browser, deployment):
+    """Open a page in a browser profile of its own."""
+
+    def new_page():
         page = browser.new_page(base_url=deployment.url)
         page.set_default_timeout(DEADLINE_MS)
-        yield page
+        return page
+
+    yield new_page
+    for context in browser.contexts:
+        context.close()
+
+
+@pytest.fixture
+def page(new_page):
+    return new_page()
+
+
+def log_in(page, name):
+    """Log in from the login page, with OIDC."""
+    page.get_by_role("link", name="single sign-on").click()
+    page.get_by_role("button", name=name).first.click()
+    page.get_by_role("button", name="Log out").wait_for()
+
+
+def log_in_with_token(page, secret):
+    page.get_by_label("Token").fill(secret)
+    page.get_by_role("button", name="Log in with a token").click()
+    page.get_by_role("button", name="Log out").wait_for()
+
+
+def expect_no_reason(within, why):
+    expect(within).to_contain_text(why)
+    expect(within.locator("[name=reason]")).to_have_count(0)
 
 
 def person(name, role):
     return {"X-User": name, "X-Roles": role, "X-Amends-Proxy-Secret": SECRET}
 
 
-def token(deployment, name, role):
-    code, out, err = deployment.cli("tokens", "create", name, "--role", role)
+def token(deployment, name, role, *options):
+    code, out, err = deployment.cli("tokens", "create", name, "--role", role, *options)
     assert code == 0, err
     return {"Authorization": f"Bearer {out.strip()}"}
 
@@ -122,14 +158,20 @@ def test_only_an_approver_other_than_the_requester_releases_a_transfer(deploymen
     eventually(lambda: deployment.shop.wires(wire) == 1, DEADLINE_S)
 
 
-def test_a_token_does_not_count_for_the_two_person_rule(deployment):
+def request_two_approvals(deployment, order):
+    """Start an agent whose wire transfer needs two approvers, and return the id of the request."""
+
     def agent():
         policy = Policy(second_person=frozenset({Decision.APPROVE}))
-        with contextlib.suppress(Exception), workflow("wire-two", policy=policy, runtime=deployment.runtime):
-            tools.wire.options(approval_within="10m")(deployment.shop.port, "wire-two", 5_000, "EUR")
+        with contextlib.suppress(Exception), workflow(order, policy=policy, runtime=deployment.runtime):
+            tools.wire.options(approval_within="10m")(deployment.shop.port, order, 5_000, "EUR")
 
     threading.Thread(target=agent, daemon=True).start()
-    incident_id, script = wait_for_incident(deployment, "wire-two"), token(deployment, "script", "admin")
+    return wait_for_incident(deployment, order)
+
+
+def test_a_token_does_not_count_for_the_two_person_rule(deployment):
+    incident_id, script = request_two_approvals(deployment, "wire-two"), token(deployment, "script", "admin")
     assert approve(deployment, incident_id, script).status_code == 422
     assert approve(deployment, incident_id, person("bob", "approver")).is_success
     wait_for_incident(deployment, "wire-two", lambda text: "unconfirmed_by" in text)
@@ -145,8 +187,7 @@ def test_the_login_token_stays_out_of_the_log_and_opens_the_console(deployment, 
     secret = read_login_token(log)
     deployment.http.get("/login", params={"token": secret})
     page.goto("/audit")
-    page.get_by_label("Token").fill(secret)
-    page.get_by_role("button", name="Log in with a token").click()
+    log_in_with_token(page, secret)
     page.wait_for_url(f"{deployment.url}/audit")
     assert secret not in log.read_text()
 
@@ -158,8 +199,7 @@ def test_an_operator_logs_in_with_oidc_asks_the_advisor_confirms_and_logs_out(de
     model.propose("approve", "retry", reason="<b>The service is back.</b>")
 
     page.goto(f"/incidents/{incident_id}")
-    page.get_by_role("link", name="single sign-on").click()
-    page.get_by_role("button", name="olga").first.click()
+    log_in(page, "olga")
     page.wait_for_url(f"{deployment.url}/incidents/{incident_id}")
     assert model.requests == []
 
@@ -182,3 +222,82 @@ def test_an_operator_logs_in_with_oidc_asks_the_advisor_confirms_and_logs_out(de
     page.get_by_role("button", name="Log out").click()
     page.wait_for_url(f"{deployment.url}/login")
     assert page.request.get("/api/v1/audit").status == 401
+
+
+def open_with_token(page, path, headers):
+    page.goto(path)
+    log_in_with_token(page, headers["Authorization"].removeprefix("Bearer "))
+    return page
+
+
+def test_two_people_approve_with_oidc_and_a_token_is_told_why_it_cannot(deployment, new_page):
+    path = f"/incidents/{request_two_approvals(deployment, 'wire-oidc')}"
+    script = open_with_token(new_page(), path, token(deployment, "amy", "approver"))
+    expect_no_reason(script.locator("[data-action=approve]"), "You are using a token")
+
+    first = new_page()
+    first.goto(path)
+    log_in(first, "ada")
+    press(first, "approve")
+    expect_no_reason(first.locator("[data-action=approve]"), "ada@shop.test")
+
+    second = new_page()
+    second.goto(path)
+    log_in(second, "ben")
+    expect(second.locator("[data-action=approve]")).to_contain_text("ada@shop.test has already decided")
+    button = fill_in(second, "approve")
+    second.request.post("/logout", headers={"X-CSRF-Token": second.locator("[name=csrf_token]").first.input_value()})
+    button.click()
+    second.get_by_role("link", name="Log in and go back").click()
+    log_in(second, "ben")
+    assert second.url == deployment.url + path
+    assert deployment.shop.wires("wire-oidc") == 0
+
+    press(second, "approve")
+    eventually(lambda: deployment.shop.wires("wire-oidc") == 1, DEADLINE_S)
+
+
+def test_two_people_rewind_with_oidc_and_a_token_is_refused_before_it_gives_a_reason(deployment, new_page):
+    order = deployment.order(agent="lavish", amount=30_000)
+    deployment.http.get("/api/v1/workflows?wait=true", headers=person("vic", "viewer"))
+
+    def preview(page):
+        page.locator("[name=pasted]").fill(order)
+        page.get_by_label("Any time").check()
+        page.get_by_role("button", name="Preview").click()
+
+    other_team = open_with_token(new_page(), "/rewinds/new", token(deployment, "crm", "operator", "--lane=crm"))
+    preview(other_team)
+    expect_no_reason(other_team.locator("main"), "outside the lanes")
+
+    script = open_with_token(new_page(), "/rewinds/new", token(deployment, "ci", "operator"))
+    preview(script)
+    expect_no_reason(script.locator("#start"), "You are using a token")
+    url = script.url
+    other_team.goto(url)
+    expect_no_reason(other_team.locator("#start"), "may act only in the lane crm")
+
+    first = new_page()
+    first.goto(url)
+    log_in(first, "ada")
+    first.get_by_label("Reason").fill("a bad prompt")
+    first.get_by_role("button", name="Rewind 1 workflow").click()
+    expect(first.locator("#start")).to_contain_text("another operator")
+    script.reload()
+    expect(script.locator("#start")).to_contain_text("You are using a token")
+    expect(script.get_by_role("button", name="Confirm and start")).to_have_count(0)
+
+    second = new_page()
+    second.goto(workflow_path(order))
+    log_in(second, "ben")
+    expect_no_reason(second.locator("[data-action=undo]"), "awaits a second operator")
+    assert deployment.shop.refunds(order) == 0
+    second.goto(url)
+    second.get_by_role("button", name="Confirm and start").click()
+    expect(first.locator("#heading")).to_contain_text("Finished")
+    assert deployment.shop.refunds(order) == 1
+
+
+def test_the_address_of_a_refused_form_leads_back_to_its_subject(deployment):
+    response = deployment.http.get("/actions?target=workflow&id=a", headers=person("olga", "operator"))
+    assert response.headers["location"] == workflow_path("a")
