@@ -284,7 +284,8 @@ def find_residue(step: Step, contract: Contract | None) -> str:
     reported = "" if step.undo is None else step.undo.residue
     if step.child is not None or contract is None or contract.undo is None:
         return reported
-    return "; ".join(filter(None, (describe_rest(step, contract), contract.undo.residue, reported)))
+    rest = describe_rest(step, contract) if step.undo and step.undo.edited_arguments else ""
+    return "; ".join(filter(None, (rest, contract.undo.residue, reported)))
 
 
 def has_undone_any(step: Step) -> bool:

@@ -237,7 +237,8 @@ def fate(workflow: Workflow, step: Step) -> str:
         outcome += ", but a request that got no answer may have landed since"
     elif step.notes.recreated_by and find_open_incident(step.incidents, "contradiction"):
         outcome = "its undo has run, but the effect may remain under a new id"
-    outcome += describe_share(workflow, step)
+    if undo.edited_arguments:
+        outcome += describe_share(workflow, step)
     later_update, recount = find_undo_warnings(step)
     if undo.state is UndoState.LOSS and (later_update or recount):
         outcome += ". A part was undone"
