@@ -163,7 +163,7 @@ def test_a_call_with_an_unknown_outcome_is_refunded_only_if_it_took_effect(deplo
     page = visit(incident_path(deployment, order))
     if action == "present":
         press(page, action)
-        expect(page.locator("#result")).to_contain_text('the undo needs "id" (output.id)')
+        expect(page.locator("#result")).to_contain_text('The undo needs "id" (output.id)')
         press(page, action, arguments=json.dumps({"id": f"ch_{order}"}))
     else:
         press(page, action)
