@@ -155,7 +155,8 @@ class RunTracker:
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
-        ids = event.external_resource_ids if self._is_named else self._derive_names(event) | event.external_resource_ids
+        ids = {} if self._is_named else self._derive_names(event)
+        ids |= event.external_resource_ids
         declared = declared_ids(ids)
         for name, resource in ids.items():
             self.terms.append(("resource" if name in declared else "record", short := truncate_text(resource)))
