@@ -2,7 +2,7 @@
 
 A charge declares `amount="input.total"`, and its refund takes `{"sum": "input.total"}`. The two expressions are the
 same, so `sum` is the refund's amount. If an operator changes it from 100 to 10, then 10 is recovered and 90 remains in
-effect. Without such an argument, the amount of an edited undo is not known.
+effect. An undo without such an argument takes back the whole call, unless the operator has changed more than its ids.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from amends.schemas.attributes.calls import AMOUNT, CURRENCY
 from amends.schemas.contract import Contract
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.amounts import Money, parse_amount
+from amends.schemas.rules.data_flow import is_id, is_id_name
 from amends.schemas.rules.incident_decisions import why_invalid_arguments
 
 
@@ -42,16 +43,28 @@ def find_amount_sent(step: Step, contract: Contract | None, arguments: bytes) ->
     if why_invalid_arguments(arguments):
         return None
     given = decode_payload(arguments)
-    if not why_invalid_arguments(step.undo_arguments) and given == decode_payload(step.undo_arguments or b""):
+    recorded = {} if why_invalid_arguments(step.undo_arguments) else decode_payload(step.undo_arguments or b"")
+    sources = contract.undo.arguments
+    changed = [name for name in given | recorded if given.get(name) != recorded.get(name)]
+    if contract.attributes.get(AMOUNT) not in sources.values():
+        has_only_new_ids = all(_is_id(name, sources.get(name, ""), given.get(name)) for name in changed)
+        return whole if has_only_new_ids else None
+    if recorded and not changed:
         return whole
     amounts = set[Money | None]()
-    for name, expression in contract.undo.arguments.items():
+    for name, expression in sources.items():
         if expression == contract.attributes.get(AMOUNT):
             amounts.add(parse_amount(given.get(name), whole.currency, contract.attributes))
         elif expression == contract.attributes.get(CURRENCY) and str(given.get(name)).upper() != whole.currency:
             return None
     sent = amounts.pop() if len(amounts) == 1 else None
     return sent if sent is not None and sent.amount * whole.amount >= 0 else None
+
+
+def _is_id(name: str, expression: str, value: object) -> bool:
+    """Guess whether an argument only names a record. A number does so only under the name of an id."""
+    is_shaped_like_id = isinstance(value, str) and value[:1].isalpha() and is_id(value)
+    return is_shaped_like_id or is_id_name(name) or is_id_name(expression)
 
 
 def find_share(step: Step, contract: Contract | None) -> Share | None:

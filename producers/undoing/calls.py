@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from amends.producers.model.error_messages import TURNED_PHASES
-from amends.producers.undoing.receipts import PARTIAL, UNCONFIRMED, Change, read_label
+from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
 from amends.schemas.attributes.calls import UNDO_UNRESOLVED
 from amends.schemas.attributes.undo_requests import PARTLY_UNDONE, RECREATED
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Resolution, StepEvent
-from amends.schemas.rules.undo_requests import CallState, shorten
+from amends.schemas.rules.undo_requests import PARTIAL, CallState, shorten
 from amends.schemas.serialization.codec import decode_as
 
 

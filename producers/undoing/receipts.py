@@ -14,13 +14,11 @@ from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload, is_cut
 from amends.schemas.rules.labels import fill_label
 from amends.schemas.rules.repeats import sets_value
-from amends.schemas.rules.undo_requests import CallState
+from amends.schemas.rules.undo_requests import PARTIAL, CallState
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
 UNCONFIRMED = "unconfirmed"
 """The state of a `Change` that could be undone, but may not have happened."""
-PARTIAL = "partial"
-"""The state of a `Change` whose undo an operator has edited, so that a part of its amount may remain."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ from amends.schemas.facts import StepEvent
 from amends.schemas.rules.interrupted_turns import is_answered, is_interrupted
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.schemas.rules.threads import name_thread
-from amends.schemas.rules.undo_requests import CallState
+from amends.schemas.rules.undo_requests import PARTIAL, CallState
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
 
@@ -145,7 +145,7 @@ def _describe(receipt: Receipt) -> str:
         return receipt.text()
     if not receipt.changes:
         return ""
-    has_work = any(each.state not in (CallState.UNDONE, CallState.STAYS) for each in receipt.changes)
+    has_work = any(each.state not in (CallState.UNDONE, PARTIAL, CallState.STAYS) for each in receipt.changes)
     if has_work and receipt.refusal not in ("", "busy"):  # "Try again" would read as if this turn had failed.
         return f"{receipt.text()} {receipt._explain()}".rstrip()
     return receipt.text()

@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 
 from amends.console.actions.interfaces import DECIDING_PARTITION
-from amends.console.operations.read_topics import apply_records, decode_ledger_entry, open_reader, read_one, read_topics
+from amends.console.operations.read_topics import (
+    apply_records,
+    decode_ledger_entry,
+    open_reader,
+    read_one,
+    read_since,
+    read_topics,
+)
 from amends.console.views.read_model import (
     DeadLetterRow,
     LatestByKey,
@@ -23,6 +31,8 @@ from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import Keyring, load_keyring
 from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
 from amends.schemas.keys import BREAKER_RESET_PREFIX, partition_for
+
+_RECENT_MS = 600_000
 
 
 class KafkaState:
@@ -66,10 +76,12 @@ class KafkaState:
         return self._table(self._statuses, self._settings.topics.workflows).rows()
 
     def names(self, kind: str) -> Iterator[str]:
-        """Read the ledger only as far as the caller iterates. The commands check a lane against the topics."""
+        """Read only as far as the caller iterates, and recent names first. The commands check a lane themselves."""
         if field := {"tool": "tool_name", "agent": "agent_id"}.get(kind):
-            for record in read_topics(self._settings, [self._settings.topics.ledger]):
-                yield getattr(decode_ledger_entry(record).fact, field, "")
+            yield from (getattr(row, field) for row in self.incidents())
+            for since_ms in (time.time_ns() // 1_000_000 - _RECENT_MS, None):
+                for record in read_since(self._settings, self._settings.topics.ledger, since_ms):
+                    yield getattr(decode_ledger_entry(record).fact, field, "")
 
     def dead_letter(self, dead_letter_id: str) -> DeadLetterRow | None:
         lane, *numbers = dead_letter_id.rsplit(":", 2)

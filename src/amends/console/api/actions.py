@@ -24,6 +24,7 @@ from amends.console.decisions.model import (
     Outcome,
     Target,
 )
+from amends.console.store.trimming import trim_filter
 
 router = APIRouter(route_class=ApiRoute, tags=["actions"])
 
@@ -99,7 +100,8 @@ def preview_bulk(console: Console, who: Operator, body: BulkPreview) -> Reply[Bu
 
     Needs the operator role.
     """
-    bulk = console.actions.preview(body.action, body.filter, who.acting_name(body.by), who.explain_lanes)
+    wanted = trim_filter(console.store, body.filter)
+    bulk = console.actions.preview(body.action, wanted, who.acting_name(body.by), who.explain_lanes)
     return Reply(data=bulk, state=current_state(console))
 
 

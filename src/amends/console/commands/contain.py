@@ -94,7 +94,7 @@ def _block(backend: Backend, agent: str, request: OperatorRequest, *, dry_run: b
     """Block an agent, unless it is blocked already. Raises Stop."""
     if not dry_run:
         confirm(f"Block the agent {agent!r} now?", yes=yes)
-    action = ActionRequest(Action.BLOCK, Target.AGENT, agent, request.reason)
+    action = ActionRequest(Action.BLOCK, Target.AGENT, agent, request.reason, accept_risk=True)  # `spelling` has warned
     result = backend.actions.perform(action, request.by, dry_run=dry_run)
     if result.outcome is not Outcome.CONFLICT:
         require_accepted(result)

@@ -24,6 +24,7 @@ from amends.console.store.runs.footprints import RunReader, RunRow
 from amends.console.views.effects.claims import READS
 from amends.console.views.effects.footprint import Call, Reversal, RunTree, list_reversals, list_unsettled
 from amends.console.views.times import format_timestamp
+from amends.schemas.inputs.id_files import SPACES
 from amends.schemas.text import format_count
 
 RUNS_MAX = 10 * MEMBERS_MAX
@@ -92,7 +93,7 @@ def require_valid(selection: Selection) -> None:
     """Raise Refused unless the selection is bounded and can match something."""
     terms = _list_terms(selection)
     require_text(**terms)
-    if blank := [name for name, value in terms.items() if not value.strip()]:
+    if blank := [name for name, value in terms.items() if not value.strip(SPACES)]:
         raise Refused(f"the {blank[0]} is empty: name one, or leave the condition out")
     if selection.since_ms is None and not selection.ids:
         raise Refused("a rewind needs the start of a period, or a list of workflow ids")

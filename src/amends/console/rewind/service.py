@@ -30,6 +30,7 @@ from amends.console.rewind.selection import (
 )
 from amends.console.settings import ConsoleSettings
 from amends.console.store import Store
+from amends.console.store.trimming import trim_filter
 from amends.console.views.effects.footprint import list_uses
 
 
@@ -54,6 +55,7 @@ class RewindService(Rollbacks):
         """Freeze the workflows that match a selection now. Nothing is written to the ledger."""
         require_name(by)
         require_valid(selection)
+        selection = trim_filter(self._store, selection)
         now_ms = self.clock()
         self.runs.state.refresh()
         retention = read_retention(self._store)

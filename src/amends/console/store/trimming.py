@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from amends.console.store.audit.report import ReportQuery
-from amends.console.store.filters import AuditQuery
 from amends.console.store.store import Store
 from amends.schemas.inputs.id_files import SPACES
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
 
 
 def trim(store: Store, kind: str, text: str) -> str:
@@ -21,7 +22,7 @@ def trim(store: Store, kind: str, text: str) -> str:
     return trimmed
 
 
-def trim_filter[Query: (AuditQuery, ReportQuery)](store: Store, query: Query) -> Query:
-    """Return a command's filter with each of its texts trimmed."""
+def trim_filter[Query: DataclassInstance](store: Store, query: Query) -> Query:
+    """Return a filter with each of its texts trimmed."""
     texts: dict[str, Any] = {key: trim(store, key, text) for key, text in asdict(query).items() if type(text) is str}
     return replace(query, **texts)

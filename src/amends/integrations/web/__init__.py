@@ -22,7 +22,7 @@ import msgspec
 from amends.integrations._extras import needs_extra
 from amends.integrations.outcomes import UNAVAILABLE, Outcome, read_outcome
 from amends.producers import Receipt, undo_async
-from amends.schemas.rules.undo_requests import CallState
+from amends.schemas.rules.undo_requests import PARTIAL, CallState
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
@@ -144,7 +144,7 @@ class UndoRoutes:
         except (LedgerUnavailable, LedgerUncertain):
             return UNAVAILABLE
         states = {each.state for each in receipt.changes}
-        if self._on_undo is not None and CallState.UNDONE in states:
+        if self._on_undo is not None and states & {CallState.UNDONE, PARTIAL}:
             await _call(self._on_undo, request, receipt)
         [after] = await self._read([message], thread)
         return replace(after, receipt=receipt)

@@ -191,7 +191,7 @@ export class AmendsTurn extends (globalThis.HTMLElement ?? Object) {
     this.#refused = outcome.refusal && !isOpen ? outcome : null
     if (!this.#refused) this.#outcome = outcome
     this.#render()
-    if (outcome.changes.some((change) => change.state === 'undone')) this.#emit('amends-undo', outcome)
+    if (outcome.changes.some((change) => ['undone', 'partial'].includes(change.state))) this.#emit('amends-undo', outcome)
   }
 
   #retry() {

@@ -58,7 +58,7 @@ class Desk(ActionBench):
         super().__init__(pipeline)
         self.store, self.shop, self.ledger = store, shop, WorkflowTrees(pipeline)
 
-    def act(self, action, order, *, is_up=True, **given):
+    def act(self, action, order, /, *, is_up=True, **given):
         self.shop.is_up = is_up
         (incident,) = self.open_incidents(order)
         arguments = json.dumps({"order": order, "unit": "EUR"} | given) if action == "edit-args" else None
@@ -116,6 +116,8 @@ def test_the_totals_match_the_books_after_edited_failed_and_accepted_undos(pipel
     [
         (TAKES_AMOUNT, {"back": 12_000}, {"recovered EUR": 120}),
         (TAKES_AMOUNT, {"back": "1000"}, {"recovered EUR": 10, "lost EUR": 90}),
+        ({"order": "output", "unit": "input.currency"}, {"order": "ch_1042"}, {"recovered EUR": 100}),
+        ({"order": "output", "unit": "input.currency"}, {"unit": "1000"}, {"unconfirmed EUR": 100}),
         (TAKES_AMOUNT, {}, {"unconfirmed EUR": 100}),
         (TAKES_AMOUNT, {"back": -1_000}, {"unconfirmed EUR": 100}),
         (TAKES_AMOUNT, {"back": 1_000, "unit": "USD"}, {"unconfirmed EUR": 100}),

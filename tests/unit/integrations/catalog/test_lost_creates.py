@@ -84,6 +84,7 @@ def test_a_search_deletes_the_calls_object_and_not_its_twin(crm, client, envelop
         (False, {"landings": 0}, ["unknown"]),
         (True, {"landings": 0, "is_filtered": False}, ["unknown"]),
         (True, {"landings": 2}, ["unknown"]),
+        (True, {"landings": 0, "tenant": {"X-Tenant": "acme"}}, ["unknown"]),  # the search would ask another tenant
         (True, {"sent": {"ref": "the caller's own"}}, ["unknown"]),
     ],
 )
@@ -100,7 +101,11 @@ def test_the_key_leaves_the_rest_of_a_body_as_it_was():
 
 @pytest.mark.parametrize(
     "options",
-    [{"search": {**SEARCH, "url": "/contacts?name={name}"}}, {"search": SEARCH, "create": {"existed_when": 200}}],
+    [
+        {"search": {**SEARCH, "url": "/contacts?name={name}"}},
+        {"search": SEARCH, "create": {"existed_when": 200}},
+        {"search": SEARCH, "create": {"key_field": "token"}},
+    ],
 )
 def test_a_search_that_could_find_anothers_object_is_refused(crm, options):
     with pytest.raises(ContractError, match=r"crm\.contact\.search"):

@@ -318,7 +318,8 @@ def stop(rewind_id: RewindId, by: By = None, yes: Yes = False, as_json: AsJson =
     """End a rewind permanently. Rollbacks that have begun go on."""
     with open_session(kafka, as_json=as_json) as session:
         found = session.find(rewind_id)
-        confirm(f"A stopped rewind cannot be continued, unlike a paused one. Stop {found.id}?", yes=yes)
+        if sys.stdin.isatty():  # a script's emergency stop must not wait for an answer
+            confirm(f"A stopped rewind cannot be continued, unlike a paused one. Stop {found.id}?", yes=yes)
         session.show(session.rewinds.stop(found.id, session.backend.acting_name(by)))
 
 

@@ -77,7 +77,7 @@ def _plan_switch(request: ActionRequest, target: operator_actions.Target, contex
     name = agent_of_block(target.name) if request.action is Action.BLOCK else target.name
     if name != target.name:
         consequence += " A release or tenant must match exactly, so check that the next workflow is refused."
-    risk = _warn_if_unseen(target.kind, name, context) if pauses else ""
+    risk = _warn_if_unseen(target.kind, name, context) if pauses and not request.accept_risk else ""
     key = history_key(event)
     return Plan((event,), consequence, lambda other: _version(other) >= version, key, version=current, risk=risk)
 

@@ -115,8 +115,9 @@ def _offer(request: ActionRequest, context: Context, incident: Incident | None =
         row.inputs,
     )
     arguments = "{}" if action is Action.EDIT_ARGS else None
+    accept_risk = action is Action.PRESENT  # its values are yet to be filled in
     try:
-        plan = plan_request(replace(request, arguments=arguments, accept_risk=True), context)  # as if filled in
+        plan = plan_request(replace(request, arguments=arguments, accept_risk=accept_risk), context)
     except Refused as refused:
         why = str(refused).removesuffix(NO_EFFECT_SUFFIX).removesuffix(".")
         is_name = why.startswith(getattr(refused, "first_by", "") or context.by or "\n")

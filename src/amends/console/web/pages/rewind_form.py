@@ -57,7 +57,7 @@ def parse_selection(form: SelectionForm, at_ms: int) -> tuple[Selection, tuple[s
         raise InvalidFilterError(
             "A rewind needs a period or a list of ids." if "period" in form.fields else "No workflow was selected."
         )
-    names = {name: form.fields.get(name, "").strip() or None for name in NAMES}
+    names = {name: form.fields.get(name) or None for name in NAMES}
     return Selection(**names, since_ms=period.since_ms, before_ms=period.until_ms, ids=listed.ids), listed.notes
 
 

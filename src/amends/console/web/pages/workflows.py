@@ -41,13 +41,12 @@ def list_workflows(request: Request, listed: Listed, q: str = "", state: str = "
     if state not in _STATES:
         raise HTTPException(400, f"{state!r} is not a workflow state. Choose one from the list of workflows.")
     store = services_of(request).store
-    text = q.strip()
     sorting = Sorting.parse(listed, WORKFLOW_KEYS)
     period = listed.period
-    query = replace(_STATES[state][1], text=text, started_since_ms=period.since_ms, started_until_ms=period.until_ms)
+    query = replace(_STATES[state][1], text=q, started_since_ms=period.since_ms, started_until_ms=period.until_ms)
     if listed.is_download:
         return workflows_csv(store, query, sorting.order)
-    page = store.with_outcomes(store.workflows(query, listed.after, order=sorting.order), text)
+    page = store.with_outcomes(store.workflows(query, listed.after, order=sorting.order), q)
     return render_page(
         request,
         "workflows.html",
@@ -55,7 +54,7 @@ def list_workflows(request: Request, listed: Listed, q: str = "", state: str = "
         sorting=sorting.with_currencies(store, (row.at_risk for row in page.rows)),
         states={name: label for name, (label, _) in _STATES.items()},
         # A page names its incident by id, and the search box is where an operator pastes it.
-        incidents=store.incidents(IncidentFilter(True, id_prefix=text), limit=3).rows if len(text) >= 8 else (),
+        incidents=store.incidents(IncidentFilter(True, id_prefix=q), limit=3).rows if len(q) >= 8 else (),
     )
 
 

@@ -54,12 +54,13 @@ def list_declarable(recorded: Json) -> list[str]:
 
 
 def find_recorded(of: Resource, step: Step) -> Json:
-    """Return the result of `record_headers` for a step. After a lost response, only declared headers are known."""
+    """Return the result of `record_headers` for a step. After a lost response, only those in its input are known."""
     for image in (step.captured, step.written):
         if isinstance(image, dict) and RESPONSE in image:
             return dict(image[RESPONSE])
     sent = step.input["headers"]
-    return {name: None if is_secret(sent.get(name)) else sent.get(name) for name in of.headers}
+    names = (*of.headers, *find_tenant_names(sent))
+    return {name: None if is_secret(sent.get(name)) else sent.get(name) for name in names}
 
 
 def split_headers(of: Resource, recorded: Json) -> tuple[dict[str, str], list[str]]:

@@ -120,8 +120,8 @@ def parse_options(name: str, options: dict[str, Any], at: Callable[..., str]) ->
         url, items = listing("search", given, "key_field", "proves_absence")
         is_complete = "{key}" in url and _is_names([given.get("key_field")])
         require("search", is_complete, 'must be like {url: "/contacts?ref={key}", key_field: ref}')
-        is_plain = options.get("create", {}).keys().isdisjoint(("key_header", "existed_when"))
-        require("search", is_plain, "cannot serve a create with `key_header` or `existed_when`")
+        is_plain = options.get("create", {}).keys().isdisjoint(("key_header", "key_field", "existed_when"))
+        require("search", is_plain, "cannot serve a create with `key_header`, `key_field` or `existed_when`")
         return Search(url, items, given["key_field"], given.get("proves_absence") is True)
 
     require("", _NAME.fullmatch(name), "must be named after its connection and its kind, such as crm.contact")
