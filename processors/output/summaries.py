@@ -44,7 +44,6 @@ from amends.schemas.facts import Decision, Origin
 from amends.schemas.keys import CREDIT_PREFIX, MCP_CALL_MARK, undo_key
 from amends.schemas.rules.incident_decisions import command_for, decisions_for
 from amends.schemas.rules.incident_kinds import find_kind
-from amends.schemas.rules.record_names import describe_records
 from amends.schemas.text import escape_line
 
 LINES_MAX = 40
@@ -330,8 +329,6 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     parts = [f"Why: {incident.reason.removesuffix('.')}."]
     if step is not None:
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
-        if step.records:
-            parts.append(f"Records: {describe_records(step.records)}.")
         if edit := describe_edit(step, workflow.contract_of(step)):
             parts.append(edit)
         if step.undo is not None and step.undo.started:

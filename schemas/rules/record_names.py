@@ -5,6 +5,8 @@ takes from the result. `amends.tools.arguments.record_names` computes them.
 
 No decision may read these *names*. Code that orders undos, resolves their arguments, compares workflows or answers the
 gate reads only `declared_ids`, which a tool, a probe or a callback has reported itself.
+
+An incident has the names only in an attribute, because its text goes to pagers and chat services.
 """
 
 from __future__ import annotations
@@ -35,8 +37,3 @@ def merge_names(known: Names, ids: Mapping[str, str]) -> Names:
             names[key] = id
     kept = tuple(names.items())
     return kept if len(kept) <= _KEPT_MAX else kept[: _KEPT_MAX // 2] + kept[-_KEPT_MAX // 2 :]
-
-
-def describe_records(names: Names) -> str:
-    """Return names for a person, such as "order_id ORD-555, charge ch_1042"."""
-    return ", ".join(f"{name.removeprefix(FROM_INPUT).removeprefix(FROM_OUTPUT)} {id}" for name, id in names)

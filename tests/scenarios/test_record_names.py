@@ -12,7 +12,7 @@ from amends.producers import recorder, workflow
 from amends.schemas.commands import DeadLetter
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.rules.data_flow import UNKNOWN_ID
-from amends.tools import Present, Secret, Step, compensable, current_step
+from amends.tools import KEY, Present, Secret, Step, compensable, current_step
 from amends.tools.arguments.record_names import name_records
 
 CHARGE = {"id": 7, "amount": 100, "currency": "EUR"}
@@ -69,6 +69,30 @@ def test_a_step_names_its_order_and_its_charge_for_people_only(pipeline, source)
     assert UNKNOWN_ID not in result.makes  # a declared id as short as 7 would order the step against all later ones
 
 
+def test_a_resent_call_names_its_charge(pipeline):
+    answers = [time_out, lambda: CHARGE]
+
+    @compensable("shop.charge", resources=["input.order_id"], idempotency="key")
+    def charge(order_id: str, key: str = KEY) -> dict:
+        return answers.pop(0)()
+
+    charge.undo(arguments={"charge": "output.id"})(lambda charge: None)
+    with pipeline.failing(charge):
+        charge("ORD-555")
+    pipeline.work(120)
+
+    assert (answers, read_names(pipeline)) == ([], BOTH)
+
+
+@pytest.mark.parametrize(("user", "recorded"), [("Ada", "Ada"), (42, None), ("x" * 10_000, None)], ids=range(3))
+def test_a_workflow_records_its_user_and_starts_with_any(pipeline, user, recorded):
+    with workflow("w", requested_by=user):
+        declare_charge(lambda: CHARGE)("ORD-555")
+
+    assert pipeline.facts("w")[0].attributes.get("requested_by") == recorded
+    assert read_names(pipeline) == BOTH
+
+
 def test_evidence_without_a_result_stays_bare(pipeline):
     @compensable("shop.hold", resources=["input.order_id"])
     def hold(order_id: str) -> None:
@@ -94,7 +118,7 @@ def test_a_dead_letter_and_its_incident_name_the_records(pipeline, monkeypatch):
     [incident] = pipeline.incidents.values()
     [letter] = letters
     assert json.loads(letter.attributes["records"]) == json.loads(incident.attributes["records"]) == BOTH
-    assert "Records: order_id ORD-555, charge 7." in letter.text
+    assert "ORD-555" not in incident.summary + incident.detail  # a pager gets these texts
 
 
 def test_an_abandoned_call_names_its_order(pipeline):
@@ -105,7 +129,7 @@ def test_an_abandoned_call_names_its_order(pipeline):
     pipeline.work(120)
 
     [incident] = [each for each in pipeline.incidents.values() if each.kind == "abandoned_call"]
-    assert "Records: order_id ORD-555." in incident.detail
+    assert json.loads(incident.attributes["records"]) == ORDER
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from amends.processors.model.same_record import record_address
 from amends.processors.model.state import Step
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.data_flow import is_id_name
-from amends.schemas.rules.record_names import describe_records
+from amends.schemas.rules.record_names import FROM_INPUT, FROM_OUTPUT, Names
 
 NAMED_MAX = 100
 _RECORDS_MAX = 3
@@ -32,10 +32,15 @@ def describe_record(workflow: Workflow, step: Step) -> str:
     """Return a step's records for its incident. If it names none, return the values that its undo finds it by."""
     address = record_address(step, workflow.contract_of(step))
     if step.records or not address or step.undo_arguments is None:
-        return describe_records(step.records)
+        return _join_names(step.records)
     given = ((name, str(value).rstrip("/")) for name, value in decode_payload(step.undo_arguments).items())
     names = tuple((name, value) for name, value in given if value in address)
-    return describe_records(tuple(each for each in names if is_id_name(each[0])) or names)
+    return _join_names(tuple(each for each in names if is_id_name(each[0])) or names)
+
+
+def _join_names(names: Names) -> str:
+    """Return names for a person, such as "order_id ORD-555, charge ch_1042"."""
+    return ", ".join(f"{name.removeprefix(FROM_INPUT).removeprefix(FROM_OUTPUT)} {id}" for name, id in names)
 
 
 def with_record_names(store: Store, member: Member) -> Member:

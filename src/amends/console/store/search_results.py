@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from amends.console.store.database import Reader
@@ -14,9 +15,19 @@ from amends.processors.model.config import PartitionConfig
 from amends.schemas.commands import Phase
 
 CALLS_MAX = 20
+STEPS_READ_MAX = 1_000
+"""For one page. A run without a summary is replayed, which takes up to a millisecond for each step."""
 
 
-def add_outcomes(db: Reader, config: PartitionConfig, row: WorkflowRow, text: str) -> WorkflowRow:
+def add_outcomes(db: Reader, config: PartitionConfig, rows: Iterable[WorkflowRow], text: str) -> Iterator[WorkflowRow]:
+    """Yield the runs of a page, with their calls until too many steps have been read."""
+    steps_read = 0
+    for row in rows:
+        yield _with_calls(db, config, row, text) if steps_read < STEPS_READ_MAX else row
+        steps_read += row.steps
+
+
+def _with_calls(db: Reader, config: PartitionConfig, row: WorkflowRow, text: str) -> WorkflowRow:
     """Return a run with its calls. Of too many, those whose records match `text` come first."""
     run = row.workflow_id, row.workflow_offset
     states = dict(db.all("SELECT step_id, state FROM steps WHERE workflow_id = ? AND run = ?", *run))

@@ -406,7 +406,7 @@ class Store:
         if not text.strip():
             return page
         with self.database.reading() as db:
-            return replace(page, rows=tuple(add_outcomes(db, self._config, row, text) for row in page.rows))
+            return replace(page, rows=tuple(add_outcomes(db, self._config, page.rows, text)))
 
     def workflow_shares(self, rows: Iterable[WorkflowRow]) -> list[tuple[Money, ...]]:
         """Return the rows' amounts at risk, with each call in only one row, so that they can be added up."""

@@ -32,7 +32,7 @@ from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, U
 
 VALUE_BYTES_MAX = 4_000
 ATTEMPTS_MAX = 50
-RESOURCES_MAX = 50
+RESOURCES_MAX = 90  # the names that amends adds take up to 40
 
 
 @dataclass(frozen=True, slots=True)

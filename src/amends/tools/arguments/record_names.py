@@ -1,7 +1,7 @@
 """Name a call's records for `external_resource_ids`. See `amends.schemas.rules.record_names`. No I/O.
 
 A name only repeats a value that the step's payloads hold. It leaves out credentials even if the contract reads them,
-because names are indexed, and are quoted in incidents.
+because names are indexed, and are copied to incidents.
 """
 
 from __future__ import annotations
@@ -82,6 +82,9 @@ def name_output(
                 is_sole_argument = len(arguments) == 1 and key == name
                 if is_sole_argument or is_id_name(key) or is_id_name(text) or is_id(id):
                     found.append((key.removeprefix("output."), id))  # a request's placeholder is its own name
+    match output:
+        case dict({"_response": {"headers": {"location": str(url)}}}) if not found and needs_outcome(contract):
+            found.append(("location", url.partition("?")[0]))  # a query may hold a signature
     return _build_names(FROM_OUTPUT, found, secrets)
 
 
@@ -99,7 +102,7 @@ def _reads_plain_output(parameter: str, text: str) -> bool:
 def _list_keys(name: str, value: Any) -> Iterator[tuple[str, str]]:
     """Yield each text, integer and UUID in a decoded value, with its dotted name."""
     match value:
-        case {resource_keys.RECORD_KEY: [resource, path, _]}:  # the request's headers name no object
+        case {resource_keys.RECORD_KEY: [str(resource), path, _]}:  # the request's headers name no object
             yield from _list_keys(resource, path)
         case dict():
             for field, item in value.items():

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import time
 from dataclasses import replace
+from unittest.mock import Mock
 from urllib.parse import urlencode
 
 import pytest
@@ -16,6 +18,7 @@ from typer.testing import CliRunner
 from amends.console.client import kafka_backend
 from amends.console.client.api_backend import ApiBackend
 from amends.console.commands import workflows as commands
+from amends.console.server.upkeep import running_upkeep
 from amends.console.store import WorkflowQuery, search_results, workflow_queries
 from amends.console.store.database.schema import MIGRATIONS
 from amends.console.store.runs import old_terms
@@ -130,6 +133,13 @@ def test_a_long_workflow_shows_the_call_that_was_searched_for(ledger, read, monk
     assert ("&lt;b&gt;ORD-2" in page, "ORD-1" in page, "2 more steps" in page) == (True, False, True)
 
 
+def test_a_page_stops_reading_calls_after_too_many_steps(ledger, read, monkeypatch):
+    monkeypatch.setattr(search_results, "STEPS_READ_MAX", 2)
+    for name in "abc":
+        ledger.order(name)
+    assert outcomes(read(), "pay") == {"c": ["done so far"], "b": ["done so far"], "a": []}
+
+
 @on_both
 def test_a_database_of_0_9_0_is_indexed_from_its_copies_and_from_kafka(ledger, read, monkeypatch):
     monkeypatch.setattr(old_terms, "AT_ONCE", 2)
@@ -152,6 +162,22 @@ def test_a_database_of_0_9_0_is_indexed_from_its_copies_and_from_kafka(ledger, r
     assert [old_terms.index_old_runs(store) for _ in range(4)] == [True, True, True, False]
     assert [find(store, text) for text in texts] == [[], *found[1:]]
     assert len(find(store, "CLERK")) == 3
+
+
+@pytest.mark.parametrize("database", ["sqlite"])
+def test_a_running_console_indexes_old_runs_by_itself(ledger, read, monkeypatch):
+    charge_as_0_9_0(ledger, "old", "ORD-2", WorkflowStatus.SUCCEEDED)
+    store = read()
+    with store.database.writing() as db:
+        db.execute("DELETE FROM terms WHERE kind = 'record'")
+        db.run_script(MIGRATIONS[10])
+    monkeypatch.setattr(store, "freshness", lambda: Mock(connected=True))
+    services = Mock(store=store, settings=Mock(tokens_file=None))
+    deadline = time.monotonic() + 60
+    with running_upkeep(services, Mock(clock=lambda: 0), can_decide=False):
+        while not find(store, "ord-2") and time.monotonic() < deadline:
+            time.sleep(0.01)
+    assert find(store, "ord-2") == ["old"]
 
 
 @pytest.mark.parametrize("through", ["console", "kafka"])

@@ -249,6 +249,22 @@ def test_a_conflicting_create_and_an_object_that_has_failed_have_known_outcomes(
     assert (crm.contacts, told(box)) == ({"ada": ADA}, "")
 
 
+@pytest.mark.parametrize("has_body", [True, False])
+def test_a_create_and_an_update_name_their_objects_on_the_ledger(crm, client, has_body):
+    @habit(crm)
+    def act(usual, method, target, body):
+        answer = usual()
+        return answer if has_body or method != "POST" else (201, {"Location": "/contacts/1?view=full"}, None)
+
+    with failing(crm) as box:
+        client.post("/contacts", json={"name": "Bea"})
+        client.patch("/contacts/ada", json={"city": "Oslo"})
+        names = {pair for each in box.events() for pair in getattr(each, "external_resource_ids", {}).items()}
+    created = ("output:id", "1") if has_body else ("output:location", "/contacts/1")
+    assert names == {created, ("input:crm.contact.id", "ada"), ("output:id", "ada")}
+    assert crm.contacts == {"ada": ADA}
+
+
 def test_a_location_that_is_no_item_names_no_object(crm, client):
     crm.answers.append(("POST", (201, {"Location": "/contacts/7/_history/ada"})))
     with failing(crm) as box:

@@ -45,7 +45,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
-from amends.schemas.rules.record_names import NAMES_MAX, declared_ids
+from amends.schemas.rules.record_names import declared_ids
 from amends.tools.arguments.record_names import name_records
 
 TOOLS_LISTED = 10
@@ -160,7 +160,7 @@ class RunTracker:
         declared = declared_ids(ids)
         for name, resource in ids.items():
             self.terms.append(("resource" if name in declared else "record", short := truncate_text(resource)))
-            if len(known) < RESOURCES_MAX + 2 * NAMES_MAX:
+            if len(known) < RESOURCES_MAX:
                 known[truncate_text(name)] = short
 
     def _derive_names(self, event: StepEvent | Resolution) -> dict[str, str]:
