@@ -154,7 +154,8 @@ _KINDS = {
         "trigger, and the incident says why.",
         at_stake="Running the undo could destroy that newer work.",
         check="Find out what has changed, and how much of the call's effect is still there.",
-        press="If the change has been reverted, use `retry`. If the data is right as it is, use `accept-loss`. If "
+        press="If the undo has a wrong id, correct it with `edit-args`. "
+        "If the change has been reverted, use `retry`. If the data is right as it is, use `accept-loss`. If "
         "the change is unwanted too, use `undo-anyway`. Otherwise repair the data yourself and use `mark-undone`. "
         "`accept-loss` ends a queued job permanently, whereas `mark-undone` lets it run again.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),

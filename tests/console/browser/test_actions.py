@@ -293,14 +293,14 @@ def test_a_form_is_refused_once_its_user_has_lost_the_role(deployment, visit):
     assert deployment.shop.refund_requests(order) == 1
 
 
-def test_restore_anyway_shows_the_change_as_text_and_then_overwrites_it(deployment, visit, tmp_path):
+def test_undo_anyway_shows_the_change_as_text_and_then_overwrites_it(deployment, visit, tmp_path):
     path, customer = tmp_path / "customer.json", {"plan": "basic", "city": "Rome"}
     incident = deployment.overtaken_update(path, customer, {"city": "<img src=x onerror=alert(1)>"})
     page = visit(f"/incidents/{incident.incident_id}")
     expect(page.locator("#comparison mark")).to_have_text('"<img src=x onerror=alert(1)>"')
     expect(page.locator("#waiting")).to_contain_text("crm.update")
     button = fill_in(page, "undo-anyway", accept_risk=True)
-    expect(button).to_have_text("Restore anyway")
+    expect(button).to_have_text("Undo anyway")
     button.click()
     expect(page.locator("#decisions")).to_contain_text("Accepted the risk")
     eventually(lambda: path.read_text() == json.dumps(customer), DEADLINE_MS / 1000)

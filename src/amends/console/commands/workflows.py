@@ -175,8 +175,10 @@ def search_workflows(
         calls = [(call.tool, call.outcome, call.amount or "", ", ".join(call.records)) for call in row.calls]
         if omitted := row.steps - len(calls):
             calls.append((format_count(omitted, "more step"), "", "", ""))
-        lines += [(row.workflow_id, format_timestamp(row.started_at_ms), *call) for call in calls or [("",) * 4]]
-    show_table(["workflow", "started (UTC)", "call", "outcome", "amount", "records"], lines, none="no workflow matches")
+        run = row.workflow_id, row.requested_by, format_timestamp(row.started_at_ms)
+        lines += [run + call for call in calls or [("",) * 4]]
+    headings = ["workflow", "requested by", "started (UTC)", "call", "outcome", "amount", "records"]
+    show_table(headings, lines, none="no workflow matches")
 
 
 @app.command("show")

@@ -60,6 +60,7 @@ class WorkflowRow:
     is_vacant: bool = False  # it waits for an agent to resume it
     is_superseded: bool = False  # a newer run has the same id
     calls: tuple[CallOutcome, ...] = ()  # only in the result of a search by text, and at most twenty
+    requested_by: str = ""
     is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
     is_interrupted: bool = field(default=False, metadata=_NOT_IN_JSON)
 

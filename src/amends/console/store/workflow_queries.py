@@ -57,7 +57,7 @@ from amends.schemas.facts import Fact, StepEvent
 from amends.schemas.serialization.codec import decode_as
 
 SEARCHED = ("agent", "tool", "tenant", "resource", "release")
-_RELEASE = "SELECT min(value) FROM terms INDEXED BY terms_by_run WHERE sort = ? AND kind = 'release'"
+_TERM = "SELECT coalesce(min(value), '') FROM terms INDEXED BY terms_by_run WHERE sort = ? AND kind = ?"
 FEW = 10_000
 """A condition that matches fewer runs than this is read whole and sorted. Any other is read in the list's order."""
 MANY = 200_000
@@ -123,9 +123,8 @@ def _id_prefix(prefix: str) -> _Condition:
 
 def _search(text: str) -> list[_Condition]:
     """Return the conditions of which a run must meet one. Those on `text` also find runs that lack search terms."""
-    folded = fold_case(text)
-    words = mark_words(folded)
-    whole = [_term(kind, value) for kind in (*SEARCHED, "name") for value in {text, folded}]
+    words = mark_words(text)
+    whole = [_term(kind, value) for kind in (*SEARCHED, "name") for value in {text, fold_case(text)}]
     return [_id_prefix(text), _term_prefix("id", words.rstrip()), _term_prefix("record", words), *whole]
 
 
@@ -259,7 +258,8 @@ def _build_row(db: Reader, row: Any) -> WorkflowRow:
         row,
         phase=Phase(row.phase),
         tools=tuple(json.loads(row.tools)),
-        release=db.one(_RELEASE, row.sort) or "",
+        release=db.one(_TERM, row.sort, "release"),
+        requested_by=db.one(_TERM, row.sort, "requester"),
         incidents_open=db.one("SELECT count(*) FROM incidents WHERE workflow_id = ? AND run = ? AND +is_open", *run),
         at_risk=sum_amounts(db.each(_CALLS_AT_RISK, *run)),
         is_vacant=bool(row.is_vacant),

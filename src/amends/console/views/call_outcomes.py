@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from amends.console.views.money import Money
 from amends.console.views.run_detail import CallSummary
 
-_OF_UNDO = {"undone": "undone", "nothing": "nothing to undo"}
+_OF_UNDO = {"undone": "undone", "nothing": "nothing to undo", "loss": "left in effect"}
 _OF_CALL = {"present": "done and stays", "open": "in progress", "absent": "failed"}
 
 

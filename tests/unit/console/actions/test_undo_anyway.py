@@ -61,7 +61,7 @@ def anyway(incident, **more):
 
 
 @pytest.mark.parametrize(
-    ("arrange", "label", "after"), [(overtaken, "Restore anyway", {"a": "old"}), (withheld, "Undo anyway", {})]
+    ("arrange", "label", "after"), [(overtaken, "Undo anyway", {"a": "old"}), (withheld, "Undo anyway", {})]
 )
 def test_the_undo_runs_only_once_its_risk_is_accepted(bench, arrange, label, after):
     files, incident = arrange(bench)

@@ -15,6 +15,7 @@ from tests.unit.integrations.catalog.declared_crm import ADA, TOKEN, client, crm
 
 from amends.compensators.declarative.connections import Connection
 from amends.console.decisions.model import Action, ActionRequest, BulkFilter, Target
+from amends.console.store import WorkflowQuery
 from amends.console.web.display.words import label_undo
 from amends.integrations import intercept, resource
 from amends.producers import workflow
@@ -488,6 +489,43 @@ def test_a_retry_of_the_undo_is_not_recommended_once_the_job_has_succeeded(bench
     assert recommended(bench, incident) is Action.RETRY
     bench.run("b", (routes[1], {"plan": "pro"}))
     assert recommended(bench, incident) is None
+
+
+@pytest.mark.parametrize("routes", ["rest"], indirect=True)
+@pytest.mark.parametrize("wrong", ["ada", "TCK-99"])
+def test_a_wrong_id_of_a_lost_create_blames_no_workflow_and_both_ids_are_found(bench, routes, crm, client, wrong):  # noqa: F811
+    def create(name):
+        client.post("/contacts", json={"name": name})
+
+    def decide(action, id):
+        [incident] = bench.open_incidents()
+        request = ActionRequest(action, Target.INCIDENT, incident.incident_id, "found", arguments=f'{{"id": "{id}"}}')
+        assert bench.service().perform(request, "ann").ok
+        bench.pipeline.work(3_600)
+        bench.sync()
+        assert [row.workflow_id for row in bench.store.workflows(WorkflowQuery(id)).rows] == ["lost"]
+
+    @habit(crm)
+    def lose_answer(usual, method, target, body):
+        answer = usual()
+        return (504, {}, {}) if method == "POST" and len(crm.contacts) == 3 else answer
+
+    bench.run("before", (create, "Al"))
+    with suppress(RuntimeError), workflow("lost"):
+        create("Bea")
+        raise RuntimeError("out of stock")
+    bench.pipeline.work(3_600)
+    bench.run("after", (create, "Cy"))
+    undo(bench, "after")
+    undo(bench, "before")
+    decide(Action.PRESENT, wrong)
+    [incident] = bench.open_incidents()
+    text = text_of(bench, incident)
+    assert "What to do Find out what has changed" in text
+    assert "If the undo has a wrong id, correct it with" in text.partition("What to do")[2]
+    assert not re.findall("also concerns this record|written before the call|Restore anyway", text)
+    decide(Action.EDIT_ARGS, "2")
+    assert (crm.contacts, bench.open_incidents()) == ({"ada": ADA}, [])
 
 
 def test_a_later_writer_is_found_by_any_route(bench, routes):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections import Counter
 from decimal import Decimal
@@ -63,6 +64,7 @@ class Desk(ActionBench):
         (incident,) = self.open_incidents(order)
         arguments = json.dumps({"order": order, "unit": "EUR"} | given) if action == "edit-args" else None
         request = ActionRequest(Action(action), Target.INCIDENT, incident.incident_id, "agreed", arguments=arguments)
+        request = dataclasses.replace(request, accept_risk=True)
         assert self.service().perform(request, "ann").outcome is Outcome.WRITTEN
         self.pipeline.work(10)
         self.store.ingest(self.ledger.records())
@@ -132,6 +134,29 @@ def test_only_the_declared_argument_is_the_amount(pipeline, open_store, argument
     desk.act("edit-args", "order", **edit)
     assert desk.totals() == expected
     assert ("cannot tell how much" in desk.store.workflow("order").steps[0].edit) == ("unconfirmed EUR" in expected)
+
+
+@in_sqlite
+@pytest.mark.parametrize(("cents", "text"), [(1_000, "10.00"), (10_000, "100.00"), (10_001, "100.01")])
+def test_an_edit_confirms_what_it_sends_and_more_than_the_call_is_a_risk(pipeline, open_store, cents, text):
+    shop = Shop()
+    desk = Desk(pipeline, open_store(), shop)
+    desk.fail("order", shop.charge)
+    shop.is_up = True
+    (incident,) = desk.open_incidents("order")
+    offered = {each.action: each for each in desk.service().options(Target.INCIDENT, incident.incident_id)}
+    assert [each.required for each in offered[Action.EDIT_ARGS].inputs if each.name == "accept_risk"] == [False]
+    arguments = json.dumps({"order": "order", "back": cents, "unit": "EUR"})
+    request = ActionRequest(Action.EDIT_ARGS, Target.INCIDENT, incident.incident_id, "agreed", arguments=arguments)
+    result = desk.service().perform(request, "ann")
+    pipeline.work(10)
+    if cents > 10_000:
+        assert (result.outcome, text in result.message, shop.refunded) == (Outcome.REFUSED, True, {})
+        result = desk.service().perform(dataclasses.replace(request, accept_risk=True), "ann")
+        pipeline.work(10)
+    assert "till.charge with the arguments" in result.message
+    assert f"The undo is for {text} EUR, and the call was for 100.00 EUR." in result.message
+    assert shop.refunded == {"order": cents}
 
 
 @in_sqlite

@@ -76,9 +76,9 @@ def test_one_search_finds_records_users_and_parts_of_ids_in_any_case(ledger, rea
         (first,): ["ORD-555", " ord-555\t", "555", "Order/ord-555", "ada.örn@EXAMPLE.com", "ÖRN", "STRASSE_1"],
         (second,): ["ord-5551", "50%'\"OFF", "acme", "9", "REF"],
         (second, first): ["order", "clerk", "PAY", "re"],
-        (): ["ORD-55", "%", "_", "%555", "ORD_555", "strasse-1", "50%%", "' OR 1", "\x00"],
+        (): ["ORD-55", "%", "_", "' OR 1", "\x00"],
     }
-    expected[first,] += ["checkout/7f", "7f3", "RETRY"]
+    expected[first,] += ["checkout/7f", "7f3", "RETRY", "#ORD-555", "ord 555.", "ORD_555", "strasse-1", "(checkout 7f)"]
     for names, texts in expected.items():
         assert {text: find(store, text) for text in texts} == {text: [*names] for text in texts}
     assert not store.holders(["order/ORD-5551"])  # a name decides nothing
@@ -117,10 +117,24 @@ def test_the_result_says_what_became_of_each_call(ledger, read):
         "undone": ["undone"],
         "undoing": ["being undone"],
         "stuck": ["waits for an operator"],
-        "kept": ["done and stays"],
+        "kept": ["left in effect"],
         "retrying": ["being undone"],
         "troubled": ["failed", "unknown", "in progress"],
     }
+
+
+def test_the_result_names_the_user_and_what_an_undo_has_left(ledger, read):
+    begin(ledger, "mailed", requested_by="Ada.King@example.com")
+    charge(ledger, "ORD-1")
+    mail = contract_of("mail")
+    ledger.did("t", replace(mail, undo=replace(mail.undo, residue="the customer has the email")))
+    ledger.report(WorkflowStatus.FAILED)
+    remains = "undone. What remains: the customer has the email"
+    ledger.undone("t")
+    assert outcomes(read(), "ada") == {"mailed": ["being undone", remains]}
+    ledger.undone("s")
+    assert outcomes(read(), "ada") == {"mailed": ["undone", remains]}
+    assert "Requested by Ada.King@example.com" in read_page(read(), "/workflows?q=ada")
 
 
 def test_a_long_workflow_shows_the_call_that_was_searched_for(ledger, read, monkeypatch):

@@ -125,8 +125,8 @@ _ROWS = {
     ),
     Action.EDIT_ARGS: ActionRow(
         label="Edit arguments and retry",
-        consequence="Runs the undo of {call} with the arguments that you give, under a new idempotency key.",
-        on_incident=incident_plans.plan_decision,
+        consequence="Runs the undo of {tool} with the arguments that you give, under a new idempotency key.",
+        on_incident=incident_plans.plan_edit,
     ),
     Action.PRESENT: ActionRow(
         label="It took effect",
@@ -192,9 +192,9 @@ _ROWS = {
         consequence="Runs the undo of {call}, although amends withheld it. This cannot be taken back.",
         for_kind={
             "changed_since": Wording(
-                "Runs the undo of {call}, despite the change. A restore overwrites only the value that was last read: "
-                "if the data has changed again, this incident reopens.",
-                "Restore anyway",
+                "Runs the undo of {call}, despite the change. The undo of a create deletes the object, even if it is "
+                "someone else's. A restore overwrites only the value that was last read: if the data has changed "
+                "again, this incident reopens."
             )
         },
         is_destructive=True,

@@ -43,5 +43,5 @@ def describe_consequence(action: Action, incident: Incident, context: Context) -
         return row.on_notice
     text = row.for_kind[incident.kind].consequence if incident.kind in row.for_kind else row.consequence
     call = (incident.tool_name or "the call") + (f" ({money})" if money else "")
-    text = text.format(call=call, lane=incident.lane)
+    text = text.format(call=call, tool=incident.tool_name, lane=incident.lane)
     return f"{text} {describe_edit(*edited)}" if edited else text

@@ -36,6 +36,7 @@ STEPS_MAX = 20
 
 _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the undo must run", "checkbox", True)
 _ACCEPT_NAME = replace(_ACCEPT_RISK, label="The name is right, although amends has no record of it")
+_ACCEPT_MORE = ActionInput("accept_risk", "I accept the risk of an amount above the call's own", "checkbox")
 _NO_EFFECT = ActionInput(
     "no_effect", "The service shows that no earlier attempt took effect or still can: send it anew", "checkbox"
 )
@@ -145,6 +146,8 @@ def _undo_inputs(action: Action, plan: Plan, context: Context) -> Iterator[Actio
         yield from _ask_for_lost_values(history.workflow, step)
     if plan.risk:
         yield _ACCEPT_NAME if action in (Action.PAUSE, Action.BLOCK) else _ACCEPT_RISK
+    elif action is Action.EDIT_ARGS:
+        yield _ACCEPT_MORE
     is_one_retry = isinstance(plan.events[0], Resolution) and plan.events[0].step_id is not None
     if action is Action.RETRY and is_one_retry and step is not None and _may_need_new_key(step, history):
         yield _NO_EFFECT

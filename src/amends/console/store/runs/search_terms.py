@@ -1,8 +1,8 @@
-"""Turns ids into the terms that the search looks up, whatever their letter case. No I/O.
+"""Turns ids into the terms that the search looks up, whatever their letter case and punctuation. No I/O.
 
 An index finds only the start of a text, so an id has a term for each of its words, which runs to the end of the id.
-Every word of a term ends with a space. The text "ord -555 " thus starts a term of "order/ORD-555", and none of
-"order/ORD-5551".
+A term has no punctuation, and each of its words ends with a space. The text "ord 555 " thus starts a term of
+"order/ORD-555", and none of "order/ORD-5551".
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 NAMES = ("agent", "tool", "tenant", "release")
 WORDS_MAX = 16
 _WORD = re.compile(r"[^\W_]+")
-_START = re.compile(r"(?<![^\W_])\S")
 
 
 def fold_case(text: str) -> str:
@@ -26,20 +25,19 @@ def fold_case(text: str) -> str:
 
 
 def mark_words(text: str) -> str:
-    return _WORD.sub(r"\g<0> ", text)
+    """Return a text's words, each with a space after it. A text without letters or digits is one word."""
+    return " ".join(_WORD.findall(fold_case(text)) or [text]) + " "
 
 
 def list_endings(text: str) -> list[str]:
     """Return an id from its start, and from the start of each of its last words."""
-    folded = fold_case(text)
-    starts = [found.start() for found in _START.finditer(folded)]
-    return [mark_words(folded[start:]) for start in {0, *starts[-WORDS_MAX:]}]
+    words = mark_words(text).split()
+    return [" ".join(words[start:]) + " " for start in {0, *range(len(words))[-WORDS_MAX:]}]
 
 
 def matches(text: str, record: str) -> bool:
     """Return whether a search for `text` finds a record."""
-    words = mark_words(fold_case(text))
-    return any(ending.startswith(words) for ending in list_endings(record))
+    return f" {mark_words(text)}" in f" {mark_words(record)}"
 
 
 def find_requester(event: Fact | None) -> str:
@@ -57,7 +55,7 @@ def add_search_terms(terms: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
             found.update((kind, ending) for ending in list_endings(value))
             continue
         found.add((kind, value))
-        if kind == "resource":
+        if kind in ("resource", "requester"):
             found.update(("record", ending) for ending in list_endings(value))
         elif kind in NAMES and fold_case(value) != value:
             found.add(("name", fold_case(value)))

@@ -11,6 +11,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from msgspec import json
@@ -68,8 +69,8 @@ class RunTracker:
     """
 
     __slots__ = (
-        "_already_restored", "_changed", "_contexts", "_is_exceptional", "_is_named", "_offsets", "_resources",
-        "_results", "_row_claims", "_started", "_state", "_steps_basis", "_tables", "_times", "_tools", "_unnamed",
+        "_already_restored", "_calls", "_changed", "_contexts", "_is_exceptional", "_is_named", "_offsets",
+        "_resources", "_results", "_row_claims", "_started", "_state", "_steps_basis", "_tables", "_times", "_tools",
         "_values", "_waiting", "_with_rows", "is_stored", "partition", "run", "terms",
     )  # fmt: skip
 
@@ -88,7 +89,7 @@ class RunTracker:
         self._already_restored: dict[str, None] = {}  # the steps whose undo's output has `ALREADY_RESTORED`
         self._is_exceptional = False
         self._is_named = False  # whether its agent names the records of each step, as those since 1.0 do
-        self._unnamed: dict[str, StepEvent] = {}  # otherwise, the STARTED of each call that has no result yet
+        self._calls: dict[str, StepEvent] = {}  # the STARTED that has each call's contract
         self.terms: list[tuple[str, str]] = []  # not written yet
         self._tools: dict[str, None] = {}
         self._state: Row = ()
@@ -109,10 +110,9 @@ class RunTracker:
         if context is not None:
             self._contexts[offset] = context
         if requester := find_requester(event):
-            self.terms.append(("record", requester))
+            self.terms.append(("requester", truncate_text(requester)))
         if type(event) is StepEvent:
-            if event.external_resource_ids or not self._is_named:
-                self._note_resources(event)
+            self._note_resources(event)
             self._note_values(event)
             if event.touches:
                 self.terms += (("touches", truncate_text(each)) for each in event.touches)
@@ -155,8 +155,7 @@ class RunTracker:
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
-        ids = {} if self._is_named else self._derive_names(event)
-        ids |= event.external_resource_ids
+        ids = self._derive_names(event) | event.external_resource_ids
         declared = declared_ids(ids)
         for name, resource in ids.items():
             self.terms.append(("resource" if name in declared else "record", short := truncate_text(resource)))
@@ -164,11 +163,15 @@ class RunTracker:
                 known[truncate_text(name)] = short
 
     def _derive_names(self, event: StepEvent | Resolution) -> dict[str, str]:
+        """Name the records in a decision, or in an event of an agent that names none."""
         if type(event) is StepEvent and event.contract is not None:
-            self._unnamed[event.step_id] = event
-            return name_records(event)
-        started = self._unnamed.pop(event.step_id or "", None) if event.output_payload else None
-        return {} if started is None else name_records(started, event)
+            self._calls[event.step_id] = event
+        started = self._calls.get(event.step_id or "")
+        if started is None:
+            return {}
+        if started.input_payload and (self._is_named or event.output_payload):  # only its contract is still needed
+            self._calls[started.step_id] = replace(started, input_payload=None, captured=None)
+        return {} if self._is_named and type(event) is StepEvent else name_records(started, event)
 
     def add_changes(self, batch: RowBatch, replay: WorkflowReplay) -> None:
         """Add the rows that have changed since the last call."""

@@ -25,6 +25,7 @@ from amends.console.web.listing import Listed, Sorting
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import bulk_actions_for, has_safe_retry
 from amends.console.web.rendering import render_page
+from amends.processors.model.same_record import record_address
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN
@@ -152,7 +153,9 @@ def _read_step(
     workflow = store.replay(workflow_id, start)
     if workflow is None or (step := workflow.find(step_id)) is None:
         return "", None, ()
-    writers = find_later_writers(store, (workflow_id, start), step) if ledger_ends else None
+    # A call whose result was lost has not shown which record it made, so no other call can be said to share it.
+    is_record_lost = step.present and record_address(step, workflow.contract_of(step), "output")
+    writers = find_later_writers(store, (workflow_id, start), step) if ledger_ends and not is_record_lost else None
     return describe_record(workflow, step), writers, find_prevention(kind, workflow, step)
 
 
