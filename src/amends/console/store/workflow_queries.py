@@ -50,7 +50,6 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state import Header, truncate_text
 from amends.processors.output.status import build_status_record
-from amends.processors.output.summaries import describe_share
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.commands import Phase, WorkflowEcho
 from amends.schemas.facts import Fact, StepEvent
@@ -416,10 +415,7 @@ def list_calls(db: Reader, config: PartitionConfig, workflow_id: str, run: int) 
 
     replay = replay_run(db, Archive(None), config, workflow_id, run, visit)
     workflow = replay.find_run(run)
-    if workflow is None:
-        return ()
-    calls = zip(parse_calls(tracker.pack_calls(replay, workflow)), workflow.steps, strict=True)
-    return tuple(replace(call, share=describe_share(workflow, step)) for call, step in calls)
+    return () if workflow is None else tracker.list_calls(replay, workflow)
 
 
 def _list_run_incidents(db: Reader, row: WorkflowRow) -> tuple[IncidentRow, ...]:

@@ -31,6 +31,7 @@ from amends.console.views.row_counts import RowCounts, read_row_claims, read_row
 from amends.console.views.run_detail import RESOURCES_MAX, CallSummary
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncate_text
+from amends.processors.output.summaries import describe_share
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.attributes.workflows import RULES
 from amends.schemas.commands import Phase
@@ -155,7 +156,7 @@ class RunTracker:
 
     def _note_resources(self, event: StepEvent | Resolution) -> None:
         known = self._resources.setdefault(event.step_id or "", {})
-        ids = self._derive_names(event) | event.external_resource_ids
+        ids = {**self._derive_names(event), **event.external_resource_ids}
         declared = declared_ids(ids)
         for name, resource in ids.items():
             self.terms.append(("resource" if name in declared else "record", short := truncate_text(resource)))
@@ -290,13 +291,14 @@ class RunTracker:
         header = workflow.header
         return bool(header.incidents or header.unread or header.is_reviewing or workflow.with_incidents)
 
-    def pack_calls(self, replay: WorkflowReplay, workflow: Workflow) -> str:
-        return pack_calls(
+    def list_calls(self, replay: WorkflowReplay, workflow: Workflow) -> tuple[CallSummary, ...]:
+        return tuple(
             CallSummary.from_step(
                 step,
                 replay.amount(workflow, step),
                 self._resources.get(step.step_id, {}),
                 self._tables.get(step.step_id, ()),
+                share=describe_share(workflow, step),
             )
             for step in workflow.steps
         )
@@ -314,6 +316,6 @@ class RunTracker:
             run=self.run,
             partition=self.partition,
             offsets=pack_offsets(self._offsets, self._contexts),
-            calls=self.pack_calls(replay, workflow),
+            calls=pack_calls(self.list_calls(replay, workflow)),
             footprint=json.encode(self.build_footprint(replay, workflow)).decode(),
         )
