@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
+from amends.schemas.attributes.contracts import WHOLE_STEP
 from amends.schemas.contract import COMPARE, Contract, Idempotency
 from amends.schemas.rules.data_flow import id_digest, is_id, is_id_name
 from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
@@ -35,10 +36,12 @@ def find_generated_id(
     undo = contract.undo
     if undo is None or contract.restores == COMPARE:
         return ""
+    if undo.idempotency is Idempotency.NATURAL and WHOLE_STEP in contract.attributes:
+        return ""  # the step may say whose id it is, as a URL or a tenant's header does, and two undos do no harm
     try:
         if undo.arguments:
             found = _ids_among(arguments, undo.arguments)
-        elif contract.captures or undo.idempotency is Idempotency.NATURAL or not needs_outcome(contract):
+        elif contract.captures or not needs_outcome(contract):
             return ""
         else:  # the undo takes the whole step, so its target can only be presumed
             own = output.get("id") if isinstance(output, dict) else output if _is_bare_id(output) else None
