@@ -269,6 +269,7 @@ class Sandbox:
         decision: str,
         *,
         arguments: Mapping[str, Any] | None = None,
+        no_effect: bool = False,
         by: str = "operator",
         reason: str = "decided in a test",
     ) -> None:
@@ -280,6 +281,7 @@ class Sandbox:
             decision: As on the command line: `retry`, `edit-args`, `present`, `mark-absent`, `mark-undone`,
                 `accept-loss`, `accept-harmless` or `undo-anyway`. For an approval request, `approve` or `reject`.
             arguments: For `edit-args`, the undo's new arguments. For `present`, those that it needs from the result.
+            no_effect: For `retry`, the operator confirms that no earlier attempt took effect.
 
         Raises:
             ValueError: The decision does not apply. The message says why.
@@ -294,8 +296,9 @@ class Sandbox:
             offered = ", ".join(decision_names(incident.kind)) or "none"
             raise ValueError(f"an incident of kind {incident.kind!r} accepts only these decisions: {offered}")
         edited = None if arguments is None else encode_payload(dict(arguments)).decode()
+        id = incident.incident_id
         request = ActionRequest(
-            Action(name), Target.INCIDENT, incident.incident_id, reason, arguments=edited, accept_risk=True
+            Action(name), Target.INCIDENT, id, reason, arguments=edited, no_effect=no_effect, accept_risk=True
         )
         try:
             plan = plan_request(request, Context(SandboxState(processor), by, self.now_ms))

@@ -1,4 +1,4 @@
-"""The shortest stories for three cases that the generated races reach only now and then."""
+"""The shortest stories for cases that the generated races reach only now and then."""
 
 from tests.services.rest.races import protect
 from tests.services.rest.shapes import Shape, serve_contacts
@@ -12,6 +12,9 @@ def test_a_partial_put_is_left_to_an_operator_after_a_204_and_a_lagging_read():
         contacts.add(ADA, {"name": "first", "phone": "first"})
         with box.failing_workflow():
             contacts.send_update(agent, ADA, {"name": "agent"})
+        [unconfirmed] = box.incidents()
+        assert "not restored: phone" in unconfirmed.detail
+        box.decide(unconfirmed, "retry", no_effect=True)
         [incident] = box.incidents()
         assert "phone changed around the call" in incident.detail
         box.decide(incident, "undo-anyway")
@@ -41,3 +44,12 @@ def test_an_edit_just_after_a_restore_survives_a_lagging_read():
         with box.failing_workflow():
             contacts.send_update(agent, ADA, {"name": "agent", "phone": "agent"})
         assert contacts.read_all()[ADA]["name"] == "colleague"
+
+
+def test_two_tenants_objects_with_one_id_are_both_deleted():
+    with serve_contacts(Shape(tenants=("main", "other"))) as contacts, protect(contacts) as (box, agent):
+        with box.failing_workflow():
+            for tenant in ("main", "other"):
+                contacts.send_create(agent, tenant, {"name": tenant})
+            assert contacts.read_all().keys() == {("main", "0"), ("other", "0")}
+        assert (contacts.read_all(), box.incidents()) == ({}, [])
