@@ -89,7 +89,7 @@ def answer_lost(
     """Return the result of an interrupted turn's call, or raise what the model must hear of it."""
     call = new.call
     is_repeat = found.likeness is Likeness.EQUAL and found.verdict is Verdict.REPLAY
-    is_gone = False
+    is_gone: bool | None = False
     if is_repeat and not write.is_doubted and call.verify is not None:
         lost = root.open_calls().index.writes.list_of(LostWrite)
         # Another request's call may have named the effect in order to cancel it.
