@@ -24,6 +24,7 @@ from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.local.servers.kafka import KafkaServer
+from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.commands import Command, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Fact, Resolution, StepEvent, StepStatus, UndoEvent
@@ -130,7 +131,9 @@ class CompensatorRig:
         return [fact for fact in found if isinstance(fact, StepEvent | UndoEvent | Resolution)]
 
     def undo_statuses(self, workflow: str) -> list[str]:
-        return [fact.status.value for fact in self.facts(workflow) if isinstance(fact, UndoEvent)]
+        """Leave out the STARTED with which a checked undo records its handler's success."""
+        undos = (fact for fact in self.facts(workflow) if isinstance(fact, UndoEvent))
+        return [it.status.value for it in undos if it.status.value != "STARTED" or REPORTED_DONE not in it.attributes]
 
     def decisions(self, workflow: str) -> list[str]:
         return [fact.decision.value for fact in self.facts(workflow) if isinstance(fact, Resolution)]
