@@ -59,7 +59,7 @@ class App:
             body = json.dumps({"healthy": not problem, "reason": problem}).encode()
         else:
             status, reply = await self._answer(scope, receive)
-            body = json.dumps(reply.model_dump(exclude_unset=True), default=str).encode()
+            body = json.dumps(reply.model_dump(exclude_unset=True), default=str, separators=(",", ":")).encode()
             self._gateway.requests.labels(status).inc()
         headers = [(b"content-type", kind.encode()), (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": status, "headers": headers})
