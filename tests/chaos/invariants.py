@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from tests.chaos.external_services import Effect
 
+from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
 from amends.schemas.facts import (
     Decision,
@@ -240,9 +241,9 @@ def _reported_success(case: Case) -> bool:
 
 def _undo_began(case: Case, kind: str) -> int:
     """Return the offset at which the successful undo started. A STARTED after UNDONE has lost the ownership check."""
-    undos = [(o, f.status) for o, f in case.events if isinstance(f, UndoEvent) and f.tool_name == f"chaos.{kind}"]
-    end = min((offset for offset, status in undos if status is UndoStatus.UNDONE), default=None)
-    starts = [o for o, status in undos if status is UndoStatus.STARTED and (end is None or o < end)]
+    undos = [(o, f) for o, f in case.events if isinstance(f, UndoEvent) and f.tool_name == f"chaos.{kind}"]
+    end = min((o for o, f in undos if f.status is UndoStatus.UNDONE or REPORTED_DONE in f.attributes), default=None)
+    starts = [o for o, f in undos if f.status is UndoStatus.STARTED and (end is None or o < end)]
     return max(starts, default=-1)
 
 
