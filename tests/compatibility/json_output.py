@@ -108,6 +108,7 @@ INVOCATIONS = {
     "amends workflows retry": [f"{TEXT} --accept-risk {DECIDE}"],
     "amends workflows resolve": [f"{IN_BACKOFF} --decision mark-undone {DECIDE}"],
     "amends workflows retry-now": [f"{IN_BACKOFF} {DECIDE}"],
+    "amends workflows search": [TEXT],
     "amends workflows show": [TEXT],
     "amends workflows undo": [f"{TEXT} {DECIDE}"],
 }
