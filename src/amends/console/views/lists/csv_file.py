@@ -7,6 +7,7 @@ import io
 import re
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
+from itertools import chain, repeat
 
 from amends.console.views.times import format_timestamp
 from amends.schemas.inputs.id_files import spell_outer_spaces
@@ -27,7 +28,7 @@ def format_csv(columns: Sequence[str], rows: Iterable[Sequence[Cell]]) -> bytes:
     file = io.StringIO()
     writer = csv.writer(file)
     writer.writerow(map(_format_cell, columns))
-    writer.writerows(map(_format_cell, row, columns) for row in rows)
+    writer.writerows(map(_format_cell, row, chain(columns, repeat(""))) for row in rows)
     return file.getvalue().encode("utf-8-sig")
 
 
