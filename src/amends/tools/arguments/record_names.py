@@ -55,8 +55,8 @@ def name_input(contract: Contract, input: Mapping[str, Any], secrets: Collection
     root = {"input": replace_credentials(dict(input), lambda *_: None)}
     found: list[tuple[str, str]] = []
     for text in contract.resources:
-        if fields := sorted(path[-1] for path in paths_read(text) if path):
-            with suppress(*SEARCH_ERRORS):
+        with suppress(*SEARCH_ERRORS):  # a stored contract may have an invalid expression
+            if fields := sorted(path[-1] for path in paths_read(text) if path):
                 found += islice(_list_keys("/".join(fields), search(text, root)), NAMES_MAX)
     return _build_names(FROM_INPUT, found, secrets)
 
