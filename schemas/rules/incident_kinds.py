@@ -62,7 +62,7 @@ _KINDS = {
         check="Read the last error, and check that the service works again. If the incident says that an attempt may "
         "have taken effect, look for that attempt at the service.",
         press="Use `mark-undone` if the service shows that the undo went through. If it did not, use `retry` once "
-        "the cause is fixed. Add `--no-effect` if the incident names that option, or the retry may send nothing new. "
+        "the cause is fixed. If the incident names an option for `retry`, add it, or nothing new may be sent. "
         "If its arguments are wrong, use `edit-args`. If the service will never accept it, "
         "revert the call in another way and use `mark-undone`, or use `accept-loss`.",
         decisions=(Decision.RETRY, Decision.EDIT_ARGS, *_BY_HAND),

@@ -72,7 +72,8 @@ def test_only_an_operator_who_denies_the_success_sends_the_undo_again(sandbox):
         pay()
     (incident,) = sandbox.incidents()
     assert "has run and reported success" in incident.detail
-    assert "--no-effect" in incident.detail.partition("To do:")[2]
+    facts, _, advice = incident.detail.partition("To do:")
+    assert ("retry with --no-effect" in facts, "names an option for `retry`" in advice) == (True, True)
     assert "may have been sent" not in incident.detail
     sandbox.decide(incident, "retry")
     sandbox.advance("1h")
