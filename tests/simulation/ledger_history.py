@@ -140,6 +140,7 @@ class Case:
         self.begun_dead: set[tuple[str, str]] = set()  # (step, owner) of undos that started while DEAD
         self.abandoned: dict[str, int] = {}  # step -> the first accepted report of success that left it out
         self.caught: set[str] = set()  # the steps without whose results a job has reported success
+        self.sent_when_replaced: set[str] = set()  # attempts that began after another agent had taken over their run
         self._phases: dict[int, Phase] = {}
         self.policies: dict[int, Policy] = {}  # run -> the policy in its first STARTED
         self.seen: dict[int, list[Seen]] = defaultdict(list)  # run that has a policy -> all its events
@@ -304,6 +305,9 @@ class Case:
         header = workflow.header
         if header.started_offset == offset:
             self.begun.add(offset)
+        is_send = isinstance(event, StepEvent) and self.attempted.get(event.attempt) == (event.step_id, offset)
+        if is_send and event.writer is Party.AGENT and not event.attempt.startswith(f"{header.instance}/"):
+            self.sent_when_replaced.add(event.attempt)
         was_running = self._phases.get(header.started_offset) is Phase.RUNNING
         self._phases[header.started_offset] = header.phase
         if was_running and header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
