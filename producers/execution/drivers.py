@@ -36,8 +36,15 @@ def start_thread(run: Callable[[], Result], name: str) -> Future[Result]:
     return ended
 
 
-def drive[R](flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) -> R:
-    """Run `flow` to completion in this thread. Anything that `perform` raises, even an interrupt, is thrown into it."""
+def drive[R](
+    flow: Generator[Effect, Any, R],
+    perform: Callable[[Effect], Any],
+    at_once: Callable[[Effect], Any] | None = None,
+) -> R:
+    """Run `flow` to completion in this thread. Anything that `perform` raises, even an interrupt, is thrown into it.
+
+    `at_once` performs an effect immediately or returns LATER, and only then is `perform` called.
+    """
     answer: Any = None
     error: BaseException | None = None
     try:
@@ -46,7 +53,9 @@ def drive[R](flow: Generator[Effect, Any, R], perform: Callable[[Effect], Any]) 
             answer = None
             error = None
             try:
-                answer = perform(effect)
+                answer = LATER if at_once is None else at_once(effect)
+                if answer is LATER:
+                    answer = perform(effect)
             except BaseException as raised:
                 error = raised
     except StopIteration as stop:
@@ -58,11 +67,7 @@ async def drive_async[R](
     perform: Callable[[Effect], Awaitable[Any]],
     at_once: Callable[[Effect], Any],
 ) -> R:
-    """Async version of `drive`.
-
-    `at_once` performs an effect immediately or returns LATER, and only then is `perform` awaited. A cancelled or closed
-    flow yields only immediate effects, so it never waits again.
-    """
+    """Async version of `drive`. A cancelled or closed flow yields only immediate effects, so it never waits again."""
     answer: Any = None
     error: BaseException | None = None
     try:

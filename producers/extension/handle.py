@@ -215,12 +215,12 @@ class WorkflowHandle:
 
     def gate_rejection(self) -> GateRejected | None:
         """Return a new error if the gate of this workflow, or of one around it, has rejected it."""
-        gate = find_gate(self._scope)
+        gate = self._scope.terms.gate
         return None if gate is None else gate.rejection()
 
     def find_takeover(self) -> AlreadyRunning | None:
         """Return a new error if this block is exclusive, and another one has taken its running workflow over."""
-        status = self._scope.latest_status
+        status = self._scope.status.latest
         opening = self._scope.opening
         is_lost = opening.exclusive and status is not None and status.superseded and status.phase is Phase.RUNNING
         can_resume = status is not None and (status.own or opening.on_existing is OnExisting.RESUME)

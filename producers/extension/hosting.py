@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from amends.producers.execution.condition import SharedCondition
@@ -66,16 +67,13 @@ class HostedRuntime(Runtime, ABC):
         """Note that a workflow's block is about to write its STARTED event."""
 
     def on_call(self, contract: Contract) -> None:
-        """Note that a tool or a recorder step is about to be called under this contract."""
+        """Note that a tool or a recorder step is about to be called under this contract, once for each block."""
 
     @abstractmethod
     def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> AbstractContextManager[ToolBody]:
         """Return a context that lasts while the agent waits for a tool, and that gives the function to run."""
 
     def entered(self, scope: Scope) -> None:
-        scope.around_tool = self._around_tool
-        scope.on_call = self.on_call
+        scope.around_tool = partial(self.around_tool, WorkflowHandle(scope))
+        scope.on_contract = self.on_call
         super().entered(scope)
-
-    def _around_tool(self, scope: Scope, name: str, body: ToolBody) -> AbstractContextManager[ToolBody]:
-        return self.around_tool(WorkflowHandle(scope), name, body)

@@ -37,7 +37,6 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from amends.schemas.keys import digest
 from amends.schemas.payload.codec import canonical_digest, decode_payload, decoded_form, opaque_in
 from amends.schemas.payload.placeholders import Cut, Opaque, UnreadablePayload
 from amends.schemas.payload.values import is_plain
@@ -262,7 +261,7 @@ def name_change(record: object, before: object, after: object) -> str:
 
 def call_digest(canonical: str) -> str:
     """Return the digest of a call's `canonical_call` string."""
-    return digest(canonical.encode())[:_CALL_DIGITS]
+    return sha256(canonical.encode()).hexdigest()[:_CALL_DIGITS]
 
 
 def canonical_call(tool_name: str, arguments: Mapping[str, object]) -> str:

@@ -28,8 +28,9 @@ from typing import Any, cast
 
 _FLAGS = ("is_error", "isError")
 _STATUS = "status"
-_FIELDS = frozenset({*_FLAGS, _STATUS})
 _SUCCESS_FLAGS = ("ok", "success")
+_SIGNS = frozenset({*_FLAGS, *_SUCCESS_FLAGS, _STATUS, "error", "structuredContent", "structured_content"})
+"""The fields in which a tool's result can report an error."""
 _FAILED = ("error", "fail", "failed", "failure")
 _UNFINISHED = ("pending", "queued", "processing", "requires_action")
 _ABSENT = object()
@@ -71,14 +72,16 @@ def reported_error(value: object, source: Source = Source.RETURN_VALUE) -> str |
     As with an undeclared exception, the outcome of such a call is UNKNOWN. A contract overrides this rule for a
     response with `succeeded_when`, `undone_when` or `passes_when`.
     """
+    if source >= Source.READ_RESPONSE:
+        try:
+            return _error_in_body(value, source, is_nested=False)
+        except RecursionError:
+            return "it is nested too deeply to inspect"
+    if type(value) in _NO_ERROR or (type(value) is dict and _SIGNS.isdisjoint(value)):
+        return None
     if source is Source.RETURN_VALUE:
         return _explicit_error(value)
-    if source is Source.AGENT_RESULT:
-        return _explicit_error(value) or _error_for_model(value)
-    try:
-        return _error_in_body(value, source, is_nested=False)
-    except RecursionError:
-        return "it is nested too deeply to inspect"
+    return _explicit_error(value) or _error_for_model(value)
 
 
 def is_error_text(text: str, pattern: re.Pattern[str] = ERROR_TEXT) -> bool:
@@ -130,8 +133,6 @@ def find_structured(value: object) -> object:
 
 
 def _explicit_error(value: object) -> str | None:
-    if type(value) in _NO_ERROR or (type(value) is dict and _FIELDS.isdisjoint(value)):
-        return None
     if isinstance(value, BaseException):
         return f"it returned a {type(value).__name__}"
     for flag in _FLAGS:

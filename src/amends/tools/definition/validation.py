@@ -404,7 +404,7 @@ def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | U
                 f"with {id_class} or str"
             )
     for name, value in found.arguments.items():
-        if isinstance(value, SecretDigest) or shape.fits_as_it_is(name, value):
+        if isinstance(value, SecretDigest):
             continue
         try:
             shape.fit({name: value})
