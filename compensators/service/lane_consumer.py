@@ -32,7 +32,7 @@ from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand
 from amends.schemas.keys import record_key
-from amends.schemas.serialization.codec import UnreadableRecord, decode
+from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode
 from amends.schemas.text import format_ranges
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ def decode_command(record: Record) -> Command | UnreadableCommand:
     except UnreadableRecord as error:
         return UnreadableCommand(str(error))
     if not isinstance(found, UndoCommand | ProbeCommand | ResendCommand):
-        return UnreadableCommand(f"a {type(found).__name__} is not a command")
+        return UnreadableCommand(f"a {WIRE_NAMES[type(found)]} is not a command")
     if record.key != record_key(found.workflow_id):
         return UnreadableCommand(f"its key is not its workflow id, {found.workflow_id!r}")
     return found

@@ -15,7 +15,7 @@ from amends.schemas.attributes.workflows import STATUS_SHARD
 from amends.schemas.commands import Command
 from amends.schemas.facts import Fact
 from amends.schemas.rules.status_shards import GUEST
-from amends.schemas.serialization.codec import ON_TOPICS, fingerprint_of, schema_of
+from amends.schemas.serialization.codec import ON_TOPICS, WIRE_NAMES, fingerprint_of, schema_of
 from amends.schemas.serialization.headers import CONTENT_TYPE
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER
 from amends.schemas.topics import Topics
@@ -54,8 +54,8 @@ DESCRIPTION = [
     "`instance`, any process that knows the run can continue or end it. docs/internals/protocol.md describes these.",
 ]
 
-EVENTS = [record.__name__ for record in typing.get_args(Fact)]
-COMMANDS = [record.__name__ for record in typing.get_args(Command)]
+EVENTS = [WIRE_NAMES[record] for record in typing.get_args(Fact)]
+COMMANDS = [WIRE_NAMES[record] for record in typing.get_args(Command)]
 CHANNELS = {
     "ledger": (
         TOPICS.ledger,
@@ -196,7 +196,7 @@ def _operation(component: str, action: str, channel: str, only: list[str] | None
 def _messages() -> dict[str, Any]:
     messages: dict[str, Any] = {}
     for record in ON_TOPICS:
-        name = record.__name__
+        name = WIRE_NAMES[record]
         key = "incident id" if name == "Incident" else "workflow id"
         messages[name] = {
             "summary": summary(record),
@@ -221,7 +221,7 @@ def _messages() -> dict[str, Any]:
 def _record_headers(record: Any) -> dict[str, Any]:
     properties = {
         "ce_specversion": {"const": "1.0"},
-        "ce_type": {"const": f"amends.{record.__name__}.v1"},
+        "ce_type": {"const": f"amends.{WIRE_NAMES[record]}.v1"},
         "content-type": {"const": CONTENT_TYPE.decode()},
         SCHEMA_HEADER: {"const": fingerprint_of(schema_of(record)).hex(), "description": "With a schema registry."},
         **_described(
@@ -230,7 +230,7 @@ def _record_headers(record: Any) -> dict[str, Any]:
                 "ce_id": "An id that is unique within the source.",
                 "ce_time": "The writer's clock, in RFC 3339.",
                 **({"traceparent": "The W3C trace context."} if "traceparent" in record.__slots__ else {}),
-                **(ORIGIN_HEADERS | UNDO_HEADERS if record.__name__ == "DeadLetter" else {}),
+                **(ORIGIN_HEADERS | UNDO_HEADERS if WIRE_NAMES[record] == "DeadLetter" else {}),
             }
         ),
     }

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Any
 
 from amends.schemas.rules.approvals import ApprovalState
-from amends.schemas.serialization.codec import RECORDS, fingerprint_of, schema_of
+from amends.schemas.serialization.codec import RECORDS, WIRE_NAMES, fingerprint_of, schema_of
 from amends.schemas.serialization.released_schemas import released, released_versions
 
 AVRO = "application/vnd.apache.avro+json;version=1.9.0"
@@ -46,13 +46,13 @@ def build_schemas() -> dict[str, Any]:
     """Return a multi-format schema object for each record type."""
     releases = {version: released(version) for version in released_versions()}
     return {
-        record.__name__: {
+        WIRE_NAMES[record]: {
             "schemaFormat": AVRO,
             "x-fingerprint": fingerprint_of(schema_of(record)).hex(),
             "x-released-fingerprints": {
-                version: fingerprint_of(schemas[record.__name__]).hex()
+                version: fingerprint_of(schemas[WIRE_NAMES[record]]).hex()
                 for version, schemas in releases.items()
-                if record.__name__ in schemas
+                if WIRE_NAMES[record] in schemas
             },
             "schema": _annotate(copy.deepcopy(schema_of(record)), record),
         }
@@ -71,7 +71,7 @@ def _annotate(schema: dict[str, Any], record: type) -> dict[str, Any]:
     hints = typing.get_type_hints(record)
     comments = dict(re.findall(r'^    (\w+): .+?(?:  # |\n    """)(.+?)(?:""")?$', inspect.getsource(record), re.M))
     for field in schema["fields"]:
-        place, hint = (record.__name__, field["name"]), hints[field["name"]]
+        place, hint = (schema["name"], field["name"]), hints[field["name"]]
         field.pop("doc", None)
         if doc := _DOCS.get(place) or comments.get(field["name"]):
             field["doc"] = re.sub(r"\bNone\b", "null", doc)

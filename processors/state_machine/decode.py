@@ -9,7 +9,7 @@ from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
 from amends.schemas.facts import Carry, Decision, Fact, Party, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.keys import breaker_reset_key
 from amends.schemas.payload.codec import RESULT_BYTES_MAX
-from amends.schemas.serialization.codec import UnreadableRecord, decode
+from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode
 
 _EVENT_TYPES = (StepEvent, UndoEvent, WorkflowEvent, Resolution, Timeout, Carry)
 ORIGINAL_OFFSET_HEADER = "amends-original-offset"
@@ -34,7 +34,7 @@ def read_event(record: LedgerRecord) -> Fact:
         raise UnreadableRecord("the record's key is not a valid workflow id")
     found = decode(record.value, record)
     if not isinstance(found, _EVENT_TYPES):
-        raise UnreadableRecord(f"a {type(found).__name__} is not a ledger event")
+        raise UnreadableRecord(f"a {WIRE_NAMES[type(found)]} is not a ledger event")
     if found.workflow_id.encode() != record.key:
         raise UnreadableRecord("the record's key differs from the event's workflow id")
     if record.value is not None and len(record.value) > NAME_CHARACTERS_MAX:

@@ -83,6 +83,7 @@ from amends.schemas.rules.incident_decisions import is_probe_request, keeps_earl
 from amends.schemas.rules.lookups import SKIP_MIN, with_skip
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.parent_child import UNDONE_BY_RELATIVE
+from amends.schemas.serialization.codec import WIRE_NAMES
 
 _STARTED: Final = StepStatus.STARTED
 _HEARTBEAT: Final = StepStatus.HEARTBEAT
@@ -220,9 +221,11 @@ def _belongs(workflow: Workflow, event: Fact, offset: int, at_ms: int) -> bool:
         workflow.with_incident("start_gone", reason, offset, at_ms)
         return False
     if header.phase is NOT_STARTED:
-        workflow.with_incident("stray", f"a {type(event).__name__} of a workflow with no known start", offset, at_ms)
+        workflow.with_incident("stray", f"a {WIRE_NAMES[type(event)]} of a workflow with no known start", offset, at_ms)
         return False
-    reason = f"a {type(event).__name__} of the run that began at offset {event.workflow_offset}, which is not in memory"
+    reason = (
+        f"a {WIRE_NAMES[type(event)]} of the run that began at offset {event.workflow_offset}, which is not in memory"
+    )
     workflow.with_incident("stray", reason, offset, at_ms)
     return False
 

@@ -24,7 +24,7 @@ class Attribute(NamedTuple):
 
     Attributes:
         key: If it ends in a space or a dot, it is the prefix of many keys.
-        records: The names of the Avro records that carry it, separated by spaces.
+        records: The `codec.WIRE_NAMES` of the records that carry it, separated by spaces.
         since: The release that has added it.
     """
 

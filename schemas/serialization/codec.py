@@ -45,7 +45,28 @@ Record = (
     | Contract
 )
 RECORDS: tuple[type[Record], ...] = typing.get_args(Record)
-_BY_NAME = {record.__name__: record for record in RECORDS}
+
+WIRE_NAMES: Mapping[type, str] = {
+    StepEvent: "StepEvent",
+    WorkflowEvent: "WorkflowEvent",
+    UndoEvent: "UndoEvent",
+    Resolution: "Resolution",
+    Timeout: "Timeout",
+    Carry: "Carry",
+    UndoCommand: "UndoCommand",
+    ProbeCommand: "ProbeCommand",
+    ResendCommand: "ResendCommand",
+    WorkflowEcho: "WorkflowEcho",
+    Incident: "Incident",
+    DeadLetter: "DeadLetter",
+    Contract: "Contract",
+}
+"""The name of each record outside Python, which never changes, whatever its class is called.
+
+It names the `.avsc` file, and appears in `ce_type`, in signed bytes, in the console's JSON, in error messages and in
+the declarations of attributes. A field has the same name in Python as in its schema.
+"""
+_BY_NAME = {name: record for record, name in WIRE_NAMES.items()}
 
 ON_TOPICS: tuple[type[Record], ...] = tuple(record for record in RECORDS if record is not Contract)
 """The records that are topic values. A contract is only a field of other records and never has registry framing."""
@@ -85,7 +106,7 @@ class UnreadableRecord(ValueError):  # noqa: N818 - named after the condition
 @_once
 def schema_of(record: type[Record]) -> dict[str, Any]:
     """Return the current schema of `record` from its `.avsc` file."""
-    return current(record.__name__)
+    return current(WIRE_NAMES[record])
 
 
 def fingerprint_of(schema: Mapping[str, Any]) -> bytes:
@@ -191,9 +212,9 @@ def decode(data: bytes | None, stored: HasHeaders | None = None) -> Record:
     try:
         value, end = read(data, at)
     except Exception as error:  # the input is untrusted, so any exception means that it is unreadable
-        raise UnreadableRecord(f"not a {record.__name__} this version can read: {error}") from error
+        raise UnreadableRecord(f"not a {WIRE_NAMES[record]} this version can read: {error}") from error
     if end != len(data):
-        raise UnreadableRecord(f"a {record.__name__} of {end} bytes in a value of {len(data)}")
+        raise UnreadableRecord(f"a {WIRE_NAMES[record]} of {end} bytes in a value of {len(data)}")
     return value  # type: ignore[no-any-return]  # the readers are generated, and a cast would cost a call
 
 
@@ -251,5 +272,5 @@ def decode_as[T: Record](record: type[T], data: bytes | None, stored: HasHeaders
     """
     found = decode(data, stored)
     if not isinstance(found, record):
-        raise UnreadableRecord(f"a {type(found).__name__} where a {record.__name__} was expected")
+        raise UnreadableRecord(f"a {WIRE_NAMES[type(found)]} where a {WIRE_NAMES[record]} was expected")
     return found

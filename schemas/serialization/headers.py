@@ -10,7 +10,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from functools import lru_cache
 
-from amends.schemas.serialization.codec import Record, schema_named
+from amends.schemas.serialization.codec import WIRE_NAMES, Record, schema_named
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER
 
 Headers = list[tuple[str, bytes]]
@@ -23,7 +23,7 @@ def _constant(record: type, source: str, schema: bytes) -> tuple[tuple[str, byte
     constant = (
         ("ce_specversion", b"1.0"),
         ("ce_source", source.encode()),
-        ("ce_type", b"amends." + record.__name__.encode() + b".v1"),
+        ("ce_type", f"amends.{WIRE_NAMES[record]}.v1".encode()),
         ("content-type", CONTENT_TYPE),
     )
     return (*constant, (SCHEMA_HEADER, schema)) if schema else constant

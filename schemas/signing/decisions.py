@@ -22,7 +22,7 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
-from amends.schemas.serialization.codec import FINGERPRINTS, UnreadableRecord, decode
+from amends.schemas.serialization.codec import FINGERPRINTS, WIRE_NAMES, UnreadableRecord, decode
 from amends.schemas.serialization.registry_framing import HasHeaders
 
 SHOWN_CHARACTERS_MAX = 200
@@ -100,7 +100,7 @@ def signed_bytes(event: OperatorEvent, installation: str, key: bytes, partition:
     """Return the message that a signature covers: the whole event, and where and when it is to be written."""
     attributes = {name: value for name, value in event.attributes.items() if name != SIGNATURE}
     body = dataclasses.replace(event, attributes=attributes)
-    parts = ["amends decision v1", installation, key, partition, signed_at_ms, type(event).__name__, body]
+    parts = ["amends decision v1", installation, key, partition, signed_at_ms, WIRE_NAMES[type(event)], body]
     return json.dumps(parts, default=_as_json, sort_keys=True, separators=(",", ":")).encode()
 
 

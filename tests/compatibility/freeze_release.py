@@ -18,7 +18,7 @@ from tests.compatibility import golden_console, golden_records, golden_redis, go
 from tests.compatibility.avro_compatibility import SCHEMAS, against_releases, load
 from tests.compatibility.write_avro import schema
 
-from amends.schemas.serialization.codec import RECORDS
+from amends.schemas.serialization.codec import RECORDS, WIRE_NAMES
 from amends.schemas.serialization.released_schemas import released_versions
 
 
@@ -33,9 +33,9 @@ def release(version: str) -> None:
     if version in released_versions():
         raise SystemExit(f"{version} is already released. A release is never changed; use the next version number")
     for record in RECORDS:
-        if load(SCHEMAS / f"{record.__name__}.avsc") != schema(record):
+        if load(SCHEMAS / f"{WIRE_NAMES[record]}.avsc") != schema(record):
             raise SystemExit(
-                f"{record.__name__}.avsc differs from its model. Run tests/compatibility/write_avro.py first"
+                f"{WIRE_NAMES[record]}.avsc differs from its model. Run tests/compatibility/write_avro.py first"
             )
     problems = list(against_releases())
     if problems:

@@ -16,7 +16,7 @@ from typing import Any
 
 from tests.support.record_samples import full, least
 
-from amends.schemas.serialization.codec import RECORDS, Record, encode
+from amends.schemas.serialization.codec import RECORDS, WIRE_NAMES, Record, encode
 
 GOLDEN = Path(__file__).parents[1] / "data" / "golden"
 NEXT = GOLDEN / "next"
@@ -25,8 +25,8 @@ NEXT = GOLDEN / "next"
 def samples() -> Iterator[tuple[str, Record]]:
     """Yield the records of `golden/next` by file stem."""
     for kind in RECORDS:
-        yield f"{kind.__name__}.full", full(kind)
-        yield f"{kind.__name__}.least", least(kind)
+        yield f"{WIRE_NAMES[kind]}.full", full(kind)
+        yield f"{WIRE_NAMES[kind]}.least", least(kind)
 
 
 def as_json(value: Any) -> Any:

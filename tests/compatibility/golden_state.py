@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.compatibility.write_avro import avro_name
 from tests.simulation.run import ALL_LAYERS_FROM, play
 
 from amends.processors.model.config import PartitionConfig
@@ -46,7 +47,7 @@ def published_after_restore(changelog: Changelog, offset: int) -> list[str]:
 def _describe(record: Any) -> str:
     fields = [f"{name}={getattr(record, name)}" for name in COMPARED if hasattr(record, name)]
     entries = [_describe(entry) for entry in getattr(record, "entries", ())]
-    return f"{type(record).__name__}({', '.join([*fields, *entries])})"
+    return f"{avro_name(type(record))}({', '.join([*fields, *entries])})"
 
 
 def write(path: Path) -> None:

@@ -14,10 +14,19 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from amends.schemas.serialization.codec import RECORDS
+from amends.schemas.commands import ToldApproval
+from amends.schemas.facts import ApprovalTerms
+from amends.schemas.serialization.codec import RECORDS, WIRE_NAMES
 
 NAMESPACE = "amends"
 SCHEMAS = Path(__file__).parents[2] / "schemas/avro"
+NESTED_NAMES: Mapping[type, str] = {ApprovalTerms: "ApprovalTerms", ToldApproval: "ToldApproval"}
+"""The Avro names of nested records, where the class may be called otherwise. Only the schemas contain these names."""
+
+
+def avro_name(record: type) -> str:
+    """Return the name that a record, nested or not, has in the schemas."""
+    return WIRE_NAMES.get(record) or NESTED_NAMES.get(record, record.__name__)
 
 
 def schema(record: type) -> dict[str, Any]:
@@ -26,7 +35,7 @@ def schema(record: type) -> dict[str, Any]:
 
 
 def _record(record: type, named: set[str]) -> dict[str, Any]:
-    named.add(record.__name__)
+    named.add(avro_name(record))
     hints = typing.get_type_hints(record)
     fields = []
     for field in dataclasses.fields(record):
@@ -35,8 +44,8 @@ def _record(record: type, named: set[str]) -> dict[str, Any]:
         if default is not dataclasses.MISSING:
             entry["default"] = default
         fields.append(entry)
-    doc = _docs().get(record.__name__, "")
-    return {"type": "record", "name": record.__name__, "namespace": NAMESPACE, "doc": doc, "fields": fields}
+    doc = _docs().get(avro_name(record), "")
+    return {"type": "record", "name": avro_name(record), "namespace": NAMESPACE, "doc": doc, "fields": fields}
 
 
 @functools.cache
@@ -70,7 +79,7 @@ def _type(hint: Any, named: set[str]) -> Any:
         return "string"
     if dataclasses.is_dataclass(hint):
         record = typing.cast(type, hint)
-        return record.__name__ if record.__name__ in named else _record(record, named)
+        return avro_name(record) if avro_name(record) in named else _record(record, named)
     return {str: "string", int: "long", bool: "boolean", bytes: "bytes"}[hint]
 
 
@@ -90,7 +99,7 @@ def _json(value: Any) -> Any:
 
 def write(folder: Path) -> None:
     for record in RECORDS:
-        (folder / f"{record.__name__}.avsc").write_text(json.dumps(schema(record), indent=1) + "\n", "utf-8")
+        (folder / f"{avro_name(record)}.avsc").write_text(json.dumps(schema(record), indent=1) + "\n", "utf-8")
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.processors.model.config import PartitionConfig
 from amends.processors.output.outbox import dead_record
 from amends.schemas.contract import Contract
-from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, UnreadableRecord, decode, encode
+from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, WIRE_NAMES, UnreadableRecord, decode, encode
 from amends.schemas.serialization.headers import headers_of
 from amends.tools.overrides.from_data import contract_from
 
@@ -40,7 +40,7 @@ def single_object(name, fields):
 
 
 def fields_of(record):
-    return fastavro.schemaless_reader(io.BytesIO(encode(record)[10:]), SCHEMAS[type(record).__name__]["schema"])
+    return fastavro.schemaless_reader(io.BytesIO(encode(record)[10:]), SCHEMAS[WIRE_NAMES[type(record)]]["schema"])
 
 
 def test_the_document_is_up_to_date():
@@ -49,14 +49,14 @@ def test_the_document_is_up_to_date():
 
 @pytest.mark.parametrize("kind", RECORDS)
 def test_a_documented_schema_gives_the_bytes_that_amends_writes(kind):
-    documented, record = SCHEMAS[kind.__name__], full(kind)
+    documented, record = SCHEMAS[WIRE_NAMES[kind]], full(kind)
     assert fingerprint(to_parsing_canonical_form(documented["schema"]), "CRC-64-AVRO") == documented["x-fingerprint"]
-    assert single_object(kind.__name__, fields_of(record)) == encode(record)
+    assert single_object(WIRE_NAMES[kind], fields_of(record)) == encode(record)
 
 
 @pytest.mark.parametrize("kind", ON_TOPICS)
 def test_a_record_in_the_documented_registry_framing_is_read(kind):
-    name, record = kind.__name__, full(kind)
+    name, record = WIRE_NAMES[kind], full(kind)
     value = b"\x00" + (7).to_bytes(4, "big") + body(name, fields_of(record))
     header = MESSAGES[name]["headers"]["properties"]["amends-schema"]["const"]
     assert decode(value, Record("t", 0, 0, 0, b"w", value, [("amends-schema", header.encode())])) == record
@@ -74,7 +74,7 @@ def test_a_record_in_the_documented_registry_framing_is_read(kind):
     ],
 )
 def test_the_allowed_values_are_read_and_another_is_not(name, field):
-    fields = fields_of(full(next(kind for kind in RECORDS if kind.__name__ == name)))
+    fields = fields_of(full(next(kind for kind in RECORDS if WIRE_NAMES[kind] == name)))
     (allowed,) = (each["x-allowed-values"] for each in SCHEMAS[name]["schema"]["fields"] if each["name"] == field)
     assert [getattr(decode(single_object(name, fields | {field: value})), field) for value in allowed] == allowed
     with pytest.raises(UnreadableRecord):
@@ -83,7 +83,7 @@ def test_the_allowed_values_are_read_and_another_is_not(name, field):
 
 @pytest.mark.parametrize("kind", ON_TOPICS)
 def test_the_headers_of_a_record_are_documented(kind):
-    documented = MESSAGES[kind.__name__]["headers"]["properties"]
+    documented = MESSAGES[WIRE_NAMES[kind]]["headers"]["properties"]
     for name, value in headers_of(full(kind), source="/test", event_id="1", time_ms=1):
         assert documented[name].get("const", value.decode()) == value.decode()
 

@@ -10,6 +10,7 @@ from tests.support.attribute_table import describe_mismatch
 from amends.integrations import answering, read_outcome
 from amends.integrations.tool_loop import protect
 from amends.producers import undo
+from amends.schemas.serialization.codec import WIRE_NAMES
 from amends.testing import AgentKilled, Sandbox
 from amends.tools import KEY, Absent, Present, compensable, contract, irreversible
 
@@ -216,7 +217,7 @@ def test_a_chats_records_have_only_declared_attributes(desk):
         desk.say(id)
     undo("m1", thread="ada", later=True)
     records = [*desk.sandbox.events(), *map(desk.sandbox.status, desk.sandbox.workflows())]
-    found = {describe_mismatch(type(it).__name__, *each) for it in records for each in it.attributes.items()}
+    found = {describe_mismatch(WIRE_NAMES[type(it)], *each) for it in records for each in it.attributes.items()}
     assert found == {""}
 
 

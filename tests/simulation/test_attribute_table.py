@@ -4,7 +4,7 @@ from tests.simulation.decoding import decoded
 from tests.simulation.run import ALL_LAYERS_FROM, Run, draw_scenario
 from tests.support.attribute_table import describe_mismatch
 
-from amends.schemas.serialization.codec import UnreadableRecord
+from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord
 
 
 def list_attributes(seed):
@@ -17,7 +17,7 @@ def list_attributes(seed):
                 record = decoded(stored.value)
             except UnreadableRecord:  # a tombstone, or an injected fault
                 continue
-            yield from ((type(record).__name__, *each) for each in record.attributes.items())
+            yield from ((WIRE_NAMES[type(record)], *each) for each in record.attributes.items())
 
 
 def test_the_table_describes_what_is_written():

@@ -16,7 +16,7 @@ from amends.processors.transitions import reducer
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization import released_schemas
-from amends.schemas.serialization.codec import Record, encode, fingerprint_of
+from amends.schemas.serialization.codec import WIRE_NAMES, Record, encode, fingerprint_of
 
 # --- C28: a loop ------------------------------------------------------------------------------------------------------
 
@@ -94,7 +94,7 @@ def as_of_release(version: str) -> Callable[[Record], bytes]:
     schemas = released_schemas.released(version)
 
     def written(record: Record) -> bytes:
-        schema = schemas[type(record).__name__]
+        schema = schemas[WIRE_NAMES[type(record)]]
         return b"\xc3\x01" + fingerprint_of(schema) + avro_body(record, schema)
 
     return written

@@ -13,7 +13,7 @@ from amends.console.store.rows import Freshness
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.records import Record
 from amends.schemas.facts import Fact
-from amends.schemas.serialization.codec import UnreadableRecord, decode
+from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode
 
 PREFIX = "/api/v1"
 PAGE_MAX = 1_000
@@ -101,7 +101,7 @@ class _Wrapped[T](Response):
     data: T
 
 
-_EVENT_TYPES = {kind.__name__: kind for kind in get_args(Fact)}
+_EVENT_TYPES = {WIRE_NAMES[kind]: kind for kind in get_args(Fact)}
 
 
 class Event(Response):
@@ -123,7 +123,7 @@ class Event(Response):
 
     @classmethod
     def from_entry(cls, entry: LedgerEntry, **more: Any) -> Self:
-        name = "" if entry.fact is None else type(entry.fact).__name__
+        name = "" if entry.fact is None else WIRE_NAMES[type(entry.fact)]
         return cls(offset=entry.offset, appended_at_ms=entry.appended_at_ms, type=name, fact=entry.fact, **more)
 
     def to_entry(self) -> LedgerEntry:
@@ -148,7 +148,7 @@ class LedgerRecord(Event):
             fact = None
         else:
             fact = found if isinstance(found, Fact) else None
-            why = "" if fact else f"a {type(found).__name__} is not a ledger event"
+            why = "" if fact else f"a {WIRE_NAMES[type(found)]} is not a ledger event"
         return cls.from_entry(
             LedgerEntry(record.offset, record.appended_at_ms, fact),
             partition=record.partition,

@@ -16,7 +16,7 @@ from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.responses import SchemaRegistryAway, SchemaRegistryFault
 from amends.kafka.schema_registry.settings import SECTION, SchemaRegistrySettings
 from amends.kafka.schema_registry.subjects import LEVEL, Subject, examine, register
-from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, schema_of
+from amends.schemas.serialization.codec import ON_TOPICS, RECORDS, WIRE_NAMES, schema_of
 from amends.schemas.serialization.released_schemas import incompatibilities, released, released_versions
 
 app = typer.Typer(no_args_is_help=True, help="Print and check the Avro schemas, and manage them in a schema registry.")
@@ -39,7 +39,7 @@ def show(
     """Print a record's Avro schema as JSON. Needs no connection."""
     if release is not None and release not in released_versions():
         raise Stop(f"no schemas of release {release!r}: the releases are {', '.join(released_versions())}", NOT_FOUND)
-    known = {each.__name__: schema_of(each) for each in RECORDS} if release is None else released(release)
+    known = {WIRE_NAMES[each]: schema_of(each) for each in RECORDS} if release is None else released(release)
     wanted = record.casefold().removeprefix("amends.").replace("-", "").replace("_", "")
     for name, schema in known.items():
         if name.casefold() == wanted:
@@ -56,7 +56,7 @@ def check(as_json: AsJson = False) -> None:
     with code 4 if there is a problem.
     """
     versions = released_versions()
-    current = {record.__name__: schema_of(record) for record in RECORDS}
+    current = {WIRE_NAMES[record]: schema_of(record) for record in RECORDS}
     problems = [
         {"version": version, "problem": problem}
         for version in versions

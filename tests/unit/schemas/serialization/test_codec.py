@@ -21,6 +21,7 @@ from amends.schemas.serialization.avro_primitives import read_long, write_long
 from amends.schemas.serialization.codec import (
     FINGERPRINTS,
     RECORDS,
+    WIRE_NAMES,
     Record,
     UnreadableRecord,
     decode,
@@ -34,7 +35,7 @@ HEADER_BYTES = 10
 
 
 def names(records: tuple[type[Record], ...]) -> list[str]:
-    return [record.__name__ for record in records]
+    return [WIRE_NAMES[record] for record in records]
 
 
 # --- model and schema ------------------------------------------------------------------------------------------------

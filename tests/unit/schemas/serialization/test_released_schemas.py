@@ -19,6 +19,7 @@ from amends.schemas.facts import StepEvent, Timeout, WorkflowEvent
 from amends.schemas.serialization import released_schemas
 from amends.schemas.serialization.codec import (
     RECORDS,
+    WIRE_NAMES,
     Record,
     UnreadableRecord,
     decode,
@@ -158,7 +159,7 @@ def test_the_compatibility_check_finds_a_removed_record(tmp_path: Path) -> None:
 @pytest.mark.failure_case("C39")
 def test_bytes_of_every_release_are_read() -> None:
     for path in RELEASED.glob("*/*.avsc"):
-        record = next(kind for kind in RECORDS if kind.__name__ == path.stem)
+        record = next(kind for kind in RECORDS if WIRE_NAMES[kind] == path.stem)
         released = load(path)
         data = b"\xc3\x01" + fingerprint_of(released) + avro_body(full(record), released)
         assert isinstance(decode(data), record), path
@@ -201,6 +202,6 @@ def test_there_are_golden_bytes_of_every_record_and_of_every_release() -> None:
         known = (
             RECORDS
             if version == "next"
-            else [r for r in RECORDS if (RELEASED / version / f"{r.__name__}.avsc").exists()]
+            else [r for r in RECORDS if (RELEASED / version / f"{WIRE_NAMES[r]}.avsc").exists()]
         )
-        assert stems == {record.__name__ for record in known}, version
+        assert stems == {WIRE_NAMES[record] for record in known}, version
