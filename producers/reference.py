@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from amends.producers.execution.drivers import drive
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import ScopeRunner
 from amends.producers.flows.child_workflows import ParentReference, build_reference
@@ -42,7 +41,7 @@ def _refer_to(scope: Scope, step: RunningStep | None) -> ParentReference:
     """Inside a call with effects, this neither waits nor raises, because the tool may already have made its change."""
     status = scope.latest_status
     if status is None or step is None or not _has_effects(scope, step):
-        return drive(gated_reference_flow(scope), scope.perform)
+        return scope.run(gated_reference_flow(scope))
     scope.events.note_reference()
     reference = build_reference(scope.terms, status, (), scope.events.deletion or scope.events.deletion_before)
     return replace(reference, step_id=step.step_id)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any
 
 from amends.producers.execution import clock
-from amends.producers.execution.drivers import drive, drive_async
+from amends.producers.execution.drivers import drive
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
 from amends.producers.flows.call_identity import identify_call
@@ -173,11 +173,11 @@ class WorkflowHandle:
 
     def run[T](self, flow: Flow[T]) -> T:
         """Perform the effects that `flow` yields in this thread, and return its result."""
-        return drive(flow, self._scope.perform)
+        return self._scope.run(flow)
 
     def run_async[T](self, flow: Flow[T]) -> Awaitable[T]:
         """Async version of `run`."""
-        return drive_async(flow, self._scope.perform_async, self._scope.at_once_or_later)
+        return self._scope.run_async(flow)
 
     def wait(self, is_over: Callable[[], bool], within_ms: int) -> None:
         """Block until `is_over()` or the time has passed, which a sandbox skips. Call `wake` after each change."""

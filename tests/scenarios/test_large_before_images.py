@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 from tests.support.pipeline import memory_pipeline
 
-from amends.schemas.payload import decode_payload
+from amends.schemas.payload.codec import decode_payload
 from amends.tools import Step, StillThere, Undone, reversible
 from amends.tools.arguments.expressions import follow_references
 

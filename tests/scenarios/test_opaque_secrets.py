@@ -7,7 +7,7 @@ import stripe
 
 from amends.producers import workflow
 from amends.schemas.facts import StepEvent
-from amends.schemas.payload import Opaque, decode_payload, encode_bounded, encode_payload
+from amends.schemas.payload.codec import Opaque, decode_payload, encode_bounded, encode_payload
 from amends.schemas.rules.data_flow import call_digest, canonical_call
 from amends.tools import Present, compensable, irreversible
 

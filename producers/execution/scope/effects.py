@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -14,7 +14,7 @@ from typing import Any
 from amends.common.monitoring.tracing import Span
 from amends.producers.execution import clock
 from amends.producers.execution.captures import TreeCaptures
-from amends.producers.execution.drivers import LATER, in_own_thread, start_thread, unwrap_result
+from amends.producers.execution.drivers import LATER, drive, drive_async, in_own_thread, start_thread, unwrap_result
 from amends.producers.execution.late_start import LateStart
 from amends.producers.execution.scope.events import EventTracker, Process
 from amends.producers.execution.scope.heartbeats import Heartbeats
@@ -137,6 +137,14 @@ class Scope:
         return digest(salt.encode())[:8]
 
     # --- effects ----------------------------------------------------------------------------------------------------
+
+    def run[R](self, flow: Generator[Effect, Any, R]) -> R:
+        """Perform the effects that `flow` yields in this thread, and return its result."""
+        return drive(flow, self.perform, self.at_once_or_later)
+
+    def run_async[R](self, flow: Generator[Effect, Any, R]) -> Awaitable[R]:
+        """Async version of `run`."""
+        return drive_async(flow, self.perform_async, self.at_once_or_later)
 
     def at_once_or_later(self, effect: Effect, on_event: Callable[[Effect], None] | None = None) -> Any:
         """Perform `effect` if it needs no waiting, or else return LATER.

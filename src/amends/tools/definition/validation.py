@@ -128,10 +128,8 @@ def secrets_read(tool: ToolDeclaration, terms: UndoTerms | None) -> dict[str, st
     return {name: argument for name, argument in named.items() if argument and argument in tool.shape.secrets}
 
 
-def _check_expression(tool: ToolDeclaration, handler: Handler, name: str, text: str) -> None:
-    where = f"{handler.location}: {name} = {text!r}"
-    if not isinstance(text, str):
-        raise ContractError(f'{where} is not a string: use a JMESPath expression, such as "output.id".')
+def _parse_paths(where: str, text: str) -> frozenset[tuple[str, ...]]:
+    """Return the paths that an expression reads. Raises ContractError if it is invalid."""
     try:
         paths = paths_read(text)
     except JMESPathError as error:
@@ -139,7 +137,14 @@ def _check_expression(tool: ToolDeclaration, handler: Handler, name: str, text: 
     wrong = find_function_error(text)
     if wrong is not None:
         raise ContractError(f"{where}: {wrong}.")
-    for path in paths:
+    return paths
+
+
+def _check_expression(tool: ToolDeclaration, handler: Handler, name: str, text: str) -> None:
+    where = f"{handler.location}: {name} = {text!r}"
+    if not isinstance(text, str):
+        raise ContractError(f'{where} is not a string: use a JMESPath expression, such as "output.id".')
+    for path in _parse_paths(where, text):
         if not path or path[0] not in ROOTS:
             raise ContractError(f"{where} must start from one of {', '.join(ROOTS)}.")
         if path[0] == "captured" and handler.role is not Role.CAPTURE and tool.capture is None:
@@ -212,13 +217,7 @@ def _check_call_expression(
     tool: ToolDeclaration, option: str, text: str, example: str, roots: tuple[str, ...] = ("input", "output")
 ) -> None:
     where = f"{tool.location}: {option} = {text!r}"
-    try:
-        paths = paths_read(text)
-    except JMESPathError as error:
-        raise ContractError(f"{where} is not valid JMESPath: {str(error).splitlines()[0]}") from error
-    wrong = find_function_error(text)
-    if wrong is not None:
-        raise ContractError(f"{where}: {wrong}.")
+    paths = _parse_paths(where, text)
     if option in CONDITIONS and not paths and text not in (ALWAYS, NEVER):
         raise ContractError(f'{where} is a constant. Write a condition, such as "{example}".')
     for path in paths:
@@ -423,18 +422,13 @@ def call_with_recorded_input(tool: ToolDeclaration, recorded: Mapping[str, Any],
         raise CannotResend(
             f"{tool.location}: the call was recorded by another version of {tool.name}, with different parameters."
         )
-    variable = {
-        n
-        for n, p in shape.recorded.items()
-        if p.kind in (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    }
-    fitted = {**recorded, **shape.fit({n: v for n, v in recorded.items() if n not in variable})}
+    fitted = {**recorded, **shape.fit({n: v for n, v in recorded.items() if n not in shape.variable})}
     if unset and not restore_unset_fields(fitted, unset):
         raise CannotResend(
             f"{tool.location}: a model, id or array argument cannot be rebuilt; annotate it with its exact class."
         )
     supplied = shape.calling.supplied  # a wrapper passes these by keyword, so nothing may land in their place
-    by_keyword = bool(supplied) and not any(fitted.get(n) for n in variable if isinstance(fitted.get(n), list))
+    by_keyword = bool(supplied) and not any(fitted.get(n) for n in shape.variable if isinstance(fitted.get(n), list))
     for name, parameter in shape.recorded.items():
         if name in supplied and fitted.get(name, parameter.default) is parameter.default:
             continue
