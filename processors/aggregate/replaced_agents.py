@@ -1,4 +1,4 @@
-"""Leave out of a success the calls that only an agent which had been replaced has made.
+"""Leave out of a success the calls that an agent has sent after it was replaced, and whose result the owner lacks.
 
 Suppose that a worker stalls, and another takes its job over and books a train. The first one wakes, and books a flight
 before it hears of that. The flight stays, because its worker may have acted on it, and gets an `abandoned_call`.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, NO_EFFECT, AttemptState, Step, replace
+from amends.processors.model.state import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step, replace
 from amends.processors.model.step_notes import with_notes
 from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.calls import REPLAYED
@@ -23,23 +23,23 @@ _REASON = "another agent made it after it had been replaced, and may rely on it"
 
 
 def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
-    """Return a step after a STARTED, marked if an agent other than the owner has begun it."""
+    """Return a step after a STARTED, marked if a send of an agent other than the owner may make its effect."""
     if is_attempt_of(event.attempt, workflow.header.instance):
         return after
-    is_begun = len(after.attempts) > len(before.attempts) and (not before.attempts or call_status(before) is ABSENT)
+    may_act = len(after.attempts) > len(before.attempts) and call_status(before) is not PRESENT
     is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
-    if is_begun and is_call and workflow.header.rules >= RULES_OF_1_0:
+    if may_act and is_call and workflow.header.rules >= RULES_OF_1_0:
         return replace(after, is_unclaimed=True)
     return after
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
-    """Unmark the calls that the owner has replayed or made too. A success without `REPLAYED` includes all calls."""
+    """Unmark the calls whose result the owner has replayed or received. A success without `REPLAYED` includes all."""
     for step in [each for each in workflow.steps if each.is_unclaimed]:
         is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
         attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
-        sent = (each for each in attempts if each.state not in (AttemptState.FAILED, AttemptState.NOT_EXECUTED))
-        if is_replayed or any(is_attempt_of(each.name, workflow.header.instance) for each in sent):
+        answered = (each for each in attempts if each.state is ATTEMPT_SUCCEEDED or each.accepted)
+        if is_replayed or any(is_attempt_of(each.name, workflow.header.instance) for each in answered):
             workflow.put(replace(step, is_unclaimed=False))
 
 
