@@ -1,66 +1,45 @@
 """Maps each tool call to a new or an already recorded step, across all scopes that have run the workflow.
 
-A step is at most one effect. A call is identified by the caller's `call_id`, a model's `tool_call_id`, or else its tool
-and arguments plus the number of equal calls that this scope has made. If the id matches a step, the result depends on
-the step's state and on the service:
+A step is at most one effect. If no earlier call concerns a call, `admit` begins a new step at once. Otherwise:
 
-    Step      Idempotent service (by key or nature)       Other service
-    PRESENT   the recorded result                         the recorded result
-    OPEN      pending if in this scope, else a retry      pending
-    UNKNOWN   a retry with the same key                   pending
-    ABSENT    a retry with the same key                   a new step
+1. `call_matching` finds the step that the call may repeat.
+2. `repeated_steps` describes that step, and `kept_calls` adds what only a job's retry knows.
+3. `schemas.rules.repeat_table` decides.
 
-A retry is a new attempt of the same step. A call becomes a new step regardless if the tool is repeatable, if a rollback
-has marked its step for compensation, or if its step is absent and has a before-image, which is stale by then. After a
-rollback to a savepoint, the call counts are reset to their values at the savepoint, so that an agent resumed later
-derives the same ids. For an agent that is resumed from the top, see `rollback_replay`.
-
-A call without an id is not counted if it retries one whose caller got no result (see `retries`), or one whose
-transaction was rolled back. A PRESENT step whose effect is in doubt is sent again: see `open_writes` and `kept_calls`.
-
-A model that plans again gives the same call a new id, so calls with a `tool_call_id` are also matched by tool and
-arguments. If an equal call is PRESENT, OPEN or UNKNOWN, the new call maps to its step or is rejected, as the tool's
-`duplicates` option says. This does not apply if the agent has since undone that step itself; if that is unclear, the
-call is pending. A step that requested approval and was never sent is also matched by tool and arguments. For frameworks
-that reuse ids, see `ToolCallIds`.
-
-An earlier scope may have tried a counted call several times. A resumed agent is matched to the try that may have taken
-effect, whatever its count. It is also matched to a call for the same resources that had another secret.
+A call that is then made is a new attempt of the same step, with the same key, if the service applies the two at most
+once. It becomes a new step if the service has no keys, or if its step had no effect and has a before-image, which is
+stale by then. For an agent that is resumed from the top after a rollback to a savepoint, see `rollback_replay`.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
+from amends.producers.deduplication.call_counts import MAY_BE_LATER_TRY, CallCounts
+from amends.producers.deduplication.call_matching import CallMatcher, asks_the_same, retries_with_new_objects
 from amends.producers.deduplication.earlier_inputs import EarlierInputs
-from amends.producers.deduplication.equivalence import are_equivalent
 from amends.producers.deduplication.kept_calls import KeptCalls
 from amends.producers.deduplication.known_steps import (
+    ENDS,
     STARTED,
     SUCCEEDED,
     WITHOUT_EFFECT,
     KnownStep,
+    KnownSteps,
     can_fetch,
     decoded_contract,
     is_key_expired,
-    result_for_repeat,
 )
 from amends.producers.deduplication.open_writes import DROPPED_MAX, OpenWrites
-from amends.producers.deduplication.own_keys import OwnKeys, continues_step, needs_own_step
+from amends.producers.deduplication.own_keys import continues_step, needs_own_step
+from amends.producers.deduplication.repeated_steps import build_answer, describe_step
 from amends.producers.deduplication.retries import (
-    MAY_HAVE_EFFECT,
     Retries,
     TriedCall,
-    can_be_retry,
-    can_fetch_result,
-    find_retried_step,
     is_matched_by_arguments,
-    reaches_caller,
 )
 from amends.producers.deduplication.rollback_replay import RollbackReplay
 from amends.producers.deduplication.self_undone import SelfUndoTracker
-from amends.producers.deduplication.tool_call_ids import ToolCallIds
 from amends.producers.flows.child_workflows import KnownChildren
 from amends.producers.model.effects import (
     Admission,
@@ -69,7 +48,6 @@ from amends.producers.model.effects import (
     Admitted,
     Closed,
     Diverged,
-    IdTaken,
     NotMade,
     Pending,
     Recorded,
@@ -80,16 +58,11 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, SavepointRef, Savepoints, is_rolled_back
 from amends.schemas._record import replace
-from amends.schemas.attributes.calls import LATE, OWN_KEY
-from amends.schemas.attributes.decisions import KIND
-from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, NOT_REPLAYABLE
+from amends.schemas.attributes.calls import LATE
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
 from amends.schemas.facts import (
-    ACCEPTED,
-    INTERRUPTED,
-    Decision,
     Fact,
     Party,
     Resolution,
@@ -100,37 +73,12 @@ from amends.schemas.facts import (
     WorkflowEvent,
     WorkflowStatus,
 )
-from amends.schemas.keys import digest, forward_key, retried_step, retry_attempt, step_id
-from amends.schemas.payload.codec import holds_opaque, is_cut
-from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
-from amends.schemas.rules.repeats import can_send_again, sets_value
-from amends.tools.arguments.secrets import has_secret
+from amends.schemas.keys import forward_key, retried_step, retry_attempt, step_id
+from amends.schemas.payload.codec import holds_opaque
+from amends.schemas.rules.repeat_table import decide
 
-_MAY_BE_UNDONE = "the same call was made earlier, and it is unknown whether a later call by the agent has undone it"
-_MAY_BE_ANOTHER = "an equal call on another object has an unknown outcome, and the two may be the same call"
-_MAY_HAVE_OTHER_OBJECTS = (
-    "an earlier call has the same recorded arguments, but it is unknown whether its unrecordable objects were the "
-    "same; pass ids instead of objects"
-)
-_MAY_BE_THAT_TRY = (
-    "an earlier run made an equal call after one that was refused, and this run has already received its result; "
-    "it is unknown whether this is that call or a new one"
-)
 _WAS_ROLLED_BACK = "the call gave no result before the resume, and the workflow then went back to a savepoint"
-_UNCOMMITTED = "the same call has written in a transaction that was not committed, and cannot be sent again under a key"
-_MAY_BE_RENEWED = (
-    "the same call was made before the resume with another secret, and it is unknown whether this one repeats it. "
-    "Give the two calls one call_id if it does, and otherwise one each"
-)
 REPLAYED_MAX = 1_000
-UNRECORDED_TRIES_MAX = 100_000
-"""How many tries that left no event, as in an outage of the ledger, a resumed agent can count past."""
-_MAY_BE_LATER_TRY = (
-    f"an earlier run made an equal call, under a call_id or after over {UNRECORDED_TRIES_MAX} unrecorded tries, and it "
-    "is unknown whether this one repeats it. Give the call a call_id"
-)
-_COUNT_ID = re.compile(r"[0-9a-f]{32}")
-_ENDS = frozenset({StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.NOT_EXECUTED})
 
 
 class CallLog:
@@ -138,27 +86,15 @@ class CallLog:
 
     def __init__(self, workflow_id: str, call_id_prefix: str = "") -> None:
         self._workflow_id = workflow_id
-        self._prefix = call_id_prefix  # of the ids that are derived from a count
-        self._counts: dict[str, int] = {}
-        self._steps: dict[str, KnownStep] = {}
-        self._digests: set[str] = set()  # of all calls so far, so that a new call needs no search among the steps
-        self._newest: dict[str, str] = {}  # call id -> step id
+        self._steps = KnownSteps()
         self._matched_as: dict[str, str] = {}  # id of a re-planned call -> the step that it was matched to
         self._self_undos = SelfUndoTracker(self._steps)
         self._savepoints = Savepoints()
-        self._tool_call_ids = ToolCallIds()
+        self._counts = CallCounts(self._steps, self._savepoints, call_id_prefix)
         self._retries = Retries()
-        self._own_keys = OwnKeys()
-        # digest of an earlier scope's call -> whether it has unrecordable objects
-        self._remembered: dict[str, bool] = {}
         self._requested: set[str] = set()  # digests of the calls for which an earlier scope asked approval
-        # step id -> why it is unclear whether a counted call that matches is the same
-        self._doubts: dict[str, str] = {}
-        self._renewed: set[str] = set()  # steps asked for with another secret, which are not met until they succeed
         self._replayed: set[str] = set()  # the steps that have answered a call in place of a new attempt
         self._reported: set[str] = set()  # the tools for which this scope has caused a `duplicate_effect`
-        # canonical call -> count and step of a later try that was matched early
-        self._matched_early: dict[str, tuple[int, KnownStep]] = {}
         self._tools_with_undo: set[str] = set()
         self._tools_of_dropped: set[str] = set()  # of the steps that `release` has dropped and that may be in effect
         self.has_shared_key = False  # a call with an undo has a key that another workflow can repeat
@@ -170,6 +106,9 @@ class CallLog:
         self.earlier = EarlierInputs()
         self.open_writes = OpenWrites()
         self.kept: KeptCalls | None = None  # set if the scope continues a job's earlier tries
+        self._matcher = CallMatcher(
+            self._steps, self._counts, self._retries, self._self_undos, self.earlier, self.open_writes
+        )
 
     def __len__(self) -> int:
         return len(self._steps)
@@ -180,10 +119,10 @@ class CallLog:
             self.open_writes.remember(event)
             if isinstance(event, StepEvent):
                 self._register_contract(decoded_contract(event.contract))
-                self._join(event, here=False, kept=True)
+                self._steps.apply(event, here=False, kept=True)
                 if event.status is STARTED:
-                    self._remembered[event.call_digest] = holds_opaque(event.input_payload or b"")
-                    self._own_keys.remember(self._steps[event.step_id])
+                    self._steps.inherited[event.call_digest] = holds_opaque(event.input_payload or b"")
+                    self._matcher.own_keys.remember(self._steps[event.step_id])
                     self.earlier.add(event)
                 elif event.status is StepStatus.REQUESTED:
                     self._requested.add(event.call_digest)
@@ -198,7 +137,7 @@ class CallLog:
             elif isinstance(event, WorkflowEvent):
                 self.children.remember([(offset, event)])
             elif isinstance(event, Resolution):
-                self._resolve(event)
+                self._steps.resolve(event)
             elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP and event.step_id in self._steps:
                 attempts = self._steps[event.step_id].attempts
                 if event.attempt is not None and attempts.get(event.attempt) is STARTED:
@@ -208,17 +147,32 @@ class CallLog:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
         standing = {id: step for id, step in self._steps.items() if step.may_stand() and not step.marked(status)}
         self.kept = KeptCalls([event for _, event in history], standing, self.open_writes.lost)
+        self._matcher.kept_ids = self.kept.step_ids
         self.open_writes.dropped -= self.kept.list_inside_choices() | self.kept.lost_again  # no retry needs those
 
     def knows(self, call_digest: str) -> bool:
         """Return whether another scope made, or asked approval for, a call with this digest."""
-        return call_digest in self._remembered or call_digest in self._requested
+        return call_digest in self._steps.inherited or call_digest in self._requested
 
     def admit(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         """Assign a call to a step and an attempt, or return why it must not be made."""
         if call.gone:
-            self._steps[call.gone].is_doubted = True
-            return self._begin(call, self._steps[call.gone].call_id, self._steps[call.gone], attempt, wall_ms)
+            step = self._steps[call.gone]
+            step.is_doubted = True
+            return self._begin(call, step.call_id, step, attempt, wall_ms)
+        if self._may_concern(call):
+            return self._admit_repeat(call, attempt, wall_ms)
+        self._register_contract(call.contract)
+        return self._begin(call, self._matcher.name_new(call), None, attempt, wall_ms)
+
+    def _may_concern(self, call: Admit) -> bool:
+        """Return whether any earlier call may concern this one."""
+        steps = self._steps
+        has_past = bool(steps.inherited or self.kept or call.status.turns or self.replay.misleading)
+        has_known_id = call.call_id in steps.newest or call.tool_call_id in steps.newest
+        return has_past or has_known_id or call.call_digest in steps.digests or bool(call.own_key)
+
+    def _admit_repeat(self, call: Admit, attempt: str, wall_ms: int) -> Admission:
         undone = self.replay.take_undone(call) if call.status.turns else None
         if undone is not None and SUCCEEDED in undone.attempts.values():
             return Recorded(undone.step_id, undone.payload)
@@ -226,52 +180,83 @@ class CallLog:
             return Pending(undone.step_id, open=False, why=_WAS_ROLLED_BACK)
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
-        identity, step = self._identify(call, resent, wall_ms)
-        if step is not None and self._doubts.get(step.step_id) is _MAY_BE_LATER_TRY:  # a job must not start afresh
-            return Pending(step.step_id, open=False, why=_MAY_BE_LATER_TRY)
-        if step is not None and (step is resent or _retries_with_new_objects(call, step)):
+        identity, step = self._matcher.match(call, resent, wall_ms)
+        if (
+            step is not None and self._steps.ambiguous.get(step.step_id) is MAY_BE_LATER_TRY
+        ):  # a job must not start afresh
+            return Pending(step.step_id, open=False, why=MAY_BE_LATER_TRY)
+        if step is not None and (step is resent or retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made new objects
         self._register_contract(call.contract)
         if call.own_key and call.contract.undo is not None:  # a repeat would receive a replay of what is being undone
-            self.has_shared_key = self.has_shared_key or call.is_key_shared
-        known = None if step is None else self._answer(call, identity, step, wall_ms)
-        if step is not None and not step.here and step.step_id not in self._renewed:
-            self.earlier.met.add(step.step_id)
+            self.has_shared_key |= call.is_key_shared
         if self.kept is not None:
-            undos = self._self_undos
-            is_reverted = step is not None and (undos.has_reverted(step, call) or undos.has_tried_to_revert(step, call))
-            if isinstance(known := self.kept.decide(call, step, known, wall_ms, is_reverted=is_reverted), Diverged):
-                return known
-        is_sent_again = step is not None and step.is_doubted and known is None
-        if is_sent_again and call.contract.captures:
-            identity += f"/{attempt}"  # its before-image needs a new step
-            step = None
-        if step is not None and known is not None:
-            self._replayed.add(step.step_id)
-            self._own_keys.record(call, step)
-            self.replay.note(step)
-            self.replay.learn(call, step)
-            step.is_unanswered &= not isinstance(known, Recorded)
-            is_answer = isinstance(known, Recorded) and (known.payload is not None or resent is None)
-            if is_answer and retried is not None:
-                self._retries.take(retried, call)
-            elif isinstance(known, Recorded) and is_matched_by_arguments(call):
-                self._retries.forget(step)
-            elif isinstance(known, Pending) and retried is None and not step.present:
-                self._retries.expect(call, step)
-            elif isinstance(known, Pending) and self.kept is not None and step.step_id in self.kept.step_ids:
-                self.withdraw_replay(call, step.step_id)
-            if isinstance(known, Recorded) and can_fetch(call, known.payload, wall_ms - step.first_wall_ms):
-                return self._offer_fetch(call, step, known)
-            return known
+            self.kept.follow(call, step)
+        answer = None if step is None else self._answer(call, identity, step, wall_ms)
+        if self.kept is not None and self.kept.divergence:
+            return Diverged(self.kept.divergence)
+        if step is not None and answer is not None:
+            self._note_answer(call, step, answer, retried, is_resent=resent is not None)
+            if isinstance(answer, Recorded) and can_fetch(call, answer.payload, wall_ms - step.first_wall_ms):
+                return self._offer_fetch(call, step, answer)
+            return answer
         is_new_write = undone is None and call.contract.effect is not Effect.NONE
         if is_new_write and self.replay.misleading and call.status.phase is Phase.RUNNING:
             return Diverged()
+        if step is not None and step.is_doubted and call.contract.captures:
+            identity += f"/{attempt}"  # its before-image needs a new step
+            step = None
         if retried is not None and retried.may_double(call, step if continues_step(call, step) else resent):
             attempt = retry_attempt(attempt, retried.first_step_id)
-        elif step is None and self._remembered and self.kept is None:
+        elif step is None and self.kept is None:
             attempt = self._mark_if_similar(call, attempt)
         return self._begin(call, identity, step, attempt, wall_ms, retried)
+
+    def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
+        """Ask the table about a call that matches a step. Return what it gets, or None if it is to be made."""
+        id = step.step_id
+        is_replanned = identity != step.call_id
+        is_renewed = id in self.earlier.renewed
+        ambiguity = self._steps.ambiguous.get(id, "") if call.tool_call_id is None else ""
+        earlier = describe_step(
+            call,
+            step,
+            wall_ms,
+            is_replanned=is_replanned,
+            is_ambiguous=bool(ambiguity),
+            is_doubted=is_renewed or id in self.open_writes.lost,
+            may_be_reverted=is_replanned and self._self_undos.may_have_reverted(step, call),
+        )
+        is_same_call = not (earlier.is_of_other_tool or ambiguity or earlier.may_have_other_objects)
+        if is_replanned and is_same_call:
+            self._matched_as[identity] = id
+        if not (step.here or is_renewed):
+            self.earlier.met.add(id)
+        if self.kept is None or id not in self.kept.step_ids:
+            return build_answer(decide(earlier, "workflow"), identity, step, ambiguity)
+        is_reverted = self._self_undos.has_reverted(step, call) or self._self_undos.has_tried_to_revert(step, call)
+        decision = decide(self.kept.describe(call, step, earlier, is_reverted=is_reverted), "job")
+        return self.kept.carry_out(decision, call, step) or build_answer(decision, identity, step, ambiguity)
+
+    def _note_answer(
+        self, call: Admit, step: KnownStep, answer: NotMade, retried: TriedCall | None, *, is_resent: bool
+    ) -> None:
+        """Note that a call has got an answer from `step`, in place of being made."""
+        self._replayed.add(step.step_id)
+        self._matcher.own_keys.record(call, step)
+        self.replay.note(step)
+        self.replay.learn(call, step)
+        if isinstance(answer, Recorded):
+            step.is_unanswered = False
+            if retried is not None and (answer.payload is not None or not is_resent):
+                self._retries.take(retried, call)
+            elif is_matched_by_arguments(call):
+                self._retries.forget(step)
+        elif isinstance(answer, Pending):
+            if retried is None and not step.present:
+                self._retries.expect(call, step)
+            elif self.kept is not None and step.step_id in self.kept.step_ids:
+                self.withdraw_replay(call, step.step_id)
 
     def _offer_fetch(self, call: Admit, step: KnownStep, known: Recorded) -> Recorded:
         """Return the answer to a call whose result lacks a credential, with the attempt that can fetch it."""
@@ -280,15 +265,6 @@ class CallLog:
         later = [each for each in self._steps.values() if each.sent_at() > step.sent_at()]
         fetch = Admitted(step.step_id, step.call_id, next(reversed(step.attempts), ""), key=step.key)
         return replace(known, fetch=fetch, is_built_on=any(not each.here for each in later))
-
-    def _list_similar(self, call: Admit, *, only_secrets_differ: bool = False) -> Iterator[KnownStep]:
-        """Yield the steps of other scopes that are in effect, and that a new call by code may stand for."""
-        if not can_be_retry(call) or call.own_key is not None or self._prefix:
-            return
-        for id in self.earlier.list_similar(call, only_secrets_differ=only_secrets_differ):
-            step = self._steps[id]
-            if step.may_stand() and not step.marked(call.status) and not self._self_undos.has_reverted(step, call):
-                yield step
 
     def describe_unanswered(self, *, only_dropped: bool) -> str:
         """Return `UNANSWERED`. With `only_dropped`, leave out the calls that have given no result."""
@@ -301,34 +277,6 @@ class CallLog:
         steps = filter(None, map(self._steps.get, tuple(self._replayed)))
         return " ".join(each.step_id for each in sorted(steps, key=KnownStep.sent_at)[-REPLAYED_MAX:])
 
-    def _find_with_other_secret(self, call: Admit, wall_ms: int) -> KnownStep | None:
-        """Return the step that a call repeats with a new token. Without a resource, the secret may name the item.
-
-        A workflow that continues from a checkpoint may instead be redeeming a second voucher, so its call is refused.
-        If the secret is named like a credential, the call is sent under the first key instead. The service then
-        answers a renewed token with the first result, and refuses a second card.
-        """
-        if not (call.touches and has_secret(call.arguments)):
-            return None
-        step = next(self._list_similar(call, only_secrets_differ=True), None)
-        may_continue = self.kept is None and not self.earlier.met
-        if step is not None and may_continue:
-            is_credential = self.earlier.has_only_new_credentials(call, step.step_id)
-            self._renewed.add(step.step_id)
-            if not (is_credential and can_send_again(call.contract, wall_ms - step.first_wall_ms)):
-                self._doubts[step.step_id] = _MAY_BE_RENEWED
-        return step
-
-    def _find_rolled_back(self, call: Admit) -> KnownStep | None:
-        """Return the step that a call makes again because its transaction was rolled back, as after a deadlock."""
-        if call.repeatable or call.contract.call.idempotency is not Idempotency.KEY or call.contract.captures:
-            return None
-        for step in filter(None, map(self._steps.get, self.open_writes.rolled_back)):
-            is_equal = step.call_digest == call.call_digest and call.unrecorded.is_like(step.unrecorded)
-            if is_equal and not step.open() and not step.marked(call.status):
-                return step
-        return None
-
     def _mark_if_similar(self, call: Admit, attempt: str) -> str:
         """Return the attempt of a resumed workflow's new call, named as a retry if an earlier call is similar.
 
@@ -337,7 +285,7 @@ class CallLog:
         """
         if not call.touches and call.contract.tool_name in self._reported:
             return attempt
-        earlier = max(self._list_similar(call), key=lambda step: step.present, default=None)
+        earlier = max(self._matcher.list_similar(call), key=lambda step: step.present, default=None)
         return attempt if earlier is None else retry_attempt(attempt, earlier.step_id)
 
     def _begin(
@@ -373,16 +321,16 @@ class CallLog:
                 step.key = call.own_key
                 step.kept = True
         if call.own_key is not None:
-            self._own_keys.record(call, step)
+            self._matcher.own_keys.record(call, step)
         if call.status.turns and call.contract.effect is not Effect.NONE:
             self.replay.note(step)
         if self._savepoints.has_any and (call.status.superseded or not call.status.own):  # it takes a second scope
             self.replay.learn(call, step)
         if self.kept is not None:
             self.kept.made.append(step)
-        self._newest[identity] = step.step_id
+        self._steps.newest[identity] = step.step_id
         self._matched_as.pop(identity, None)
-        self._digests.add(call.call_digest)
+        self._steps.digests.add(call.call_digest)
         again = bool(step.attempts) and step.may_stand()
         step.here = True
         step.call_digest = call.call_digest
@@ -412,13 +360,11 @@ class CallLog:
         """Stop counting a call that has matched a kept step, but has not got its result."""
         assert self.kept is not None
         self.kept.verified.discard(step_id)
-        number = self._counts.get(call.canonical, 0) - 1
-        if self._steps[step_id].call_id == self._prefix + _count_id(call.canonical, number):
-            self._counts[call.canonical] = number
+        self._counts.give_back(call.canonical, self._steps[step_id].call_id)
 
     def remembers(self, call_digest: str | None) -> bool:
         """Return whether another scope made the call with this digest or, without one, any call."""
-        return bool(self._remembered) if call_digest is None else call_digest in self._remembered
+        return bool(self._steps.inherited) if call_digest is None else call_digest in self._steps.inherited
 
     def may_need_undo(self) -> bool:
         """Return whether a call with an undo may have taken effect, or an earlier scope has started a child."""
@@ -430,31 +376,6 @@ class CallLog:
             self._tools_with_undo.add(contract.tool_name)
             if contract.undo.agent_tool or contract.undo.covers:
                 self._self_undos.declared(contract.tool_name, contract.undo)
-
-    def _answer(self, call: Admit, identity: str, step: KnownStep, wall_ms: int) -> NotMade | None:
-        """Return the result for a call that matches an existing step, or None if the call should be made."""
-        if step.tool_name not in ("", call.contract.tool_name):
-            return IdTaken(identity, step.tool_name)
-        if call.tool_call_id is None and step.step_id in self._doubts:
-            return Pending(step.step_id, open=False, why=self._doubts[step.step_id])
-        if step.may_stand() and not call.unrecorded.has_objects_of(step.unrecorded, same_id=identity == step.call_id):
-            return Pending(step.step_id, open=step.open(), why=_MAY_HAVE_OTHER_OBJECTS)
-        if identity != step.call_id:
-            self._matched_as[identity] = step.step_id
-            if self._self_undos.may_have_reverted(step, call):
-                return Pending(step.step_id, open=False, why=_MAY_BE_UNDONE)
-            is_like = call.unrecorded.is_like(step.unrecorded)
-            refuses = call.contract.duplicates == REFUSE or not is_like
-            if refuses and step.present:
-                return Repeated(step.step_id, step.payload)
-            if refuses and not step.unsent():
-                return Pending(step.step_id, open=step.open(), why="" if is_like else _MAY_BE_ANOTHER)
-        if step.present and (step.step_id in self.open_writes.lost or step.step_id in self._renewed):
-            if can_send_again(call.contract, wall_ms - step.first_wall_ms) or sets_value(call.contract, call.touches):
-                step.is_doubted = True
-                return None
-            return Pending(step.step_id, open=False, why=_UNCOMMITTED)
-        return None if can_fetch_result(call, step, wall_ms) else result_for_repeat(call, step, wall_ms)
 
     def admit_again(self, again: AdmitAgain) -> Admission:
         """Decide whether a call should still be made, after its STARTED was written and earlier events were read.
@@ -469,7 +390,7 @@ class CallLog:
         terms = call.contract.call
         keyed = terms.idempotency is not Idempotency.NEITHER
         for step in self._steps.values():
-            same = step.call_id == admitted.call_id or (by_what_it_asks and _asks_the_same(step, call))
+            same = step.call_id == admitted.call_id or (by_what_it_asks and asks_the_same(step, call))
             if not same:
                 continue
             if step.is_doubted or step.marked(call.status) or self._self_undos.has_reverted(step, call):
@@ -507,7 +428,7 @@ class CallLog:
             step.positions.pop(admitted.attempt, None)
             if not step.attempts and not step.requested:
                 del self._steps[step.step_id]
-                self._newest.pop(step.call_id, None)
+                self._steps.newest.pop(step.call_id, None)
 
     def started(self, event: StepEvent) -> None:
         """Keep the before-image of one of this scope's attempts, for use by the next attempt."""
@@ -546,17 +467,16 @@ class CallLog:
         self.replay.pass_savepoint(name, status, self.children.announced)
         if name not in self._savepoints.names(status.turns, ()):
             status = self.replay.as_replayed(status)
-        offset = self._savepoints.meet(name, status.turns, self._counts)
+        offset = self._savepoints.meet(name, status.turns, self._counts.by_call)
         while self.replay.knows_call_after(offset, status):  # a rollback to that one would undo the call too
-            offset = self._savepoints.meet(name, status.turns, self._counts)
+            offset = self._savepoints.meet(name, status.turns, self._counts.by_call)
         return offset != IN_FLIGHT
 
     def replay_rollback(self, asked: ReplayRollback) -> StatusView | Diverged | None:
         """Replay a rollback if an earlier scope has finished it, and then count calls from its savepoint."""
         answer = self.replay.replay(asked)
         if isinstance(answer, StatusView):
-            self._counts = self._savepoints.return_to(asked.name)
-            self._matched_early.clear()
+            self._counts.reset(self._savepoints.return_to(asked.name))
         return answer
 
     def keep_savepoint(self, name: str, position: LedgerPosition) -> None:
@@ -567,7 +487,7 @@ class CallLog:
         """
         for step in self._steps.values():
             step.ended_before(position.offset)
-        self._savepoints.kept(name, position, self._counts)
+        self._savepoints.kept(name, position, self._counts.by_call)
 
     def doubt_savepoint(self, name: str) -> None:
         """Note that a savepoint may or may not have been written."""
@@ -578,8 +498,7 @@ class CallLog:
         self.replay.end(status)
         counts = self._savepoints.undone_to(status.turns, status.workflow_offset, status.savepoint)
         if counts is not None:
-            self._counts = counts
-            self._matched_early.clear()
+            self._counts.reset(counts)
 
     def note(self, event: StepEvent, *, is_awaited: bool = False) -> None:
         """Record the outcome of one of this scope's attempts.
@@ -590,20 +509,20 @@ class CallLog:
         self._retries.note(event)
         if event.status is SUCCEEDED or event.status in WITHOUT_EFFECT:
             self.unanswered.discard(event.attempt)
-        if event.status is SUCCEEDED and event.step_id in self._renewed:
-            self._renewed.remove(event.step_id)
+        if event.status is SUCCEEDED and event.step_id in self.earlier.renewed:
+            self.earlier.renewed.remove(event.step_id)
             self.earlier.met.add(event.step_id)
-        if event.status is SUCCEEDED and self._remembered:
+        if event.status is SUCCEEDED and self._steps.inherited:
             earlier = self._steps.get(retried_step(event.attempt))
             if earlier is not None and earlier.present:
                 self._reported.add(event.tool_name)
-        self._join(event, here=True, kept=LATE in event.attributes and event.step_id in self._steps)
+        self._steps.apply(event, here=True, kept=LATE in event.attributes and event.step_id in self._steps)
         if not is_awaited:
             self.release(event)
 
     def release(self, event: StepEvent) -> None:
         """Note that a recorded outcome is written or queued, so that the attempt's caller no longer waits for it."""
-        if event.status in _ENDS:
+        if event.status in ENDS:
             self._retries.end(event.attempt)
         step = self._steps.get(event.step_id)
         if step is None or step.kept:
@@ -613,255 +532,13 @@ class CallLog:
         if not step.open() and not step.unsent() and step.step_id not in self.open_writes.open:
             # This scope never uses the call's count again, so drop the step to limit memory in long runs.
             del self._steps[event.step_id]
-            self._newest.pop(step.call_id, None)
+            self._steps.newest.pop(step.call_id, None)
             if step.present or step.unknown():
                 self._tools_of_dropped.add(step.tool_name)
 
     def _step_ids(self, after: tuple[str, ...]) -> tuple[str, ...]:
         """Convert call ids to step ids. An id that matches no call is assumed to be a step id already."""
-        return tuple(self._matched_as.get(name) or self._newest.get(name, name) for name in after)
-
-    def _next_counted_id(self, canonical: str) -> str:
-        number = self._counts.get(canonical, 0)
-        self._counts[canonical] = number + 1
-        return self._prefix + _count_id(canonical, number)
-
-    def _find_later_try(self, call: Admit) -> KnownStep | None:
-        """Skip an earlier scope's tries that had no effect, and return the first that may have taken effect.
-
-        Counting continues from that try. A try made after the earlier scope's next savepoint is a different call.
-        """
-        first = self._counts.get(call.canonical, 0)
-        ahead = self._savepoints.ahead(call.status.turns)
-        unplaced = {
-            step.call_id: step
-            for step in self._steps.values()
-            if step.call_digest == call.call_digest and self._is_counted(step)
-            if step.may_stand() and not step.marked(call.status)
-        }
-        for number in range(first + len(self._steps) + UNRECORDED_TRIES_MAX):  # an id does not reveal its count
-            if not unplaced:
-                return None
-            step = unplaced.pop(self._prefix + _count_id(call.canonical, number), None)
-            if step is None or number < first:
-                continue
-            step = self._find_step(step.call_id, call.status) or step
-            if step.here or step.sent_at() > ahead:
-                return None
-            self._counts[call.canonical] = number + 1
-            self._matched_early[call.canonical] = (number, step)
-            if self._remembered[call.call_digest]:
-                self._doubts[step.step_id] = _MAY_HAVE_OTHER_OBJECTS
-            return step
-        step = next((each for each in unplaced.values() if not each.here), None)
-        if step is not None:
-            self._doubts[step.step_id] = _MAY_BE_LATER_TRY
-        return step
-
-    def _is_counted(self, step: KnownStep) -> bool:
-        """Return whether a step's call id has the form of those that this scope derives from a count."""
-        return step.call_id.startswith(self._prefix) and bool(_COUNT_ID.fullmatch(step.call_id, len(self._prefix)))
-
-    def _doubt_early_matches(self, met: KnownStep) -> None:
-        """Mark as doubtful the tries that were matched early and were sent after `met`.
-
-        The agent has gone on to a call that preceded such a try. The try may therefore belong to a later call that is
-        still to come, or the next equal call may be new. There is no way to tell which.
-        """
-        for canonical, (number, step) in list(self._matched_early.items()):
-            if met.sent_at() < step.sent_at():
-                del self._matched_early[canonical]
-                if self._counts.get(canonical) == number + 1:
-                    self._counts[canonical] = number
-                    self._doubts[step.step_id] = _MAY_BE_THAT_TRY
-
-    def _identify(self, call: Admit, resent: KnownStep | None, wall_ms: int) -> tuple[str, KnownStep | None]:
-        """Return a call's id, and the existing step that it matches, if any. A retry names its step in `resent`."""
-        asked = self._find_unsent_request(call) if call.approval else None
-        if call.own_key and (same_key := self._own_keys.find(call)) is not None:
-            identity = same_key
-            step = self._find_step(same_key, call.status)
-            if self._own_keys.take_inherited(call) and can_be_retry(call):
-                self._counts[call.canonical] = self._counts.get(call.canonical, 0) + 1
-        elif call.call_id is not None:
-            identity = call.call_id
-            step = self._find_step(call.call_id, call.status)
-        elif call.tool_call_id is not None:
-            identity, step = self._match_model_call(call, call.tool_call_id, asked)
-        elif resent is not None:
-            identity = resent.call_id
-            step = self._steps.get(resent.step_id)
-        elif asked is not None and asked.here:  # this scope has already counted it
-            identity = asked.call_id
-            step = asked
-        elif self.open_writes.rolled_back and (step := self._find_rolled_back(call)) is not None:
-            identity = step.call_id
-        else:
-            identity = self._next_counted_id(call.canonical)
-            step = self._find_step(identity, call.status)
-            is_met_before = call.call_digest in self._remembered and not call.repeatable
-            has_failed_before = is_met_before and not (step and step.may_stand())
-            if has_failed_before and (later := self._find_later_try(call)):
-                identity = later.call_id
-                step = later
-            elif step is None and self._remembered:
-                step = self._find_with_other_secret(call, wall_ms)
-                identity = identity if step is None else step.call_id
-        if self.open_writes.dropped and step is not None:
-            self.open_writes.note_repeat(step.step_id)
-        if self._matched_early and step is not None and step.may_stand():
-            self._doubt_early_matches(step)
-        if call.tool_call_id is None:
-            self._tool_call_ids.record(call)
-        if call.repeatable and step is not None and not step.unsent():
-            is_kept = self.kept is not None and step.step_id in self.kept.step_ids
-            step = step if is_kept else None
-        return identity, step
-
-    def _match_model_call(
-        self, call: Admit, tool_call_id: str, asked: KnownStep | None
-    ) -> tuple[str, KnownStep | None]:
-        """Match a model's call by its id if that names an equal call, and otherwise by tool and arguments."""
-        plans_before = self._tool_call_ids.plans_before(call)
-        identity, step = self._identify_in_plan(call, tool_call_id, plans_before)
-        if step is not None and self._tool_call_ids.is_replanned(call) and self._may_be_gone(step, call):
-            plans_before += 1
-            identity, step = self._identify_in_plan(call, tool_call_id, plans_before)
-        self._tool_call_ids.record(call, plans_before)
-        if step is None and not call.repeatable and call.call_digest in self._digests:
-            if call.contract.duplicates != ALLOW:
-                step = self._equal(call)
-            elif step := find_retried_step(call, self._steps.values()):
-                step.call_id = identity  # the ledger then has both ids, so a resumed agent repeats neither
-            if step is not None:
-                step.kept = True
-        return identity, step or asked
-
-    def _may_be_gone(self, step: KnownStep, call: Admit) -> bool:
-        if not step.present or call.contract.duplicates == ALLOW:
-            return step.present
-        return self._self_undos.has_reverted(step, call) or self._self_undos.may_have_reverted(step, call)
-
-    def _identify_in_plan(self, call: Admit, tool_call_id: str, plans_before: int) -> tuple[str, KnownStep | None]:
-        step = self._find_step(tool_call_id, call.status)
-        if not plans_before and (step is None or step.call_digest == call.call_digest):
-            return tool_call_id, step
-        identity = f"{tool_call_id}/{call.call_digest}" + (f"/{plans_before}" if plans_before else "")
-        return identity, self._find_step(identity, call.status)
-
-    def _equal(self, call: Admit) -> KnownStep | None:
-        """Return the newest equal call whose effect remains, or failing that, the oldest that may have an effect.
-
-        Of two calls started in parallel, one may have succeeded while the other is unknown. Retrying the unknown one
-        could cause a second effect, so the successful one is preferred. Of two processes that start equal calls, only
-        the first sends its own.
-        """
-        maybe: KnownStep | None = None
-        for step in reversed(self._steps.values()):
-            if not _asks_the_same(step, call) or step.marked(call.status):
-                continue
-            if not step.kept and not self._retries.needs(step):
-                continue
-            if not step.may_stand() or self._self_undos.has_reverted(step, call):
-                continue
-            if step.present:
-                return step
-            maybe = step
-        return maybe
-
-    def _find_unsent_request(self, call: Admit) -> KnownStep | None:
-        """Return an equal call that requested approval in this epoch and has not been sent."""
-        for step in self._steps.values() if call.call_digest in self._digests else ():
-            if step.call_digest == call.call_digest and step.unsent() and step.epoch == call.status.epoch:
-                return step
-        return None
-
-    def _find_step(self, identity: str, status: StatusView) -> KnownStep | None:
-        step = self._steps.get(self._newest.get(identity, ""))
-        if step is not None and (not step.may_stand() or step.marked(status)):
-            # Another process may have abandoned a call that this one completed, or repeated it after a rollback.
-            others = (s for s in reversed(self._steps.values()) if s.call_id == identity and s.may_stand())
-            step = next((s for s in others if not s.marked(status)), step)
-        if step is None or step.marked(status):
-            return None
-        # approval requests expire with their epoch
-        return None if step.unsent() and step.epoch != status.epoch else step
-
-    def _join(self, event: StepEvent, *, here: bool, kept: bool) -> None:
-        step = self._steps.get(event.step_id)
-        if step is None:
-            step = KnownStep(event.step_id, event.call_id, event.epoch, event.timestamp_ms, here, kept)
-            self._steps[event.step_id] = step
-            if event.call_id:
-                self._newest[event.call_id] = event.step_id
-        if event.call_id:
-            self._newest.setdefault(event.call_id, event.step_id)
-        if event.status in MAY_HAVE_EFFECT and not step.present:
-            step.is_unanswered = not reaches_caller(event)
-        before = step.attempts.get(event.attempt)
-        step.tool_name = step.tool_name or event.tool_name
-        if not step.call_digest:
-            step.call_digest = event.call_digest
-            self._digests.add(event.call_digest)
-        step.requested = step.requested or event.status is StepStatus.REQUESTED
-        step.undo_arguments = event.undo_arguments or step.undo_arguments
-        is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
-        if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
-            is_replayable = NOT_REPLAYABLE not in event.attributes or LACKS_CREDENTIAL in event.attributes
-            is_whole = event.payload_digest is None and is_replayable
-            step.payload = _unless_cut(event.output_payload) if is_whole and (step.kept or kept) else None
-        if event.status is SUCCEEDED:
-            step.present = True
-            step.is_doubted = False
-            step.makes = event.makes
-            step.images.clear()
-        if event.status is STARTED:
-            step.first_wall_ms = min(step.first_wall_ms, event.timestamp_ms or step.first_wall_ms)
-            step.key = step.key or event.attributes.get(OWN_KEY, "")
-            if event.captured is not None and not step.present:
-                step.images.setdefault(event.attempt, event.captured)
-            step.attempts.setdefault(event.attempt, event.status)
-        elif event.status in _ENDS and before not in WITHOUT_EFFECT and before is not SUCCEEDED:
-            step.attempts[event.attempt] = event.status
-            if event.error is not None and event.error.type == INTERRUPTED:
-                step.absent.add(event.attempt)  # the resumed tool must run again, whatever it did before its interrupt
-
-    def _resolve(self, event: Resolution) -> None:
-        step = self._steps.get(event.step_id or "")
-        if step is None:
-            return
-        if event.decision is Decision.PRESENT and SUCCEEDED not in step.attempts.values():
-            step.present = True
-            step.makes = event.makes or step.makes
-            step.payload = step.payload if event.output_payload is None else _unless_cut(event.output_payload)
-            step.undo_arguments = event.undo_arguments or step.undo_arguments
-        elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
-            step.absent.update(event.attempts)
-        elif event.decision is Decision.MARK_UNDONE and event.attributes.get(KIND) == ABANDONED_CALL:
-            step.is_reverted_by_hand = True
-
-
-def _asks_the_same(step: KnownStep, call: Admit) -> bool:
-    if step.call_digest != call.call_digest:
-        return False
-    return step.unrecorded.opaque in ((), call.unrecorded.opaque) or _retries_with_new_objects(call, step)
-
-
-def _retries_with_new_objects(call: Admit, step: KnownStep) -> bool:
-    """Return whether a model's call repeats one with an unknown outcome, with objects that stand for that call's."""
-    is_models_repeat = call.tool_call_id is not None and step.call_digest == call.call_digest
-    if not is_models_repeat or step.present or not step.unknown():
-        return False
-    return are_equivalent(step.unrecorded, call.unrecorded)
-
-
-def _count_id(canonical: str, number: int) -> str:
-    return digest(f"{number}\n{canonical}".encode())[:32]
-
-
-def _unless_cut(payload: bytes | None) -> bytes | None:
-    """Return `payload`, or None if it is truncated. A `Resolution` has no separate field that says so."""
-    return None if payload is None or is_cut(payload) else payload
+        return tuple(self._matched_as.get(name) or self._steps.newest.get(name, name) for name in after)
 
 
 def _is_first(step: KnownStep, contract: Contract) -> bool:

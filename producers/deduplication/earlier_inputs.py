@@ -21,11 +21,13 @@ class EarlierInputs:
 
     Attributes:
         met: The steps that this scope has repeated.
+        renewed: The steps that it has asked for with another secret. They are not met until they succeed.
     """
 
     def __init__(self) -> None:
         self.has_any = False
         self.met: set[str] = set()
+        self.renewed: set[str] = set()
         self._by_item: dict[tuple[str, frozenset[str]], list[Write]] = defaultdict(list)  # by tool and resources
         self._unread: dict[str, list[Write]] = defaultdict(list)  # by tool, those that `_parameters` lacks
         self._parameters: dict[str, set[frozenset[str]]] = defaultdict(set)  # by tool

@@ -25,7 +25,7 @@ _DATA_ERRORS = frozenset(
 
 
 @dataclass(eq=False)
-class EarlierCall(Write):
+class JobCall(Write):
     """One attempt at a side effect.
 
     Attributes:
@@ -51,7 +51,7 @@ class EarlierCall(Write):
         return self.started.tool_name == tool_name and is_same_item(self.started.touches, touches)
 
 
-def list_calls(events: Sequence[StepEvent]) -> list[EarlierCall]:
+def list_calls(events: Sequence[StepEvent]) -> list[JobCall]:
     """Return the attempts that a retry can repeat."""
     outcomes = {each.attempt: each for each in events if each.status in _OUTCOMES}
     calls = []
@@ -61,15 +61,15 @@ def list_calls(events: Sequence[StepEvent]) -> list[EarlierCall]:
         if is_run_again(event.tool_name):
             progress += 1
         elif contract is not None and contract.effect is not Effect.NONE:
-            calls.append(EarlierCall(contract, event, outcomes.get(event.attempt), progress))
+            calls.append(JobCall(contract, event, outcomes.get(event.attempt), progress))
             progress += sets_value(contract, event.touches)
     return calls
 
 
-def find_fallbacks(calls: Iterable[EarlierCall]) -> dict[str, set[str]]:
+def find_fallbacks(calls: Iterable[JobCall]) -> dict[str, set[str]]:
     """Return, by the digest of a call, the steps that may have taken its place while it was refused."""
     fallbacks: dict[str, set[str]] = defaultdict(set)
-    refused: dict[str, EarlierCall] = {}
+    refused: dict[str, JobCall] = {}
     for call in calls:
         started = call.started
         refused.pop(started.call_digest, None)
@@ -94,13 +94,13 @@ def list_committed(history: Sequence[Fact]) -> set[str]:
     return committed.union(it.attributes.get(COMMITTED, "") for it in history if isinstance(it, WorkflowEvent))
 
 
-def list_cut_off_in_transaction(calls: Sequence[EarlierCall]) -> set[str]:
+def list_cut_off_in_transaction(calls: Sequence[JobCall]) -> set[str]:
     """Return the steps whose process died inside a tool that may have written in its caller's transaction."""
     cut_off = {it.started.step_id for it in calls if it.outcome is None and UNCOMMITTED in it.started.attributes}
     return cut_off - {each.started.step_id for each in calls if each.has_succeeded}
 
 
-def list_doubted(history: Sequence[Fact], calls: Sequence[EarlierCall]) -> set[str]:
+def list_doubted(history: Sequence[Fact], calls: Sequence[JobCall]) -> set[str]:
     """Return the steps that a retry sends again if they have a key, although nothing shows that they are gone.
 
     A tool that a kill has cut off may have done only its first half, even if a probe has found that. And if the last

@@ -1,4 +1,4 @@
-"""Decide whether a job's retry can continue over the calls that its earlier tries have left in effect.
+"""Follows a job's retry over the calls that its earlier tries have left in effect, for `schemas.rules.repeat_table`.
 
 A kept call must never be made twice. If the retry could not go on without that risk, it *diverges*: its calls are
 rejected, the run is rolled back, and the next try starts afresh.
@@ -28,6 +28,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from amends.producers.deduplication.job_history import (
+    Value,
     find_fallbacks,
     list_calls,
     list_committed,
@@ -36,21 +37,16 @@ from amends.producers.deduplication.job_history import (
     name_value,
 )
 from amends.producers.deduplication.kept_choices import find_kept_choices, find_refused_choice, is_ended_by
-from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep, has_valid_key
+from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, KnownStep
 from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Recorded
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
 from amends.schemas.facts import Fact, StepEvent
-from amends.schemas.rules.repeats import Write, first_argument, is_work, list_built_on, sets_value
+from amends.schemas.rules.repeat_table import OTHER_ARGUMENTS, STILL_GONE, Decision, EarlierCall, decide
+from amends.schemas.rules.repeats import Fate, Likeness, Write, first_argument, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
 
-_OTHER_ARGUMENTS = "{} was called with other arguments before. Other work needs other `resources`, or a `call_id`"
-_REVERTED = "the job has itself undone its call of {}. Leave clean-up to amends, or make both calls inside `once`"
-_NO_RESULT = (
-    "the result of {} cannot be rebuilt. Return plain data or annotate its type, with a class that is imported at run "
-    "time, or give the tool a key"
-)
 _UNKNOWN = (
     "the outcome of {} is unknown, and it cannot be sent again. Give the tool a key or a probe, or declare "
     'idempotency="natural" if a repeat does no harm. If it has a key, its `key_ttl` may have passed'
@@ -61,12 +57,6 @@ _ROLLED_BACK = (
 )
 _CHOICE_ROLLED_BACK = "a call inside the choice {!r} wrote in a transaction that was not committed"
 _UNSEEN = "the verify handler of {} sees neither of its two calls, so both may be in effect. Raise its `settles_in`"
-_STILL_GONE = (
-    "an earlier try has made this call, and its verify handler no longer finds the effect. Someone may have cancelled "
-    "it, or verify may not see the job's open transaction. To give such a job up at once, list OutcomeUnknown in its "
-    "fail_on, and do not deliver it again, because that would make a new call. If the job itself cancels the call, "
-    "make both calls inside `once`"
-)
 _AMBIGUOUS = "it has skipped calls, so it is unclear which call of {} it has repeated. Give each call a `call_id`"
 
 
@@ -100,7 +90,7 @@ class KeptCalls:
             lost.update(list_cut_off_in_transaction(calls))
         self._lost = lost
         self.lost_again = lost & list_committed(history)
-        self._still_gone: dict[str, Pending] = {}  # by step id
+        self._still_gone: set[str] = set()
         self._choices = find_kept_choices(history)
         # If a fresh start has not helped, as with an invalid passport, more would only charge and refund again.
         has_started_afresh = any(UNDONE_TOOLS in event.attributes for event in history[:1])
@@ -128,41 +118,49 @@ class KeptCalls:
         self._last_step_id = ""
         self._before_cursor: set[str] = set()  # the replayed steps that the cursor had passed, and has passed again
 
-    def decide(
-        self, call: Admit, step: KnownStep | None, known: NotMade | None, wall_ms: int, *, is_reverted: bool
-    ) -> NotMade | None:
-        """Return what a call gets instead of being sent, or None to send it.
-
-        Args:
-            step: The step that the call matches.
-            known: What a resumed agent would get.
-            is_reverted: The job has called the undo of that step itself.
-        """
+    def follow(self, call: Admit, step: KnownStep | None) -> None:
+        """Note the retry's next call and the step that it matches. Ask the table if a kept call is only similar."""
         tool_name = call.contract.tool_name
-        if self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest:
-            self._diverge(_OTHER_ARGUMENTS, tool_name)  # the service would refuse it, or replay the earlier request
-        if step is None:
-            self._check_new(call)
-        else:
+        # The service would refuse a known key with other arguments, or replay the earlier request.
+        is_similar = self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest
+        if step is not None:
             self._advance_to(step, call)
+        elif sets_value(call.contract, call.touches):
+            self._note_new_value(name_value(call.contract, call.touches))
+        else:
+            self._writes[name_value(call.contract, call.touches)] += 1
+            is_similar |= not (call.is_named or self._has_passed(self._list_ahead(call), call))
         self._last_step_id = "" if step is None else step.step_id
-        if step is not None and step.step_id in self.step_ids:
-            if is_reverted:
-                self._diverge(_REVERTED, tool_name)
-            elif step.step_id in self._still_gone:
-                known = self._still_gone[step.step_id]
-            elif self._must_set_again(call, step):
-                known = None
-                step.is_doubted = True
-            elif isinstance(known, Pending) and not step.here:
-                self._diverge(_ROLLED_BACK if step.step_id in self._lost else _UNKNOWN, tool_name)
-            elif isinstance(known, Recorded) and known.payload is None and _needs_result(call):
-                known = None
-                if not has_valid_key(call.contract, step, wall_ms):
-                    self._diverge(_NO_RESULT, tool_name)
-            elif isinstance(known, Recorded) and (step.is_doubted or not step.here):
-                known = self._check_replay(call, step, known, wall_ms)
-        return Diverged(self.divergence) if self.divergence else known
+        if is_similar and (decision := decide(EarlierCall(likeness=Likeness.SIMILAR), "job")).action == "afresh":
+            self._diverge(decision.why or OTHER_ARGUMENTS, tool_name)
+
+    def describe(self, call: Admit, step: KnownStep, earlier: EarlierCall, *, is_reverted: bool) -> EarlierCall:
+        """Add what only a job knows of a kept step. It `is_reverted` if the job has called its undo itself."""
+        id = step.step_id
+        is_trusted = step.here and not step.is_doubted  # this try has sent it, and has got its result
+        may_be_stale = (id in self._doubted and earlier.has_valid_key) or _may_have_new_result(call.contract, step)
+        return replace(
+            earlier,
+            fate=Fate.TAKEN_BACK if is_reverted else earlier.fate,
+            is_cancelled=id in self._still_gone,
+            is_overwritten=step.present and self._writes[name_value(call.contract, call.touches)] > 1,
+            lacks_result=step.present and step.payload is None and _needs_result(call),
+            may_be_stale=may_be_stale and not is_trusted,
+            is_verified=(step.here or id in self.verified) and not step.is_doubted,
+        )
+
+    def carry_out(self, decision: Decision, call: Admit, step: KnownStep) -> NotMade | None:
+        """Carry out the two decisions that a plain workflow does not have. Return None for any other."""
+        id = step.step_id
+        if decision.action == "afresh":
+            self._diverge(decision.why or (_ROLLED_BACK if id in self._lost else _UNKNOWN), call.contract.tool_name)
+            return Diverged(self.divergence)
+        if decision.action == "verify":  # `flows.tool_call` asks, and admits the call again if its effect is gone
+            self.verified.add(id)
+            write = self.sent.get(id)
+            is_certain = write is not None and write.has_succeeded and id not in self._built_on
+            return Recorded(id, step.payload, write, is_certain)
+        return None
 
     def recall_choice(self, name: str) -> str:
         """Return the payload of a kept choice, or "". The calls inside its function then count as repeated."""
@@ -189,7 +187,8 @@ class KeptCalls:
 
     def note_still_gone(self, step_id: str) -> Pending:
         """Return what this try gets, however often it asks, for a call whose effect is gone for good."""
-        return self._still_gone.setdefault(step_id, Pending(step_id, open=False, why=_STILL_GONE))
+        self._still_gone.add(step_id)
+        return Pending(step_id, open=False, why=STILL_GONE)
 
     def diverge_unseen(self, tool_name: str) -> Diverged:
         """Give up a run whose `verify` has missed a call that was just made, and so may have missed the first too."""
@@ -200,43 +199,19 @@ class KeptCalls:
         """Check a try that is about to succeed. Only now is it known which calls it has skipped."""
         for step in self.made:  # a card that was declined has paid after all, and so has the second card
             if step.may_stand() and self._unrepeated.keys() & self._fallbacks.get(step.call_digest, ()):
-                self._diverge(_OTHER_ARGUMENTS, step.tool_name)
+                self._diverge(OTHER_ARGUMENTS, step.tool_name)
         for id, call in self._replayed.items():
             tool_name = call.contract.tool_name
             if is_restorable(call.contract) and self._list_ahead(call):  # a later call may have overwritten it
-                self._diverge(_OTHER_ARGUMENTS, tool_name)
+                self._diverge(OTHER_ARGUMENTS, tool_name)
             # A batch that has skipped items may have got the call of one of them for a later, equal item.
             has_skipped = any(each.is_for(tool_name, ()) for each in self._unrepeated.values())
             is_behind_cursor = id in self._before_cursor and has_skipped
             if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
                 self._diverge(_AMBIGUOUS, tool_name)
 
-    def _must_set_again(self, call: Admit, step: KnownStep) -> bool:
-        """Return whether the call repeats a kept step whose value may have been overwritten since."""
-        is_overwritten = self._writes[name_value(call.contract, call.touches)] > 1
-        is_kept = step.present and step.step_id in self.step_ids
-        return is_kept and is_overwritten and sets_value(call.contract, call.touches)
-
-    def _check_replay(self, call: Admit, step: KnownStep, known: Recorded, wall_ms: int) -> Recorded | None:
-        if step.step_id in self._doubted and has_valid_key(call.contract, step, wall_ms):
-            step.is_doubted = True
-            return None
-        if _may_have_new_result(call.contract, step):
-            step.is_doubted = True
-            return None
-        if step.step_id in self.verified and not step.is_doubted:
-            return known
-        self.verified.add(step.step_id)
-        write = self.sent.get(step.step_id)
-        is_certain = write is not None and write.has_succeeded and step.step_id not in self._built_on
-        return replace(known, to_verify=write, is_certain=is_certain)
-
-    def _check_new(self, call: Admit) -> None:
-        value = name_value(call.contract, call.touches)
-        if not sets_value(call.contract, call.touches):
-            if not call.is_named and not self._has_passed(self._list_ahead(call), call):
-                self._diverge(_OTHER_ARGUMENTS, call.contract.tool_name)
-        elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
+    def _note_new_value(self, value: Value) -> None:
+        if self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
             self._before_cursor.add(self._last_step_id)
         self._writes[value] += 1
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from itertools import chain
 
-from amends.producers.deduplication.job_history import EarlierCall
+from amends.producers.deduplication.job_history import JobCall
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN, IN_CHOICES, ON_ERROR
 from amends.schemas.contract import Effect
@@ -69,7 +69,7 @@ def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
     return kept_by_replaced | kept
 
 
-def find_refused_choice(calls: Sequence[EarlierCall], choices: Mapping[str, str]) -> EarlierCall | None:
+def find_refused_choice(calls: Sequence[JobCall], choices: Mapping[str, str]) -> JobCall | None:
     """Return the job's last call, if that was refused and has a value of a kept choice. The job's own id is none."""
     last = next((each for each in reversed(calls) if ON_ERROR not in each.started.attributes), None)
     if last is None or not last.is_refused:
@@ -85,7 +85,7 @@ def _is_part_of(workflow_id: str, value: str) -> bool:
     return re.search(rf"(?<![^\W_]){re.escape(value)}(?![^\W_])", workflow_id) is not None
 
 
-def is_ended_by(error: BaseException, refused: EarlierCall) -> bool:
+def is_ended_by(error: BaseException, refused: JobCall) -> bool:
     """Return whether a try's error comes from a refusal like this call's, and not from an outage."""
     assert refused.outcome is not None
     causes = [error]

@@ -19,11 +19,16 @@ from functools import lru_cache
 
 from msgspec import Struct, field
 
-from amends.producers.model.effects import Admit, Pending, Recorded, StatusView
+from amends.producers.model.effects import Admit, StatusView
 from amends.producers.model.outcome import Call
 from amends.producers.model.savepoints import IN_FLIGHT, LedgerPosition, is_rolled_back
+from amends.schemas.attributes.calls import LATE, OWN_KEY
+from amends.schemas.attributes.decisions import KIND
+from amends.schemas.attributes.jobs import LACKS_CREDENTIAL, NOT_REPLAYABLE
 from amends.schemas.contract import CallTerms, Contract, Idempotency
-from amends.schemas.facts import StepStatus
+from amends.schemas.facts import ACCEPTED, INTERRUPTED, Decision, Resolution, StepEvent, StepStatus
+from amends.schemas.payload.codec import is_cut
+from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 from amends.schemas.rules.repeats import can_send_again
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 from amends.tools.arguments.credentials import HIDDEN
@@ -34,6 +39,9 @@ STARTED = StepStatus.STARTED
 SUCCEEDED = StepStatus.SUCCEEDED
 
 WITHOUT_EFFECT = frozenset({StepStatus.FAILED, StepStatus.NOT_EXECUTED})
+MAY_HAVE_EFFECT = (SUCCEEDED, StepStatus.UNKNOWN)
+ENDS = WITHOUT_EFFECT.union(MAY_HAVE_EFFECT)
+_NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
 
 
 class KnownStep(Struct):
@@ -119,21 +127,105 @@ class KnownStep(Struct):
         return any(s is StepStatus.UNKNOWN and a not in self.absent for a, s in self.attempts.items())
 
 
-def result_for_repeat(call: Admit, step: KnownStep, wall_ms: int) -> Recorded | Pending | None:
-    """Return the result for a call that matches `step`, or None if the call should be made."""
-    terms = call.contract.call
-    keyed = terms.idempotency is not Idempotency.NEITHER
-    if step.present:
-        return Recorded(step.step_id, step.payload)
-    if step.open() and (not keyed or step.attempts.get(step.own_attempt) is STARTED):
-        return Pending(step.step_id, open=True)
-    if not (step.open() or step.unknown()):
-        return None
-    if not keyed or is_key_expired(terms, step, wall_ms):
-        return Pending(step.step_id, open=False)
-    if call.contract.captures and step.captured is None:
-        return Pending(step.step_id, open=False)  # a new before-image might show the step's own effect
-    return None
+class KnownSteps(dict[str, KnownStep]):
+    """The steps of one workflow that its agent knows, by id. Not thread-safe: the caller holds the scope's lock.
+
+    Attributes:
+        newest: By call id, the id of its latest step.
+        digests: Those of all calls so far, so that a new call needs no search among the steps.
+        inherited: By the digest of another scope's call, whether it has objects that cannot be recorded.
+        ambiguous: By step id, why it is unclear whether a counted call that matches the step is the same call.
+    """
+
+    def __init__(self) -> None:
+        self.newest: dict[str, str] = {}
+        self.digests: set[str] = set()
+        self.inherited: dict[str, bool] = {}
+        self.ambiguous: dict[str, str] = {}
+
+    def find(self, identity: str, status: StatusView) -> KnownStep | None:
+        """Return the step that a call id names, unless a rollback has marked it."""
+        step = self.get(self.newest.get(identity, ""))
+        if step is not None and (not step.may_stand() or step.marked(status)):
+            # Another process may have abandoned a call that this one completed, or repeated it after a rollback.
+            others = (s for s in reversed(self.values()) if s.call_id == identity and s.may_stand())
+            step = next((s for s in others if not s.marked(status)), step)
+        if step is None or step.marked(status):
+            return None
+        # approval requests expire with their epoch
+        return None if step.unsent() and step.epoch != status.epoch else step
+
+    def apply(self, event: StepEvent, *, here: bool, kept: bool) -> None:
+        """Update the step that an event names, or add it."""
+        step = self.get(event.step_id)
+        if step is None:
+            step = KnownStep(event.step_id, event.call_id, event.epoch, event.timestamp_ms, here, kept)
+            self[event.step_id] = step
+            if event.call_id:
+                self.newest[event.call_id] = event.step_id
+        if event.call_id:
+            self.newest.setdefault(event.call_id, event.step_id)
+        if event.status in MAY_HAVE_EFFECT and not step.present:
+            step.is_unanswered = not reaches_caller(event)
+        before = step.attempts.get(event.attempt)
+        step.tool_name = step.tool_name or event.tool_name
+        if not step.call_digest:
+            step.call_digest = event.call_digest
+            self.digests.add(event.call_digest)
+        step.requested = step.requested or event.status is StepStatus.REQUESTED
+        step.undo_arguments = event.undo_arguments or step.undo_arguments
+        is_taken = not step.present and event.error is not None and event.error.type == ACCEPTED
+        if is_taken or event.status is SUCCEEDED:  # a 202 response is the result until a final one is known
+            is_replayable = NOT_REPLAYABLE not in event.attributes or LACKS_CREDENTIAL in event.attributes
+            is_whole = event.payload_digest is None and is_replayable
+            step.payload = _unless_cut(event.output_payload) if is_whole and (step.kept or kept) else None
+        if event.status is SUCCEEDED:
+            step.present = True
+            step.is_doubted = False
+            step.makes = event.makes
+            step.images.clear()
+        if event.status is STARTED:
+            step.first_wall_ms = min(step.first_wall_ms, event.timestamp_ms or step.first_wall_ms)
+            step.key = step.key or event.attributes.get(OWN_KEY, "")
+            if event.captured is not None and not step.present:
+                step.images.setdefault(event.attempt, event.captured)
+            step.attempts.setdefault(event.attempt, event.status)
+        elif event.status in ENDS and before not in WITHOUT_EFFECT and before is not SUCCEEDED:
+            step.attempts[event.attempt] = event.status
+            if event.error is not None and event.error.type == INTERRUPTED:
+                step.absent.add(event.attempt)  # the resumed tool must run again, whatever it did before its interrupt
+
+    def resolve(self, event: Resolution) -> None:
+        """Apply what a probe or an operator has found out about a step."""
+        step = self.get(event.step_id or "")
+        if step is None:
+            return
+        if event.decision is Decision.PRESENT and SUCCEEDED not in step.attempts.values():
+            step.present = True
+            step.makes = event.makes or step.makes
+            step.payload = step.payload if event.output_payload is None else _unless_cut(event.output_payload)
+            step.undo_arguments = event.undo_arguments or step.undo_arguments
+        elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
+            step.absent.update(event.attempts)
+        elif event.decision is Decision.MARK_UNDONE and event.attributes.get(KIND) == ABANDONED_CALL:
+            step.is_reverted_by_hand = True
+
+
+def _unless_cut(payload: bytes | None) -> bytes | None:
+    """Return `payload`, or None if it is truncated. A `Resolution` has no separate field that says so."""
+    return None if payload is None or is_cut(payload) else payload
+
+
+def reaches_caller(outcome: StepEvent) -> bool:
+    """Return whether the caller gets a result with this outcome. A 202 response is one."""
+    if LATE in outcome.attributes:
+        return False
+    if outcome.may_repeat:
+        return True
+    if outcome.status is SUCCEEDED or outcome.error is None:
+        return outcome.status is SUCCEEDED
+    has_output = outcome.output_payload is not None or outcome.payload_digest is not None
+    return outcome.error.type == _NOT_AWAITED or (outcome.error.type == ACCEPTED and has_output)
 
 
 def can_fetch(call: Admit | Call, payload: bytes | None, age_ms: int) -> bool:

@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from amends.producers.deduplication.capture_tables import capture_tables
-from amends.producers.deduplication.retries import MAY_HAVE_EFFECT
+from amends.producers.deduplication.known_steps import MAY_HAVE_EFFECT
 from amends.producers.deduplication.tree_undos import build_heartbeat
 from amends.producers.model.outcome import Call
 from amends.schemas._record import replace

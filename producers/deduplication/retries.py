@@ -16,17 +16,19 @@ from collections.abc import Reversible
 from msgspec import Struct
 
 from amends.producers.deduplication.equivalence import are_equivalent
-from amends.producers.deduplication.known_steps import SUCCEEDED, KnownStep, has_valid_key, is_key_expired
+from amends.producers.deduplication.known_steps import (
+    MAY_HAVE_EFFECT,
+    KnownStep,
+    has_valid_key,
+    is_key_expired,
+    reaches_caller,
+)
 from amends.producers.model.effects import Admit
-from amends.schemas.attributes.calls import LATE
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, Contract, Effect, Idempotency
-from amends.schemas.facts import ACCEPTED, StepEvent, StepStatus
+from amends.schemas.facts import StepEvent
 from amends.schemas.rules.repeats import may_overlap
 from amends.tools.runner import Unrecorded
-
-_NOT_AWAITED = "amends.NotAwaited"  # the tool returned a generator or an awaitable
-MAY_HAVE_EFFECT = (StepStatus.SUCCEEDED, StepStatus.UNKNOWN)
 
 
 class TriedCall(Struct, eq=False):
@@ -187,15 +189,3 @@ def can_fetch_result(call: Admit, step: KnownStep, wall_ms: int) -> bool:
     if step.open() or not step.unknown():
         return False
     return can_be_retry(call) and call.status.phase is Phase.RUNNING and has_valid_key(call.contract, step, wall_ms)
-
-
-def reaches_caller(outcome: StepEvent) -> bool:
-    """Return whether the caller gets a result with this outcome. A 202 response is one."""
-    if LATE in outcome.attributes:
-        return False
-    if outcome.may_repeat:
-        return True
-    if outcome.status is SUCCEEDED or outcome.error is None:
-        return outcome.status is SUCCEEDED
-    has_output = outcome.output_payload is not None or outcome.payload_digest is not None
-    return outcome.error.type == _NOT_AWAITED or (outcome.error.type == ACCEPTED and has_output)

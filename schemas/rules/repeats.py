@@ -1,14 +1,6 @@
-"""The rule for a call that may repeat an earlier one. No I/O.
+"""The definitions that all rules about repeated calls share. `repeat_table` has the rules themselves. No I/O.
 
-Jobs, resumed workflows, chats, sub-agents and single tasks share these definitions. `decide` is the table for a
-model's calls, and `producers.deduplication.kept_calls` applies the same lines to a job:
-
-1. An equal call gets the earlier result.
-2. If the agent has cancelled that very booking, or overwritten that very value, the call runs again.
-3. If the first call got no answer, it is sent under the same key, or waits.
-4. Two calls of a tool are similar unless their declared resources tell them apart (`is_same_item`). A similar call is
-   questioned if its caller has not seen the first result. So is an equal call if rule 2 may apply.
-5. A model that is questioned may insist. A job cannot answer, so it starts afresh.
+They say when two calls are for the same item, when a call sets a value, and what a later call has done to its effect.
 """
 
 from __future__ import annotations
@@ -17,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, ItemsView, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from enum import Enum, IntEnum, auto
+from enum import IntEnum
 from functools import cached_property
 from itertools import islice
 from typing import Any
@@ -44,32 +36,6 @@ class Fate(IntEnum):
     IN_EFFECT = 0
     IN_DOUBT = 1
     TAKEN_BACK = 2
-
-
-class Verdict(Enum):
-    """What a call gets."""
-
-    RUN = auto()
-    REPLAY = auto()
-    WAIT = auto()
-    QUESTION = auto()
-
-
-def decide(likeness: Likeness, fate: Fate, *, is_answered: bool, is_seen: bool, counts_calls: bool) -> Verdict:
-    """Return what a call gets, given one earlier call.
-
-    Args:
-        is_answered: The earlier call is known to have taken effect.
-        is_seen: The caller has been given its result, or has been questioned about it.
-        counts_calls: The caller means a further effect by an equal call, as code does. A model's equal calls are one.
-    """
-    if likeness is Likeness.NONE or fate is Fate.TAKEN_BACK:
-        return Verdict.RUN
-    if not is_answered:
-        return Verdict.WAIT
-    if likeness is Likeness.EQUAL and fate is Fate.IN_EFFECT:
-        return Verdict.RUN if is_seen and counts_calls else Verdict.REPLAY
-    return Verdict.RUN if is_seen else Verdict.QUESTION
 
 
 @dataclass(eq=False)

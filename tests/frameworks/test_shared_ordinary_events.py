@@ -12,8 +12,8 @@ from tests.frameworks.differential.conversations import Conversation
 from tests.frameworks.driver import selected_frameworks
 
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
+from amends.integrations.agents.listed_writes import OpenWrite
 from amends.integrations.agents.run import context
-from amends.integrations.agents.task_writes import OpenWrite
 from amends.producers.flows import verdict
 from amends.schemas.facts import Resolution, Timeout
 from amends.schemas.rules.repeats import Likeness

@@ -6,7 +6,7 @@ import pytest
 from tests.support.job_bank import Bank, DeclinedError, assert_statement, job, stumble
 
 from amends.producers import workflow
-from amends.producers.deduplication import call_log
+from amends.producers.deduplication import call_counts
 from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX, SAVEPOINTS_MAX
 from amends.testing import Sandbox
 from amends.tools import OutcomeUnknown, Rejected
@@ -19,7 +19,7 @@ def sandbox():
 
 
 def test_a_retry_finds_a_charge_after_any_number_of_refusals(sandbox, monkeypatch):
-    monkeypatch.setattr(call_log, "UNRECORDED_TRIES_MAX", 0)
+    monkeypatch.setattr(call_counts, "UNRECORDED_TRIES_MAX", 0)
     bank = Bank()
 
     def poll():
@@ -38,14 +38,14 @@ def test_a_retry_finds_a_charge_after_any_number_of_refusals(sandbox, monkeypatc
 
 def skip_counts(monkeypatch, count):
     """Count a call as if that many tries of it had left no event."""
-    count_id = call_log._count_id
-    monkeypatch.setattr(call_log, "_count_id", lambda canonical, number: count_id(canonical, number + count))
+    count_id = call_counts._count_id
+    monkeypatch.setattr(call_counts, "_count_id", lambda canonical, number: count_id(canonical, number + count))
 
 
 @pytest.mark.parametrize("is_past_limit", [False, True])
 def test_a_retry_finds_a_charge_after_unrecorded_tries_or_else_refuses(sandbox, monkeypatch, is_past_limit):
     bank = Bank()
-    monkeypatch.setattr(call_log, "UNRECORDED_TRIES_MAX", 1_000)
+    monkeypatch.setattr(call_counts, "UNRECORDED_TRIES_MAX", 1_000)
     with monkeypatch.context() as patch:
         skip_counts(patch, 2_000 if is_past_limit else 1_000)
         stumble(lambda: bank.charge(7))

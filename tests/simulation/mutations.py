@@ -53,6 +53,7 @@ from amends.processors.transitions import (
 )
 from amends.producers.deduplication import kept_calls
 from amends.producers.deduplication.call_log import CallLog
+from amends.producers.deduplication.call_matching import CallMatcher
 from amends.producers.deduplication.known_steps import KnownStep
 from amends.producers.deduplication.open_writes import OpenWrites
 from amends.producers.deduplication.rollback_replay import RollbackReplay
@@ -481,7 +482,7 @@ def approved_calls_have_no_strict_fence(patch: pytest.MonkeyPatch) -> None:
 
 
 def calls_planned_again_are_new(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(CallLog, "_equal", lambda self, call: None)
+    patch.setattr(CallMatcher, "_equal", lambda self, call: None)
 
 
 def detached_workflows_are_children(patch: pytest.MonkeyPatch) -> None:

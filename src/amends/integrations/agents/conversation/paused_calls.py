@@ -20,7 +20,8 @@ import logging
 
 from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.errors import EarlierTaskOpen
-from amends.integrations.agents.task_writes import OpenWrite, Progress, TaskWrites
+from amends.integrations.agents.listed_writes import OpenWrite, Progress
+from amends.integrations.agents.task_writes import TaskWrites
 from amends.producers.extension.model import Call, Ledger, decoded_contract
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import COMPARE, HANDLER, Contract
@@ -42,6 +43,7 @@ class PausedCalls:
         self.how_to_name = ""
         self._writes = writes
         self._id = workflow_id
+        self._has_read = False
         self._paused: set[str] = set()
         self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
         self._reported_unchecked: set[tuple[str, str]] = set()
@@ -53,6 +55,7 @@ class PausedCalls:
             for event in read_calls(ledger, task)
             if (contract := decoded_contract(event.contract))
         ]
+        self._has_read = True
         self._writes.replace(self._list(task.workflow_id), writes)
         if progress == "paused":
             self._paused.add(task.workflow_id)
@@ -66,6 +69,8 @@ class PausedCalls:
 
     def find_conflict(self, call: Call) -> EarlierTaskOpen | None:
         """Return the error for a call that an open task's rollback would revert, or None. Warn of one that it might."""
+        if not (self._has_read or self.how_to_name):
+            return None
         # A finished task has no rollback ahead that could revert this call.
         earlier = [each for each in self._list() if each.progress != "finished"]
         if not (earlier or self._paused or self.how_to_name):

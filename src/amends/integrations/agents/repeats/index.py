@@ -14,8 +14,9 @@ from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note, SavedCall, read_notes
 from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.journal import Journal
+from amends.integrations.agents.listed_writes import Member, RunWrite
 from amends.integrations.agents.returned_errors import ReturnedErrors
-from amends.integrations.agents.task_writes import Member, RunWrite, TaskWrites
+from amends.integrations.agents.task_writes import TaskWrites
 from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
 from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import Call
@@ -87,7 +88,8 @@ class CallIndex:
             write = RunWrite(contract, event, record=record, holder=self.member.id, team=self.member.team)
             self._own[event.attempt] = write
             self.writes.add(write)
-            self.journal.note_insisting(event)
+            if self.journal.reworded:
+                self.journal.note_insisting(event)
         if contract.undo is not None and contract.undo.agent_tool:
             self._agent_tools.update((contract.undo.agent_tool, *contract.undo.covers))
 
@@ -113,7 +115,8 @@ class CallIndex:
             event = _build_event(self.member.id, call.id or "", contract.tool_name, call.arguments)
             record = CallRecord(contract.tool_name, False)  # it has no step, so it can only cause doubt
             self.writes.add(RunWrite(contract, event, record=record, holder=self.member.id, team=""))
-        self._save_changes_above()
+        if self._above is not None:
+            self._save_changes_above()
 
     def note_success(self, tool: KnownTool, call: ToolCall, value: Any, records: Sequence[CallRecord]) -> None:
         """Keep what the model has got from its own tool, for the task's other agents."""
@@ -125,7 +128,8 @@ class CallIndex:
                 # The key leaves out secrets and only approximates other objects, so different calls could share it.
                 has_secret = not set(tool.entry.tool.shape.secrets).isdisjoint(call.arguments)
                 write.is_vague = has_secret or not _is_json(call.arguments)
-                self._warn_if_made_twice(write)
+                if len(self.writes.makers) > 1:
+                    self._warn_if_made_twice(write)
 
     def hand_over(self, *, is_parent_running: bool) -> None:
         """Note that this run has succeeded, so that its calls now belong to the run above it."""
