@@ -20,7 +20,7 @@ from typing import Any, Self, cast
 
 from amends.producers.execution.drivers import drive, drive_async, unwrap_result
 from amends.producers.execution.scope import Scope
-from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, ScopeRunner
+from amends.producers.execution.tool_runner import CallExecution, ObservingRunner, RecordingRunner
 from amends.producers.model.effects import CallFlow, Effect, Invoke, Raised, Result, Returned
 from amends.producers.model.hidden_arguments import hide_arguments
 from amends.producers.model.interceptor import EventObserver
@@ -161,7 +161,7 @@ class RecordedStep:
     def _begin(self) -> bool:
         """Create the step's flow in the active workflow. Return False if the step is not to be recorded."""
         runner = current_runner(self._call.contract.tool_name)
-        if isinstance(runner, ScopeRunner | ObservingRunner):
+        if isinstance(runner, RecordingRunner):
             scope = self._scope = runner.scope
             if isinstance(runner, ObservingRunner) and scope.started_offset is None:
                 return False

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from amends.producers.execution.session import Joining
-from amends.producers.execution.tool_runner import ObservingRunner, ScopeRunner
+from amends.producers.execution.tool_runner import RecordingRunner
 from amends.producers.extension.handle import WorkflowHandle
 from amends.producers.flows.lifecycle import Exclusive
 from amends.producers.model.call_results import Tracking
@@ -70,18 +70,18 @@ def configure(
 
 def handle_of(entered: workflow) -> WorkflowHandle | None:
     """Return the handle of a workflow, even if entering it has failed. Return None if nothing is recorded."""
-    live = entered._session.live
-    return None if live is None else WorkflowHandle(live.scope)
+    scope = entered._session.live
+    return None if scope is None else WorkflowHandle(scope)
 
 
 def find_handle(runner: object) -> WorkflowHandle | None:
     """Return the handle of the workflow in which `runner` records its calls, or None if it records none."""
-    return WorkflowHandle(runner.scope) if isinstance(runner, ScopeRunner | ObservingRunner) else None
+    return WorkflowHandle(runner.scope) if isinstance(runner, RecordingRunner) else None
 
 
 def find_interceptor(runner: object) -> CallInterceptor | None:
     """Return the interceptor with which `runner` was built, if any."""
-    return runner.interceptor if isinstance(runner, ScopeRunner | ObservingRunner) else None
+    return runner.interceptor if isinstance(runner, RecordingRunner) else None
 
 
 def will_stay_open(entered: workflow) -> bool:
