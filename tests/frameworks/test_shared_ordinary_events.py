@@ -11,9 +11,9 @@ from tests.frameworks.differential.chat_apps import APPS
 from tests.frameworks.differential.conversations import Conversation
 from tests.frameworks.driver import selected_frameworks
 
+from amends.integrations.agents.begin import arrival
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
 from amends.integrations.agents.listed_writes import OpenWrite
-from amends.integrations.agents.run import context
 from amends.producers.flows import verdict
 from amends.schemas.facts import Resolution, Timeout
 from amends.schemas.rules.repeats import Likeness
@@ -52,7 +52,7 @@ if names := sorted(APPS.keys() & set(selected_frameworks())):
     def test_the_conversations_show_a_second_run_that_takes_a_task_from_its_live_owner(app, monkeypatch):
         events = {"of_messages": (), "of_approvals": ("twice at once",)}
         with monkeypatch.context() as without:
-            without.setattr(context, "Exclusive", lambda *_, **__: None)
+            without.setattr(arrival, "Exclusive", lambda *_, **__: None)
             without.setattr(verdict, "_is_finding", lambda event, *_: isinstance(event, Resolution | Timeout))
             seed = next(seed for seed, story in find_problems(app, range(300), **events) if "was told" in story)
         assert not any(find_problems(app, [seed], **events))

@@ -183,5 +183,5 @@ def test_a_protected_agent_gets_an_incomplete_report(delay, monkeypatch):
         tell, closed = delay.roll_back_unnoticed(), delay.held[-1][1]
         monkeypatch.setattr(ledger, "last_status", lambda id: closed)
         run.call(ToolCall("grant", {"who": "Bob"}, "call_1"), lambda arguments: grant(**arguments))
-        monkeypatch.setattr("amends.integrations.agents.run.end.why_failed", lambda *_, **options: tell())
+        monkeypatch.setattr("amends.integrations.agents.end.verdict.why_failed", lambda *_, **options: tell())
     assert (raised.value.phase, raised.value.report.complete) == ("TURNED", False)

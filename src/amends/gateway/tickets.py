@@ -12,7 +12,7 @@ from uuid import uuid4
 from pydantic import SecretStr
 
 from amends.gateway.protocol import Outcome
-from amends.integrations.agents.observer import reports_error
+from amends.integrations.agents.call.results import reports_error
 from amends.producers import default_runtime
 from amends.producers.callbacks import CallbackDoor, CallbackLedger
 from amends.producers.callbacks.settings import CallbackSettings

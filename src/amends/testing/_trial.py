@@ -21,7 +21,7 @@ from amends.compensators.execution.handler_input import Invocation, Job
 from amends.compensators.execution.invocation import invoke, invoke_in_loop
 from amends.compensators.execution.process_pool import HandlerProcess
 from amends.integrations.agents.conversation.decisions import name_tries
-from amends.integrations.agents.run.context import find_position
+from amends.integrations.agents.run.context import position
 from amends.producers import Receipt, undo
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Effect
@@ -214,9 +214,11 @@ class Trial(Sandbox):
         if call is None:
             yield
             return
-        run, _ = find_position()
+        run, _ = position.get()
         if self.case is RETRY and run and not self.was_disturbed:
-            run.root.rehearsed_error = ConnectionError("the rehearsal has interrupted this turn before its answer")
+            run.root.reports.rehearsed_error = ConnectionError(
+                "the rehearsal has interrupted this turn before its answer"
+            )
             self.was_disturbed = True
         if call.name == self.target:
             if self.case.kills:

@@ -12,7 +12,7 @@ from pydantic_core import to_jsonable_python
 from tests.frameworks.driver import Blueprint, Driver, EarlyEnding, Reply
 
 from amends.integrations.agents import ApprovalPending, Protection
-from amends.integrations.agents.calls import position
+from amends.integrations.agents.run.context import position
 from amends.integrations.tool_loop import ProtectedTools, ToolResult, protect
 
 
@@ -104,7 +104,7 @@ class Loop:
                 async for event in events:
                     yield event
         except ApprovalPending:
-            if position.get() is not None:  # A loop inside a tool leaves the pause to its parent.
+            if position.get()[0] is not None:  # A loop inside a tool leaves the pause to its parent.
                 raise
             yield Reply(pause=chat.pending)
 

@@ -47,10 +47,10 @@ RecoveryFlow = Generator[Retry | Resolve | ToolCall, ToolInvocation, ToolInvocat
 
 def find_failures(invocation: ToolInvocation) -> list[CallRecord]:
     """Return the failed attempts that recovery applies to."""
-    if invocation.verdict not in (Verdict.OK, Verdict.ERROR):
+    if invocation.outcome.verdict not in (Verdict.OK, Verdict.ERROR):
         return []
-    done = {each._digest for each in invocation.records if each.succeeded}
-    failures = (each for each in invocation.records if each._digest not in done and not each._is_handled)
+    done = {each._digest for each in invocation.steps.records if each.succeeded}
+    failures = (each for each in invocation.steps.records if each._digest not in done and not each._is_handled)
     return [each for each in failures if each._effect is not Effect.UNCLASSIFIED]
 
 
@@ -72,7 +72,7 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
     while find_failures(last) and tries <= retries:
         if last.refusal is not None:  # amends has rejected the call, so there is no tool error to retry
             break
-        if not last.is_repeatable:  # a retry could duplicate the effect of an attempt whose outcome is unknown
+        if not last.steps.is_repeatable:  # a retry could duplicate the effect of an attempt whose outcome is unknown
             yield Resolve()
             if any(each.took_effect is None for each in failures):
                 break
@@ -92,7 +92,7 @@ def recovery_flow(first: ToolInvocation, retries: int, delay_ms: int, alternativ
     what = f"{name} failed{how_often}{in_brackets(failures[0].error)}"
     if any(each.took_effect is not False for each in failures):
         return Answer(note=questions.MAY_STILL_HAVE_ACTED.format(what), is_error=True)
-    is_partly_done = any(each.succeeded for each in last.records)  # an alternative could do that part again
+    is_partly_done = any(each.succeeded for each in last.steps.records)  # an alternative could do that part again
     return (yield from _try_alternatives(what, [] if is_partly_done else others))
 
 
@@ -100,14 +100,14 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
     tried: list[str] = []
     for call in calls:
         other: ToolInvocation = yield call
-        if other.verdict is Verdict.CONTROL:
+        if other.outcome.verdict is Verdict.CONTROL:
             return other
-        has_succeeded = other.verdict is Verdict.OK and other.refusal is None and not find_failures(other)
+        has_succeeded = other.outcome.verdict is Verdict.OK and other.refusal is None and not find_failures(other)
         if has_succeeded:
             return answer_of_alternative(what, other)
-        if any(each.took_effect is None for each in other.records):
+        if any(each.took_effect is None for each in other.steps.records):
             yield Resolve()
-        if any(each.took_effect is not False for each in other.records):
+        if any(each.took_effect is not False for each in other.steps.records):
             return Answer(note=questions.ALTERNATIVE_MAY_HAVE_ACTED.format(what, call.name), is_error=True)
         tried.append(call.name)
     also = f", and so did {' and '.join(tried)}" if tried else ""
@@ -116,7 +116,7 @@ def _try_alternatives(what: str, calls: list[ToolCall]) -> RecoveryFlow:
 
 def answer_of_alternative(what: str, other: ToolInvocation) -> Answer:
     """Return what the model is told about a successful alternative. `what` says which call failed."""
-    value = other.value if other.result is NO_RESULT else other.result
+    value = other.outcome.value if other.outcome.result is NO_RESULT else other.outcome.result
     return Answer(value, questions.ALTERNATIVE_SUCCEEDED.format(what, other.call.name))
 
 

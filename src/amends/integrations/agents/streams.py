@@ -14,10 +14,16 @@ With `chat=True`, each framework differs in what becomes of a turn whose reader 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Iterable
-from contextlib import AbstractContextManager, suppress
-from typing import Any, Protocol
+from contextlib import suppress
+from typing import Any
 
+from amends.integrations._modes import ASYNC, SYNC, complete
+from amends.integrations.agents.begin.start import start_run
+from amends.integrations.agents.conversation.notices import list_items, write_notice
+from amends.integrations.agents.end.closing import end_run
+from amends.integrations.agents.run.context import InRun, RunContext
 from amends.tools.errors import AmendsError
 
 _END: Any = object()
@@ -26,29 +32,19 @@ OnLeaving = Callable[[], Awaitable[bool] | None]
 _ending: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
 
 
-class Streamed(Protocol):
-    """The part of `Run` that a stream uses."""
-
-    def start(self) -> None: ...
-    async def start_async(self) -> None: ...
-    def active(self) -> AbstractContextManager[None]: ...
-    def end(self, error: BaseException | None = None) -> None: ...
-    async def end_async(self, error: BaseException | None = None) -> None: ...
-
-
 def stream[T](
-    run: Streamed,
+    run: RunContext,
     open: Callable[[], Iterable[T]],
     is_final: Callable[[T], bool] | None,
-    is_answered: Callable[[], bool] = lambda: False,
+    is_answered: Callable[[], bool],
 ) -> Generator[T]:
     """Yield the items of `open()` as one run."""
 
     def items() -> Generator[T]:
         yield from open()
 
-    run.start()
-    scope = run.active()
+    complete(start_run(run, SYNC))
+    scope = InRun(run)
     source = items()
     held = list[T]()
     try:
@@ -67,27 +63,41 @@ def stream[T](
                 source.close()
     except BaseException as error:
         try:
-            if isinstance(error, GeneratorExit) and is_answered():
+            if isinstance(error, GeneratorExit) and _may_finish(run) and is_answered():
                 with suppress(AmendsError):  # the reader has left, and the thread's next turn is told
-                    run.end()
+                    complete(end_run(run, SYNC, None))
         finally:
-            run.end(error)
+            complete(end_run(run, SYNC, error))
         raise
-    run.end()
+    complete(end_run(run, SYNC, None))
     yield from held
 
 
+def _may_finish(run: RunContext) -> bool:
+    """Return whether a run whose reader has left may still end as answered, which blocks."""
+    may_block = threading.Event()  # not if the garbage collector closes the stream
+    if run.settings.is_chat and run.outer is None and (runtime := run.find_runtime()):
+        runtime.run_outside_collection(may_block.set)
+    return may_block.is_set()
+
+
 async def stream_async[T](
-    run: Streamed,
+    run: RunContext,
     open: Callable[[], AsyncIterable[T]],
     is_final: Callable[[T], bool] | None,
-    on_leaving: OnLeaving | None = None,
-    list_notices: Callable[[], Iterable[T]] = tuple,
+    on_leaving: OnLeaving | None,
+    wrap_notice: Callable[[str], T] | None,
 ) -> AsyncGenerator[T]:
     """Async version of `stream`. The notices come before the final item or the exception, where readers stop."""
+    is_chat = run.settings.is_chat and run.outer is None
+
+    def list_notices() -> list[T]:
+        notice = write_notice(list_items([run.notice])) if is_chat and not run.turn_message else ""
+        return [wrap_notice(notice)] if wrap_notice and notice else []
+
     try:
-        await run.start_async()
-        scope = run.active()
+        await start_run(run, ASYNC)
+        scope = InRun(run)
         held = list[T]()
         try:
             with scope:
@@ -109,14 +119,14 @@ async def stream_async[T](
                         await source.aclose()
         except BaseException as error:
             has_left = isinstance(error, asyncio.CancelledError | GeneratorExit)
-            if has_left and on_leaving is not None and (is_answered := on_leaving()) is not None:
+            if has_left and is_chat and on_leaving is not None and (is_answered := on_leaving()) is not None:
                 ending = asyncio.create_task(_end_without_reader(run, is_answered, error))
                 _ending.add(ending)
                 ending.add_done_callback(_ending.discard)
             else:
-                await run.end_async(error)
+                await end_run(run, ASYNC, error)
             raise
-        await run.end_async()
+        await end_run(run, ASYNC, None)
     except Exception:
         for item in list_notices():
             yield item
@@ -125,7 +135,7 @@ async def stream_async[T](
         yield item
 
 
-async def _end_without_reader(run: Streamed, is_answered: Awaitable[bool], leaving: BaseException) -> None:
+async def _end_without_reader(run: RunContext, is_answered: Awaitable[bool], leaving: BaseException) -> None:
     """End a run as answered if its answer is stored, and otherwise as cancelled."""
     cause: BaseException | None = leaving
     try:
@@ -133,4 +143,4 @@ async def _end_without_reader(run: Streamed, is_answered: Awaitable[bool], leavi
             cause = None
     finally:
         with suppress(AmendsError):  # nobody is left to catch it, and the thread's next turn is told
-            await run.end_async(cause)
+            await end_run(run, ASYNC, cause)

@@ -82,6 +82,7 @@ class KnownTool:
     tools: tuple[Tool, ...]
     is_required: bool
     is_blocked: bool  # in the mode `enforce`
+    is_stand_in: bool
 
     def may_have_effects(self) -> bool:
         """Return whether a call may change something, which it may unless the tool is declared to have no effect."""
@@ -159,18 +160,16 @@ class Toolbox:
     def find(self, call: ToolCall) -> KnownTool:
         """Return the tool of a call. Raises `ContractError` if its contract does not fit it."""
         known = self._tools.get(call.name)
-        if known is not None and call.function is known.function:
-            return known
         if known is not None:
             # A stand-in is no default, because a user's tool can have the name of a framework's own.
-            takes_default = call.function is None and not is_stand_in(known.function)
-            if takes_default:
+            takes_default = call.function is None and not known.is_stand_in
+            if takes_default or call.function is known.function:
                 return known
         # Two agents of one run may have different tools of one name, and some frameworks rebuild tools for each call.
         key = _key_of(call.name, call.function)
         if (found := self._namesakes.get(key)) is None:
             found = self._namesakes[key] = self._resolve(call.name, call.function)
-            if known is None or is_stand_in(known.function):
+            if known is None or known.is_stand_in:
                 self._warn_of_unclassified([found])
             if known is None or known.function is None:
                 self._tools = {**self._tools, call.name: found}  # a copy, because another thread may be iterating
@@ -249,7 +248,7 @@ class Toolbox:
             route = UNCLASSIFIED_ROUTES[self._settings.unclassified]
         is_required = not {name, entry.tool.name}.isdisjoint(self._settings.requires)
         is_blocked = self._settings.unclassified is Unclassified.BLOCK and route in (Route.BLOCKED, Route.WRAPPING)
-        return KnownTool(entry, route, function, tools, is_required, is_blocked)
+        return KnownTool(entry, route, function, tools, is_required, is_blocked, is_stand_in(function))
 
     def _warn_of_unclassified(self, tools: list[KnownTool]) -> None:
         if wrappers := [each.entry.name for each in tools if each.route is Route.WRAPPING]:
@@ -333,7 +332,7 @@ class Toolbox:
                 continue
             if other.is_blocked or name in self._gated:  # a direct call would bypass that check
                 continue
-            if is_stand_in(other.function):
+            if other.is_stand_in:
                 continue
             try:
                 arguments = dict(convert(copy_arguments(call.arguments)))

@@ -53,7 +53,7 @@ class AnswerWatcher(BaseCallbackHandler):
     def on_leaving(self, run: Run) -> Coroutine[Any, Any, bool] | None:
         """See `Run.stream_async`."""
         context = run._context
-        if self._running and context.keeps_finished and not context.open_calls().journal.has_unknown():
+        if self._running and context.keeps_finished and not context.calls.journal.has_unknown():
             return None  # its calls stay anyway, and the thread's next message must not wait for the model
         return self.is_answered() if self._running or self._answer is not None else None
 

@@ -21,7 +21,7 @@ async def load_answers(mode: Mode, run: RunContext, stored: list[BaseMessage], *
     ids = [str(call["id"]) for _, call, is_last in _find_open(stored) if not (continues and is_last)]
     if not ids or run.earlier is None:
         return
-    if not run.open_calls().is_enforced:  # Observe mode changes no request.
+    if not run.calls.is_enforced:  # Observe mode changes no request.
         return
     work = run.earlier.work
     work.open_calls = dict.fromkeys(ids, UNKNOWN)

@@ -11,7 +11,7 @@ from langchain_core.messages import HumanMessage
 from langchain_core.prompt_values import ChatPromptValue
 
 from amends.integrations._patching import patch
-from amends.integrations.agents.run.context import find_position
+from amends.integrations.agents.run.context import position
 from amends.integrations.langchain.open_calls import insert_answers
 
 NOTE_KEY = "amends_note"
@@ -25,7 +25,7 @@ def watch_requests() -> None:
 
 def _convert(original: Callable[..., Any], model: BaseChatModel, /, model_input: Any) -> Any:
     prompt = original(model, model_input)
-    run, call = find_position()
+    run, call = position.get()
     if run is None or call is not None or not run.settings.is_chat:
         return prompt
     answers = run.earlier.work.open_calls if run.earlier else {}

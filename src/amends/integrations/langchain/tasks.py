@@ -282,7 +282,7 @@ class GraphInvocation:
                 run.note_checkpoints()
         elif self._thread is not None and not self._saver:
             run.forbid_keeping("the graph has no checkpointer, so no message could continue it")
-        expects_input = not (self._continues or self._is_subgraph) and run._context.open_calls().is_enforced
+        expects_input = not (self._continues or self._is_subgraph) and run._context.calls.is_enforced
         checks: RunnableConfig = {"callbacks": [_ResumeCheck()]} if expects_input else {}
         return merge_configs(self.config, {"metadata": _name_task(run)}, checks)
 

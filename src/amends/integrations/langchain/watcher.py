@@ -118,7 +118,7 @@ class RunWatcher(GraphCallbackHandler):
                 self._report_unrecorded(name)
         elif hooked is None or hooked.call.id != call_id:
             self._run.saw(call_id, name)
-            if not self._run._context.open_calls().is_enforced:  # In observe and off mode, nothing stops an agent.
+            if not self._run._context.calls.is_enforced:  # In observe and off mode, nothing stops an agent.
                 return
             self._refusal = NotProtected(
                 f"The tool {name!r} was not run, because the call did not come from a protected ToolNode. "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.agents.run.context import find_position
+from amends.integrations.agents.run.context import position
 from amends.schemas.contract import GUARDED_UNDO
 from amends.tools.calling.call import NO_OPTIONS
 from amends.tools.calling.transaction_guards import find_running_label, guarded_calls
@@ -36,7 +36,7 @@ class Guards:
         for call in guarded_calls.get():
             if call.tool._guards_transactions:
                 self._add(call.tool.name, call)
-        _, invocation = find_position()
+        _, invocation = position.get()
         if invocation is not None and isinstance(tool := invocation.tool, ForeignTool) and tool._guards_transactions:
             arguments = {**_read_defaults(tool), **invocation.call.arguments}
             self._add(tool.declared_as, tool.bind_arguments(arguments, dict, NO_OPTIONS))

@@ -12,7 +12,7 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
-from amends.integrations._modes import ASYNC, SYNC, Mode
+from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations.agents import ApprovalPending, Protection, Run, ToolCall
 from amends.integrations.tool_loop.arguments import InvalidCallError, Parameters, parse_arguments
 from amends.integrations.tool_loop.results import ToolResult, build_error, build_refusal, build_result
@@ -53,19 +53,20 @@ class Dispatcher:
 
     def call(self, run: Run, calls: Iterable[Any], turn: str, *, parallel: bool) -> list[ToolResult]:
         """Answer the calls in this thread, or each in a thread of its own."""
-        checked = self._check_all(run, calls, turn)
+        checked, left_out = self._check_all(run, calls, turn)
         _refuse_coroutines_in_event_loop(checked)
-        run.decline(*_find_left_out(run, checked))
+        if left_out:
+            run.decline(*left_out)
         if not parallel or len(checked) < 2:
-            return [SYNC.bind(_make)(run, each) for each in checked]
+            return [complete(_make(SYNC, run, each)) for each in checked]
         with ThreadPoolExecutor(_THREADS_MAX) as pool:
             futures = [pool.submit(copy_context().run, SYNC.bind(_make), run, each) for each in checked]
         return [future.result() for future in futures]
 
     async def call_async(self, run: Run, calls: Iterable[Any], turn: str, *, parallel: bool) -> list[ToolResult]:
         """Async version of `call`."""
-        checked = self._check_all(run, calls, turn)
-        await run.decline_async(*_find_left_out(run, checked))
+        checked, left_out = self._check_all(run, calls, turn)
+        await run.decline_async(*left_out)
         if not parallel or len(checked) < 2:
             return [await _make(ASYNC, run, each) for each in checked]
         # An error that stops the run waits for the other calls, so that their outcomes are recorded.
@@ -73,7 +74,8 @@ class Dispatcher:
         await asyncio.gather(*tasks, return_exceptions=True)
         return [task.result() for task in tasks]
 
-    def _check_all(self, run: Run, calls: Iterable[Any], turn: str) -> list[_ValidCall | ToolResult]:
+    def _check_all(self, run: Run, calls: Iterable[Any], turn: str) -> tuple[list[_ValidCall | ToolResult], set[str]]:
+        """Also return the calls that waited for an operator and that the application no longer makes."""
         checked: list[_ValidCall | ToolResult] = []
         uses = Counter[str]()
         for each in calls:
@@ -92,9 +94,9 @@ class Dispatcher:
                 checked.append(build_refusal(id, name, reason))
             else:
                 checked.append(_ValidCall(id, call, self._functions[name], self._parameters[name]))
-        # If one call pauses the task, the loop gets no result for any of them.
-        run.note_unanswered([each.call.id or "" for each in checked if isinstance(each, _ValidCall)], turn)
-        return checked
+        ids = [each.call.id or "" for each in checked if isinstance(each, _ValidCall)]
+        run.note_unanswered(ids, turn)  # if one call pauses the task, the loop gets no result for any of them
+        return checked, run.find_left_out(ids)
 
     def _check(self, name: object, given: object) -> dict[str, Any]:
         if not isinstance(name, str) or name not in self._functions:
@@ -102,11 +104,6 @@ class Dispatcher:
         arguments = parse_arguments(given)
         self._parameters[name].check(arguments, self._keys[name])
         return arguments
-
-
-def _find_left_out(run: Run, checked: list[_ValidCall | ToolResult]) -> set[str]:
-    """Return the calls that waited for an operator and that the application no longer makes."""
-    return run.find_left_out([each.call.id or "" for each in checked if isinstance(each, _ValidCall)])
 
 
 async def _make(mode: Mode, run: Run, valid: _ValidCall | ToolResult) -> ToolResult:

@@ -85,9 +85,14 @@ def read_requests(ledger: Ledger, steps: Iterable[HeldStep], known: Mapping[str,
 
 
 class HeldCalls:
-    """The waiting calls of an open run, by the model's tool-call id. Thread-safe."""
+    """The waiting calls of an open run, by the model's tool-call id. Thread-safe.
+
+    Attributes:
+        is_used: Whether any call may have waited. Until then, a call need not ask.
+    """
 
     def __init__(self, handle: WorkflowHandle, ledger: Ledger, settings: Settings) -> None:
+        self.is_used = False
         self._handle = handle
         self._ledger = ledger
         self._settings = settings
@@ -104,6 +109,7 @@ class HeldCalls:
 
     def load(self, history: History) -> None:
         """Learn the calls that waited when the workflow was last paused. Blocks."""
+        self.is_used = True
         offset, listed = find_list(history)
         found = read_requests(self._ledger, list_steps(listed), {self._handle.config.workflow_id: history})
         self._recorded = {each.step: each for each in found}
@@ -151,6 +157,7 @@ class HeldCalls:
     def hold(self, id: str, call: HeldCall, asked: ToolCall | None = None) -> None:
         """Note that a call waits. `asked` tells it from others with its id. Calls without an id share an entry."""
         with self._lock:
+            self.is_used = True
             self._asked[id] = _identify(asked)
             before = self._fresh.get(id, call)
             shared = call.digest if call.digest == before.digest else ""

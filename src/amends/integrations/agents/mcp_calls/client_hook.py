@@ -39,6 +39,7 @@ from amends.integrations.agents.errors import NotProtected
 from amends.integrations.agents.invocation import ToolInvocation
 from amends.integrations.agents.mcp_calls import crewai_client
 from amends.integrations.agents.mcp_calls.request import Request
+from amends.integrations.agents.observer import StepInterceptor
 from amends.producers.extension import WorkflowHandle, find_handle, find_interceptor
 from amends.tools.calling.dispatch import current_runner
 from amends.tools.errors import OutsideWorkflow
@@ -46,6 +47,8 @@ from amends.tools.errors import OutsideWorkflow
 logger = logging.getLogger(__name__)
 
 _SESSION = "mcp.client.session"
+CLIENT_MODULES = ("mcp", crewai_client.SESSION)
+"""While none of these has been imported, no tool can make an MCP call."""
 
 _lock = threading.Lock()
 _is_installed = False
@@ -135,7 +138,7 @@ async def _send(request: Request) -> Any:
             "the tool call, so a rollback would miss it. Send it with `contextvars.copy_context().run(...)`."
         )
         if len(awaiting) == 1:  # with several candidates, the wrong run could be stopped
-            awaiting[0].stop(error)
+            awaiting[0].calls.stop(error)
         raise error
     if handle is None:
         recording.warn(request, "it was sent from outside any workflow while a protected agent's tool ran")
@@ -149,7 +152,7 @@ def _find_caller() -> tuple[WorkflowHandle | None, ToolInvocation | None]:
     except OutsideWorkflow:
         return None, None
     interceptor = find_interceptor(runner)
-    return find_handle(runner), interceptor if isinstance(interceptor, ToolInvocation) else None
+    return find_handle(runner), interceptor.invocation if isinstance(interceptor, StepInterceptor) else None
 
 
 def _is_source(request: Request, invocation: ToolInvocation) -> bool:

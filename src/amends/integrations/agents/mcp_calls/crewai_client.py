@@ -14,7 +14,7 @@ from typing import Any
 from amends.integrations._patching import patch
 from amends.integrations.agents.mcp_calls.request import Request
 
-_SESSION = "crewai.mcp.session"
+SESSION = "crewai.mcp.session"
 _TYPES = "crewai.mcp.types"
 FRAGILE_NAMES = (
     "crewai.mcp.session:MCPSession._request",
@@ -52,7 +52,7 @@ class CrewRequest(Request):
         request_id = session._next_id
         try:
             result = await session._request("tools/call", params)
-        except import_module(_SESSION).MCPServerError as failure:
+        except import_module(SESSION).MCPServerError as failure:
             errors = getattr(session._transport, "amends_errors", {})  # a session may be older than the hook
             failure.error = errors.pop(request_id, None)  # where the `mcp` package has it
             raise
@@ -61,7 +61,7 @@ class CrewRequest(Request):
 
 def list_required_names() -> tuple[str, ...]:
     """Return what CrewAI must have of this client. An older release uses the `mcp` package instead."""
-    if _SESSION in sys.modules or not _uses_mcp_package():
+    if SESSION in sys.modules or not _uses_mcp_package():
         return FRAGILE_NAMES
     return ()
 
@@ -73,13 +73,13 @@ def _uses_mcp_package() -> bool:
 def install_if_imported(send: Callable[[Request], Awaitable[Any]]) -> bool:
     """Pass each tool call of that client to `send`. Return False if no CrewAI with that client has been imported."""
     global _is_installed
-    if _is_installed or _SESSION not in sys.modules:
+    if _is_installed or SESSION not in sys.modules:
         return _is_installed
 
     async def call_tool(original: Any, self: Any, name: str, arguments: Any = None) -> Any:
         return await send(CrewRequest(self, lambda: original(self, name, arguments), name, arguments))
 
-    session = import_module(_SESSION).MCPSession
+    session = import_module(SESSION).MCPSession
     with _lock:
         if not _is_installed:
             patch((session, "__init__", _keep_errors), (session, "call_tool", call_tool))

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from amends.integrations.agents.call.unmade_calls import note_not_made
 from amends.integrations.agents.declarations import declared_effect
 from amends.integrations.agents.errors import ErrorText, ErrorWording, NotProtected, NotRun, ToolError
 from amends.integrations.agents.invocation import ToolInvocation
@@ -30,6 +31,7 @@ from amends.producers.extension.model import Call, hide_arguments
 from amends.schemas.attributes.contracts import CALLED_AS
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus
+from amends.schemas.keys import MCP_CALL_MARK
 from amends.tools.errors import AmendsError
 
 __all__ = ["PREFIX", "ProxiedCall", "ask_for_plan", "warn"]
@@ -104,7 +106,7 @@ class ProxiedCall:
                 return self._request.build_result(plan.rejection, is_error=True)
             return await self._request.send(self._ticket(handshake.UNRECORDED))
         if invocation is not None and self._is_models_tool:
-            invocation.withdraw_own_step(f"{contract.tool_name} has a contract at the MCP proxy")
+            self._withdraw_own_step(invocation, f"{contract.tool_name} has a contract at the MCP proxy")
         if contract.effect is Effect.NONE:
             return await self._request.send(self._ticket(handshake.UNRECORDED))
         connection = contract.tool_name.partition(".")[0]
@@ -130,15 +132,31 @@ class ProxiedCall:
             raise self._error
         return self._result
 
+    def _withdraw_own_step(self, invocation: ToolInvocation, reason: str) -> None:
+        """Withdraw the unclassified step of a tool without a contract, which must not have done anything yet."""
+        steps = invocation.steps
+        journal = invocation.calls.journal
+        if steps.own is None or steps.is_withdrawn or invocation.known.entry.has_contract:
+            return
+        if journal.effect_of(steps.own.attempt) is Effect.UNCLASSIFIED:
+            steps.is_withdrawn = True
+            steps.running.discard(steps.own.attempt)
+            journal.end(self._handle.withdraw(steps.own, reason))
+
+    def _refuse(self, why: str) -> NotProtected:
+        """Stop the run that makes the call, if there is one, and return the error."""
+        error = NotProtected(f"{self._request.tool} {why}")
+        if self._invocation is not None:
+            self._invocation.calls.stop(error)
+        return error
+
     async def _leave_to_proxy(self, problem: str, *, is_undone: bool) -> Any:
         why = f"its proxy could not be verified ({problem}); give both the same AMENDS_SERVICES__SECRETS"
         if is_undone and self._invocation is not None:
-            error = NotProtected(
-                f"{self._request.tool} was not called, because {why}. With --on-disconnect undo, the proxy would "
-                "revert the call when its session ends, even if the task succeeds."
+            raise self._refuse(
+                f"was not called, because {why}. With --on-disconnect undo, the proxy would revert the call when its "
+                "session ends, even if the task succeeds."
             )
-            self._invocation.stop(error)
-            raise error
         warn(self._request, why)
         return await self._request.send()
 
@@ -160,23 +178,17 @@ class ProxiedCall:
         if issued is None or not issued[0].caller_undoes:
             return False
         if contract.approval_ms is not None and not caller.is_approved():  # a step of its own would be undone twice
-            error = NotProtected(
-                f"{self._request.tool} was not called, because its contract at the MCP proxy needs an approval, and it "
-                "is made by a tool with an undo of its own that needs none. Add approval= to that tool's contract."
+            raise self._refuse(
+                "was not called, because its contract at the MCP proxy needs an approval, and it is made by a tool "
+                "with an undo of its own that needs none. Add approval= to that tool's contract."
             )
-            if self._invocation is not None:
-                self._invocation.stop(error)
-            raise error
         return True
 
     async def _plan_again(self) -> Plan:
         ask = secrets.token_hex(16)
         _, offer = await ask_for_plan(self._request, ask)
         if offer is None:
-            error = NotProtected(f"{self._request.tool} was made without a record, because its proxy did not plan it.")
-            if self._invocation is not None:
-                self._invocation.stop(error)
-            raise error
+            raise self._refuse("was made without a record, because its proxy did not plan it.")
         return handshake.read_plan(offer, ask, self._settings.secrets, clock.wall_ms())
 
     def _read_earlier_steps(self, connection: str) -> list[str]:
@@ -205,7 +217,7 @@ class ProxiedCall:
         if invocation is not None:
             # An overwrite may have to restore a value, and a SQL statement may be a query.
             is_once = declares_effects(contract) and not contract.captures and plan.step_input is None
-            call = invocation.name_inner_call(call, self._handle.digest(call), is_found_by_arguments=is_once)
+            call = _name_inner_call(invocation, call, self._handle.digest(call), is_found_by_arguments=is_once)
         step = recorder.step(
             contract.tool_name,
             arguments,
@@ -231,7 +243,7 @@ class ProxiedCall:
             pass
         except AmendsError as error:
             if invocation is not None:
-                invocation.not_made(call, self._handle, error)
+                note_not_made(invocation, call, self._handle, error)
             raise
         is_new_success = status is Status.SUCCEEDED and not step.recorded
         if is_new_success and self._started is not None:
@@ -249,9 +261,9 @@ class ProxiedCall:
         self._result = self._request.build_result(step.output)
         self._error = None
         if self._invocation is not None:
-            self._invocation.not_made(call, self._handle, None)
+            note_not_made(self._invocation, call, self._handle, None)
             if self._is_models_tool:
-                self._invocation.answer_from_record(step.output)
+                self._invocation.outcome.recorded = step.output
         return Report(Status.SUCCEEDED, output=step.output)
 
     async def _forward(self, plan: Plan) -> Report:
@@ -287,6 +299,15 @@ class ProxiedCall:
             if report.status is Status.STALE and self._started is not None:
                 self._handle.withdraw(self._started, report.why)
             raise NotRun(report.why)
+
+
+def _name_inner_call(invocation: ToolInvocation, call: Call, digest: str, *, is_found_by_arguments: bool) -> Call:
+    """Return an MCP call that a tool makes, with an id that is the same when the tool runs again."""
+    number = sum(each.succeeded and each._digest == digest for each in invocation.steps.records)
+    id = f"{invocation.call.id}{MCP_CALL_MARK}{digest[:16]}/{number}" if invocation.call.id else None
+    if number or not is_found_by_arguments:  # a tool's own code that makes a call twice asks for a second effect
+        return replace(call, call_id=id)
+    return invocation.calls.index.identify(replace(call, tool_call_id=id), invocation.call.turn)
 
 
 def _read_error(error: Exception) -> tuple[object, object]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from amends.integrations.agents.conversation.notes import Note, OpenChildren, read_notes
+from amends.integrations.agents.run.needed_calls import Made
 from amends.producers.extension.model import Ledger
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.commands import Phase
@@ -16,6 +17,7 @@ class Children:
 
     Attributes:
         has_any: Whether the run has started one.
+        made: The calls of those that have ended.
         paused: The task id of each paused sub-agent.
         stopped: For each cancelled child, the id of the call that ran it.
         unlisted: Those that an earlier run has left running, and that this run has not continued.
@@ -23,6 +25,7 @@ class Children:
 
     def __init__(self) -> None:
         self.has_any = False
+        self.made: list[Made] = []
         self.paused: dict[str, str | None] = {}
         self.stopped: dict[str, str | None] = {}
         self.unlisted: set[str] = set()

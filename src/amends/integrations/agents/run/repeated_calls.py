@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from amends.common.wording import questions
 from amends.integrations._changed_rows import find_changed
+from amends.integrations.agents.call.unmade_calls import note_not_made
 from amends.integrations.agents.conversation.differences import shorten_list
 from amends.integrations.agents.conversation.models_calls import (
     group_by_call,
@@ -77,13 +78,13 @@ def answer_other_agents(new: NewCall, write: RunWrite, found: Finding, invocatio
         result = call.result(write.outcome.output_payload)
     if found.decision is not REPLAY:
         _question(new, found, result, invocation)
-    invocation.is_repeat = True
+    invocation.repeats.is_repeat = True
     message = f"{call.contract.tool_name} has already succeeded with these arguments in workflow {write.maker!r}"
     if call.contract.duplicates == REFUSE:
         raise AlreadyDone(message)
     if result is MISSING:
         raise Rejected(message, which=RESULT_NOT_KEPT)
-    invocation.doubt_if_repeat = questions.BY_OTHER_AGENT
+    invocation.repeats.doubt_if_repeat = questions.BY_OTHER_AGENT
     return Returned(result)
 
 
@@ -163,7 +164,7 @@ def _resend(
         return None
     write.renew(outcome)
     if invocation is not None:
-        invocation.not_made(call, handle, None)
+        note_not_made(invocation, call, handle, None)
     return result
 
 
@@ -246,8 +247,8 @@ def answer_failed_repeat(turn: Turn, invocation: ToolInvocation) -> None:
     )
     if returned:
         _note_replay(turn, first, invocation)
-        invocation.doubt = error
-        invocation.replace_error(decode_payload(returned.encode()))
+        invocation.repeats.doubt = error
+        invocation.outcome.replace(decode_payload(returned.encode()))
     else:  # the tool was cut off, perhaps between two transactions
         turn.note_continued(first.task_id)
         invocation.refusal = EarlierCallUnknown(questions.CUT_OFF.format(tool=invocation.call.name, doubt=error))
@@ -291,8 +292,8 @@ def _answer_whole_tool(turn: Turn, new: NewCall, write: LostWrite, invocation: T
         return
     if _take_steps(turn.writes, write, new.run):
         _note_replay(turn, write, invocation)
-        invocation.doubt_if_repeat = doubt
-        invocation.answer_from_record(decode_payload(returned.encode()))
+        invocation.repeats.doubt_if_repeat = doubt
+        invocation.outcome.recorded = decode_payload(returned.encode())
         invocation.require_going_on(new.identity)
 
 
@@ -300,8 +301,8 @@ def _note_replay(turn: Turn, write: LostWrite, invocation: ToolInvocation | None
     if not write.is_overtaking:  # an undo of this turn must leave the other request's work
         turn.note_continued(write.task_id)
     if invocation is not None:
-        invocation.skipped += 1
-        invocation.has_replayed = True
+        invocation.repeats.skipped += 1
+        invocation.repeats.has_replayed = True
 
 
 def _question(
@@ -343,5 +344,5 @@ def _write(
 
 def _stop(new: NewCall, error: AmendsError, invocation: ToolInvocation | None) -> NoReturn:
     if invocation is not None:
-        invocation.questioned[new.identity] = error
+        invocation.repeats.questioned[new.identity] = error
     raise error

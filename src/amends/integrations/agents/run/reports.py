@@ -36,10 +36,11 @@ class Reports:
     shown: Shown | None = None  # note_conversation
     has_bookmark: Callable[[str], bool] | None = None  # compare_bookmark
     retry: str = ""  # retry
-    unanswered: tuple[str, ...] = ()  # note_unanswered: the ids under which the calls are recorded
+    unanswered: list[str] = field(default_factory=list)  # note_unanswered: the ids under which the calls are recorded
     why_not_continuable: str = ""  # forbid_keeping
     remedy_for_unsaved: str = ""  # note_unsaved
     how_to_name: str = ""  # note_generated_thread
+    rehearsed_error: Exception | None = None  # `rehearse` ends the run with it, in place of its answer
     seen: list[tuple[str | None, str]] = field(default_factory=list)  # saw: tool-call ids and names
     passed: list[tuple[str | None, str]] = field(default_factory=list)  # skipped, call
 

@@ -27,26 +27,22 @@ it waits, with `approval_within` or `AMENDS_PRODUCER__APPROVAL_WITHIN_MS`.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 
 from amends.common.wording import questions
 from amends.integrations.agents.adapter import Answer, ToolCall
-from amends.integrations.agents.approvals.held_calls import ApprovalPending, build_pending
+from amends.integrations.agents.approvals.held_calls import ApprovalPending, HeldCalls
 from amends.integrations.agents.approvals.requests import HeldCall
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.call_names import omit_marked, omit_secrets
-from amends.integrations.agents.errors import ApprovalOverdue
 from amends.integrations.agents.run.context import RunContext
-from amends.tools.errors import AmendsError, NotApproved
-
-logger = logging.getLogger(__name__)
+from amends.tools.errors import AmendsError
 
 
 def needs_approval(run: RunContext, call: ToolCall) -> bool:
     """See `Run.needs_approval`."""
-    calls = run.open_calls()
+    calls = run.calls
     with suppress(AmendsError):  # the call reports a contract that does not fit
         if calls.handle is not None and calls.is_enforced:
             return calls.handle.config.approval_ms(run.toolbox.find(call).entry.contract) is not None
@@ -55,23 +51,12 @@ def needs_approval(run: RunContext, call: ToolCall) -> bool:
 
 def waits_in_place(run: RunContext) -> bool:
     """See `Run.waits_in_place`."""
-    return run.open_calls().must_wait or run.is_in_tool
+    return run.calls.must_wait or run.is_in_tool
 
 
-def decline(run: RunContext, *ids: str, is_replaced: bool = False) -> None:
-    """See `Run.decline` and `HeldCalls.decline`."""
-    try:
-        for id in ids:
-            if run.held is not None:
-                run.held.decline(id, is_replaced=is_replaced)
-    except AmendsError as error:
-        run.open_calls().stop(error)
-        raise
-
-
-def is_edited(run: RunContext, id: str, call: ToolCall) -> bool:
+def is_edited(run: RunContext, held: HeldCalls, id: str, call: ToolCall) -> bool:
     """Return whether a call that waited for an operator is resumed with other arguments."""
-    before = run.held.find_resumed(id, call.id) if run.held is not None and run.is_resuming else None
+    before = held.find_resumed(id, call.id) if run.is_resuming else None
     if before is None:
         return False
     return before.digest not in ("", _digest_call(run, call), _digest_call(run, call, omit_marked))
@@ -83,16 +68,14 @@ def _digest_call(run: RunContext, call: ToolCall, omit: Callable[..., object] = 
     return ""
 
 
-def check_waiting(run: RunContext, id: str, call: ToolCall) -> Answer | None:
+def check_waiting(run: RunContext, held: HeldCalls, id: str, call: ToolCall) -> Answer | None:
     """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
-    if (held := run.held) is None:
-        return None
     # A wrapper or a delegating tool would run again, only to reach a request that is pending.
     is_undecided = call.can_pause and held.is_undecided(id, call.id or "")
     would_run_in_vain = is_undecided and not waits_in_place(run) and not needs_approval(run, call)
     if would_run_in_vain:
         held.postpone(id)
-    if run.stopped is not None or held.admit(id, call):
+    if run.calls.stopped is not None or held.admit(id, call):
         return None
     return Answer(note=questions.DECLINED.format(tool=call.name), is_error=True)
 
@@ -101,71 +84,3 @@ def hold(run: RunContext, id: str, call: ToolCall, pending: ApprovalPending) -> 
     """Note that a call waits, unless the request is that of another workflow."""
     if run.held is not None and pending.workflow_id == run.workflow.id:
         run.held.hold(id, HeldCall(call.id or "", call.is_confirmed, pending._held, _digest_call(run, call)), call)
-
-
-def drop_unmade_calls(run: RunContext) -> None:
-    """Decline the calls that the run has gone on without. An unused approval fails the run. Blocks."""
-    assert run.held is not None
-    if unused := run.held.find_unused_grants({call._step_id for call in run.open_calls().journal.calls()}):
-        reason = f"an operator approved {' and '.join(each.tool for each in unused)}, but the call was never made"
-        logger.warning("workflow %r: %s", run.workflow.id, reason)
-        run.reports.gave_up = run.reports.gave_up or reason
-    decline(run, *run.held.calls())
-
-
-def fail_if_overdue(run: RunContext, cause: BaseException | None) -> BaseException | None:
-    """Return `cause`, or the error that fails the whole task if a child that cannot pause still has a request."""
-    if not run.would_restart or run.held is None:
-        return cause
-    if not run.held.fresh or not awaits_operator(run, cause):
-        return cause
-    tools = " and ".join(dict.fromkeys(request.tool for request in run.held.fresh.values()))
-    if not run.is_sub_agent:  # a child with its own `protect` pauses
-        logger.warning(
-            "workflow %r waits for the approval of %s. A resume starts its agent again, so calls without a contract "
-            "or with other arguments run a second time.",
-            run.workflow.id,
-            tools,
-        )
-        return cause
-    return ApprovalOverdue(
-        f"no operator approved {tools} in time, so that call was not made. The sub-agent of workflow "
-        f"{run.workflow.id!r} cannot pause, because a resume would start it again.",
-        rejected=True,
-    )
-
-
-def find_unreported_pause(run: RunContext) -> ApprovalPending | None:
-    """Return the error for a run that would end although a call waits, as when middleware swallows an interrupt."""
-    if run.held is None or run.reports.pause_reason is not None:
-        return None
-    held = run.held.fresh
-    if not held:
-        return None
-    return build_pending(run.workflow.id, held, has_waited=False)
-
-
-def awaits_operator(run: RunContext, cause: BaseException | None) -> bool:
-    """Return whether a run that ends with `cause` waits for an operator."""
-    if cause is None:
-        return run.held is not None and bool(run.held.fresh)
-    return isinstance(cause, NotApproved) and not cause.rejected
-
-
-def hold_in_parent(run: RunContext) -> bool:
-    """Let the parent wait for a child's requests too. Return False if there is no parent or no request."""
-    outer = run.outer
-    call = run.outer_call
-    id = run.workflow.id
-    if outer is None or not run.is_child:
-        return False
-    if outer.held is None or run.held is None:  # one of the workflows is not recorded
-        return False
-    if not run.held.fresh:
-        return False
-    steps = {step._replace(child=id): request for step, request in run.held.fresh.items()}
-    if call is None:  # the child is a node of its parent's graph
-        outer.held.hold(id, HeldCall("", False, steps))
-    else:
-        call.hold(steps, has_waited=call.may_wait)
-    return True
